@@ -18,6 +18,7 @@ from replicas.objects.base import Caller, Refused, Replicated, Services, WaitQue
 from replicas.objects.clock import SOON, WORK_AT_ONCE
 from replicas.objects.kinds.entries import Entry
 from replicas.objects.kinds.queue_delays import SORTED_WEIGHT, DelayingQueue
+from replicas.objects.kinds.queue_delivery import UNKNOWN_PRIORITY
 from replicas.objects.kinds.sorted_store import Sorted
 
 __all__ = ["FailingQueue", "check_failed_name"]
@@ -115,7 +116,8 @@ class FailingQueue(DelayingQueue):
         for _, serial, item, putter in taken:
             *_, priority = failed.failures.get(serial, (None,))
             self._count_puts(1)
-            entries.append((self.check_priority(priority), self.serial, item, putter))
+            priority = UNKNOWN_PRIORITY if priority is None else priority
+            entries.append((priority if self.store_class is Sorted else None, self.serial, item, putter))
             failed.large_items.move(item, self.large_items)
             self._set_holder(item, 0)
         self._add_entries(entries, 1)

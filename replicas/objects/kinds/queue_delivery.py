@@ -28,7 +28,10 @@ from replicas.objects.kinds.queue_contents import QueueContents
 from replicas.objects.kinds.sorted_store import Sorted
 from replicas.objects.kinds.stores import Fifo, Store
 
-__all__ = ["DeliveringQueue", "call_slot_of"]
+__all__ = ["UNKNOWN_PRIORITY", "DeliveringQueue", "call_slot_of"]
+
+UNKNOWN_PRIORITY: Final = (None,)
+"""That of a failed item whose own was not recorded. No client can give it, and it is never compared."""
 
 _serial: Final = itemgetter(1)
 _item: Final = itemgetter(2)
@@ -162,7 +165,8 @@ class DeliveringQueue(QueueContents):
     def _put_back(self, entries: list[Entry]) -> None:
         """Returns entries to their places. One whose priority can no longer be compared goes to the tail."""
         if isinstance(self.store, Sorted) and self.machine.limits.machine_version >= BATCHES_SINCE:
-            self.postponed.extend(reversed([entry for entry in reversed(entries) if not self.store.reinsert(entry)]))
+            left = [one for one in reversed(entries) if one[0] == UNKNOWN_PRIORITY or not self.store.reinsert(one)]
+            self.postponed.extend(reversed(left))
         else:
             self.store.put_back(entries)
 
