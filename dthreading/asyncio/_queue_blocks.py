@@ -275,7 +275,8 @@ class AsyncLocalBlocks(LocalBlocks):
 
     def expects_items(self, queue: Any) -> bool:
         """Whether an item may still come to a queue that is shut down."""
-        return bool(self.delayed) or (not queue._local_discards and self.may_return())
+        has_items = queue_tasks.taking_block(queue) in self.open  # a subclass may get twice for a block
+        return bool(self.delayed) or (not (has_items or queue._local_discards) and self.may_return())
 
     def peek(self, queue: Any, most: int) -> list[Any]:
         """The next items."""

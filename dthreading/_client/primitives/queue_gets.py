@@ -48,7 +48,7 @@ async def take(calls: Calls, most: int, timer: Timer, block: Block | None) -> li
     token, within = (0, 0) if block is None else (block.token, block.session)
     wanted = (min(most, BATCH_ITEMS_MAX), token) if most > 1 or token else ()
     operation, arguments = "get_many" if wanted else "get", (timer.waits, calls.token, *wanted)
-    is_nested = is_inside_block_of(calls.queue)
+    is_nested = (within and timer.waits) or is_inside_block_of(calls.queue)  # a subclass may get twice for a block
     large, is_noted = None, False
     try:
         while True:
