@@ -67,7 +67,7 @@ class MemoryStorage:
 
 
 class MemorySnapshotWriter:
-    """The same methods as `SnapshotWriter`."""
+    """The same methods as `SnapshotFileWriter`."""
 
     def __init__(self, storage: MemoryStorage, header: SnapshotHeader, *, received: bool) -> None:
         self._storage = storage

@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Code style checks: function length, SPDX line, module docstring, and whitespace."""
+"""Code style checks: function length, class names, SPDX line, module docstring, and whitespace."""
 
 from __future__ import annotations
 
 import ast
 import subprocess
+from collections import Counter
 from pathlib import Path
+
+from replicas.objects import KINDS
 
 ROOT = Path(__file__).resolve().parents[2]
 CODE = ("dthreading", "replicas", "examples", "benchmarks", "tests", "compat")
@@ -110,3 +113,17 @@ def test_no_tabs_trailing_whitespace_or_missing_final_newline() -> None:
         lines = enumerate(text.splitlines(), 1)
         wrong += [f"{label(path)}:{number}" for number, line in lines if line != line.rstrip() or "\t" in line]
     assert not wrong, wrong
+
+
+def test_class_name_has_one_meaning() -> None:
+    """Only a kind of object, or a base of some kinds, has its name in each layer: threads, asyncio and replicas."""
+    in_each_layer = {*KINDS, "Container", "Keepable", "Ownable", "Side"}
+    names = Counter(
+        node.name
+        for path in PYTHON
+        if label(path).startswith(("dthreading/", "replicas/"))
+        and not label(path).startswith(("dthreading/testing/", "dthreading/objects/ready_released"))
+        for node in TREES[path].body
+        if isinstance(node, ast.ClassDef) and not node.name.startswith("_")
+    )
+    assert {name for name, count in names.items() if count > 1} <= in_each_layer

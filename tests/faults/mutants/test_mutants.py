@@ -149,7 +149,7 @@ def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
 
 
 @pytest.mark.parametrize(
-    ("function", "name"), [("no_such_function", "self"), ("Log.page", "nothing"), ("__init__", "self")]
+    ("function", "name"), [("no_such_function", "self"), ("PaxosLog.page", "nothing"), ("__init__", "self")]
 )
 def test_inapplicable_mutant_raises(function: str, name: str) -> None:
     """The cases are a missing function, one with nothing to mutate, and an ambiguous name."""

@@ -14,6 +14,11 @@ from dthreading.objects.ready import Counter
 from dthreading.testing.local.clients import LocalClient
 
 
+def work(jobs):
+    with jobs.task():
+        pass
+
+
 def hold(lock):
     with lock:
         pass
@@ -29,6 +34,7 @@ CALLS = {
     "__setitem__ of Dict": lambda: operator.setitem(dthreading.Dict(name="x"), 1, 2),
     "empty of Queue": lambda: queue.Queue(name="x").empty(),
     "put_nowait of Queue": lambda: Orders(name="x").submit(),
+    "the with statement of Queue": lambda: work(queue.Queue(name="x")),
     "acquire of Lock": lambda: hold(dthreading.Lock(name="x")),
     "add of Object": lambda: named("x", Counter).add(),
 }

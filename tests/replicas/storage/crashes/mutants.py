@@ -82,13 +82,13 @@ MUTANTS: Final = (
     _mutant("a segment's name is not synced", "crashes", ("SegmentMaker.slice", "skips", "disk sync")),
     _mutant("the identity is renamed before it is synced", "crashes", ("write_identity", "skips", "aside sync")),
     _mutant("the identity's name is not synced", "crashes", ("write_identity", "skips", "disk sync")),
-    _mutant("a snapshot is renamed before it is synced", "crashes", ("SnapshotWriter.close", "skips", "sync")),
+    _mutant("a snapshot is renamed before it is synced", "crashes", ("SnapshotFileWriter.close", "skips", "sync")),
     _mutant("a snapshot's name is not synced", "crashes", ("Snapshots.put_in_place", "skips", "sync")),
     _mutant(
         "segments are dropped before the snapshot is in place",
         "crashes",
         (
-            "SnapshotWriter.close",
+            "SnapshotFileWriter.close",
             "replaces",
             (
                 "put_in_place: yield from self._snapshots.installed(header); "
@@ -124,7 +124,7 @@ MUTANTS: Final = (
         "crashes",
         ("Storage.receive_snapshot", "false", "former"),
     ),
-    _mutant("an older snapshot replaces a newer one", "crashes", ("SnapshotWriter.close", "false", "current slot")),
+    _mutant("an older snapshot replaces a newer one", "crashes", ("SnapshotFileWriter.close", "false", "current slot")),
     _mutant(
         "a segment's last slot is that of its last batch",
         "crashes",
@@ -165,7 +165,7 @@ MUTANTS: Final = (
     ),
     _mutant("the promise of a snapshot is forgotten", "crashes", ("durable", "false", "header")),
     _mutant(
-        "a snapshot that was damaged on its way is taken", "crashes", ("SnapshotWriter.close", "false", "received")
+        "a snapshot that was damaged on its way is taken", "crashes", ("SnapshotFileWriter.close", "false", "received")
     ),
     _mutant(
         "rot is taken for a torn tail",
