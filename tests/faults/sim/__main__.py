@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Long runs on all cores: `python -m tests.faults.sim --minutes 60` (or `--simulations 2000`), then a summary.
 
-Progress goes to stderr once a minute. Each failing simulation is shrunk and shown with the command that replays
-it. The exit code is 1 if any failed. Ctrl-C ends the run early and prints the summary so far.
+The first seed, which is new each time, goes to stderr, and so does the progress once a minute. Each failing simulation
+is shrunk and shown with the command that replays it. The exit code is 1 if any failed. Ctrl-C ends the run early and
+prints the summary so far.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import random
 import signal
 import sys
 import time
@@ -20,6 +22,8 @@ from tests.faults.sim.batch import simulations
 from tests.faults.sim.runner import DRAWN, PROGRAMS, shrunk
 from tests.faults.sim.summary import NOTHING, Tally
 
+FIRST_SEEDS = range(10**9)
+"""Where a run may start. There are so many that two runs hardly ever try the same seed."""
 SIMULATIONS_PER_TASK = 5
 PROGRESS_S = 60.0
 """The interval between progress reports."""
@@ -62,10 +66,11 @@ def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.sim", description=__doc__)
     parser.add_argument("--minutes", type=float, default=0.0, help="run for this many minutes")
     parser.add_argument("--simulations", type=int, default=100, help="or run this many simulations")
-    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--first", type=int, default=random.choice(FIRST_SEEDS), help="the first seed; new by default")
     parser.add_argument("--programs", action="store_true", help="run only the simulations of user programs")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     options = parser.parse_args(argv)
+    print(f"starting from seed {options.first}", file=sys.stderr, flush=True)
     total, failures = NOTHING, []
     told_s = begun_s = time.monotonic()
     for tally, failed in _results(options):

@@ -87,10 +87,23 @@ def test_replay_filters_trace_by_object(capsys: pytest.CaptureFixture[str]) -> N
 
 
 def test_search_prints_summary(capsys: pytest.CaptureFixture[str]) -> None:
-    assert search(["--simulations", "4", "--jobs", "2"]) == 0
+    assert search(["--first", "0", "--simulations", "4", "--jobs", "2"]) == 0
     told = capsys.readouterr().out
     assert told.startswith("4 simulations, ")
     assert told.endswith("none failed\n")
+
+
+def test_search_starts_from_new_seed_and_prints_it(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tasks: list[range] = []
+    monkeypatch.setattr(searching, "random", random.Random(1))
+    monkeypatch.setattr(searching, "_results", lambda options: tasks.extend(searching._tasks(options)) or [])
+    for _ in range(2):
+        assert search(["--simulations", "1"]) == 0
+    (first,), (second,) = tasks
+    assert first != second
+    assert capsys.readouterr().err == f"starting from seed {first}\nstarting from seed {second}\n"
 
 
 def test_search_reports_failing_seed_immediately(
@@ -105,11 +118,13 @@ def test_search_reports_failing_seed_immediately(
     monkeypatch.setattr(searching, "_results", lambda _: [(NOTHING, [(7, failure)])])
     monkeypatch.setattr(searching, "SHRINK_AT_MOST", 0)
     monkeypatch.setattr(searching, "PROGRESS_S", 0.0)
-    assert search([]) == 1
+    assert search(["--first", "5"]) == 1
     told = capsys.readouterr()
-    assert (
-        told.err == "seed 7 failed: AssertionError: somebody waits for ever\nafter 0 minutes: 0 simulations, 1 failed\n"
-    )
+    assert told.err.splitlines() == [
+        "starting from seed 5",
+        "seed 7 failed: AssertionError: somebody waits for ever",
+        "after 0 minutes: 0 simulations, 1 failed",
+    ]
     assert "see it again with: a command" in told.out
     assert told.out.endswith("1 failed\n")
 
