@@ -18,7 +18,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # are tested with Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-for name in [name for name in os.environ if name.startswith(("DTHREADING_", "XDG_")) and "_STORM_" not in name]:
+for name in [name for name in os.environ if name.startswith(("DTHREADING_", "XDG_"))]:
     del os.environ[name]  # the user's own settings must not reach the programs that tests start
 
 if importlib.util.find_spec("hypothesis"):

@@ -7,7 +7,6 @@ A call for which they may differ names its entry in the ledger.
 import array
 import copy
 import multiprocessing
-import os
 import random
 from multiprocessing.managers import RemoteError
 
@@ -15,10 +14,11 @@ import pytest
 
 import dthreading
 from compat.stdlib.ledger import difference
+from tests.scale import SCALE
 
 pytestmark = pytest.mark.usefixtures("group")
 
-SEEDS = int(os.environ.get("STATEFUL_EXAMPLES", "2"))
+SEEDS = 2 * SCALE
 
 ACQUIRES = "x.acquire(False); x.acquire(blocking=False); x.acquire(True, 0); x.acquire(False, None); x.release()"
 LOCK = f"{ACQUIRES}; x.acquire(False, 1); x.acquire(timeout=-2); x.release(); x.release()"

@@ -280,13 +280,12 @@ def test_reference_lists_every_environment_variable() -> None:
     assert not sorted(name for name in read if f"`{name}`" not in page)
 
 
-def test_contributor_doc_lists_every_test_variable() -> None:
-    """The variables that request more simulations or runs are all documented, and no obsolete ones are."""
+def test_one_documented_variable_lengthens_tests() -> None:
+    """No test reads a count from a variable of its own."""
     asked = re.compile(r"""environ\.get\("([A-Z_]+)"(?:, "\d+")?\)(?: or|\)|$)""", re.MULTILINE)
     read = {name for path in (ROOT / "tests").rglob("*.py") for name in asked.findall(path.read_text(encoding="utf-8"))}
-    page = (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
-    (listed,) = (paragraph for paragraph in page.split("\n\n") if "try more with" in paragraph)
-    assert read == set(re.findall(r"`([A-Z_]+)`", listed))
+    assert read == {"TEST_SCALE"}
+    assert "`TEST_SCALE`" in (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
 
 
 def test_documented_exit_codes_match_server() -> None:
@@ -348,7 +347,7 @@ def test_files_named_in_docs_exist(page: str) -> None:
     """A file may be named by its whole path or a suffix, as in `wire/auth/handshake.py` and `tests/faults/sim/`."""
     named = re.findall(r"`([\w.-]+(?:/[\w.-]+)+\.\w+|[\w./-]+/)`", (ROOT / page).read_text(encoding="utf-8"))
     # Only the repository's own folders, not anything built or installed in it.
-    tops = ("benchmarks", "compat", "deploy", "docs", "dthreading", "examples", "replicas", "tests")
+    tops = (".ci", ".github", "benchmarks", "compat", "deploy", "docs", "dthreading", "examples", "replicas", "tests")
     there = {f"/{path.relative_to(ROOT).as_posix()}" for top in tops for path in (ROOT / top).rglob("*.*")}
     assert named
     assert [name for name in named if not any(f"/{name}" in path for path in there)] == []

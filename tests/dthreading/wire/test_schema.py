@@ -1,12 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The compiled checks and the reference checks (reference_schema.py) give identical messages and errors.
-
-SCHEMA_CASES in the environment sets the number of cases per class. The default takes a few seconds.
-"""
+"""The compiled checks and the reference checks (reference_schema.py) give identical messages and errors."""
 
 from __future__ import annotations
 
-import os
 import random
 from typing import Any, NamedTuple
 
@@ -30,8 +26,9 @@ from replicas.replica.peer_messages import (
 )
 from tests.dthreading.wire import reference_schema
 from tests.dthreading.wire.fuzzing import generators as words
+from tests.scale import SCALE
 
-CASES = int(os.environ.get("SCHEMA_CASES") or 300)
+CASES = 300 * SCALE
 
 
 class Pair(NamedTuple):

@@ -1,16 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Options for the number of seeds that the simulations run, and for the first seed.
 
-Use `pytest tests/faults/sim --sim-seeds 2000`, or SIM_SEEDS=2000 in the environment; `--sim-first` starts at a
-seed other than 0. A test that takes `sim_seed` (consensus alone), `group_seed` (whole groups) or `program_seed`
-(user programs) runs once per seed.
+Use `pytest tests/faults/sim --sim-seeds 2000`; `--sim-first` starts at a seed other than 0. A test that takes
+`sim_seed` (consensus alone), `group_seed` (whole groups) or `program_seed` (user programs) runs once per seed.
 """
 
 from __future__ import annotations
 
-import os
-
 import pytest
+
+from tests.scale import SCALE
 
 CONSENSUS_SEEDS = 150
 GROUP_SEEDS = 100
@@ -32,7 +31,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def _seeds(config: pytest.Config, default: int) -> range:
     # The options exist only if tests/faults/sim is on the command line, so each needs a default here too.
     asked = config.getoption("--sim-seeds", None)
-    count = int(asked if asked is not None else os.environ.get("SIM_SEEDS") or default)
+    count = default * SCALE if asked is None else int(asked)
     first = int(config.getoption("--sim-first", 0))
     return range(first, first + count)
 

@@ -4,14 +4,11 @@
 Steps include Ctrl-C during a wait, Ctrl-C at the moment of the grant (before the thread resumes, or with the
 withdrawal in flight while another thread acts), and timeouts that expire just as the call is granted.
 
-STATEFUL_EXAMPLES=n in the environment runs n programs of each kind instead of the default, with random seeds, and
-prints how many steps were compared (with -s). comparison.py says what is compared, and reference.py lists the
-intended differences.
+With a TEST_SCALE above 1 the seeds are random. With -s, each test prints how many steps were compared. comparison.py
+says what is compared, and reference.py lists the intended differences.
 """
 
 from __future__ import annotations
-
-import os
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -21,9 +18,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from tests.faults.stateful.comparison import Comparison, compared
 from tests.faults.stateful.sharing import SharingComparison
 from tests.faults.stateful.specs import SPECS, Spec
+from tests.scale import SCALE
 
-ASKED = os.environ.get("STATEFUL_EXAMPLES")
-EXAMPLES = int(ASKED or 60)
+EXAMPLES = 60 * SCALE
 STEPS = 50
 
 RESTART = 19
@@ -111,7 +108,7 @@ def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Comparison] = Com
         settings=settings(
             max_examples=examples,
             stateful_step_count=STEPS,
-            derandomize=ASKED is None,
+            derandomize=SCALE == 1,
             database=None,
             deadline=None,
             suppress_health_check=list(HealthCheck),
@@ -119,7 +116,7 @@ def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Comparison] = Com
     )
 
 
-@pytest.mark.timeout(0 if ASKED else 600)
+@pytest.mark.timeout(600 * SCALE)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
 def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch) -> None:
     """Results, exceptions and their messages, blocked threads, sizes and flags are compared."""
@@ -130,7 +127,7 @@ def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: py
     assert compared[0] - before > EXAMPLES
 
 
-@pytest.mark.timeout(0 if ASKED else 600)
+@pytest.mark.timeout(600 * SCALE)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
 def test_objects_match_standard_library_when_shared_midway(
     specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch

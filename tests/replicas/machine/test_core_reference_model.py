@@ -8,13 +8,10 @@ A hundred thousand entries take as long as a few simulations, and the simulator'
 
 Periodically the machine is replaced by a snapshot begun some entries earlier plus the log since then, so the
 comparison also detects state that a snapshot loses.
-
-The environment variable `REFERENCE_LOGS` sets the number of logs; CI runs only a few.
 """
 
 from __future__ import annotations
 
-import os
 from collections import Counter, deque
 from typing import Any, Final
 
@@ -33,8 +30,9 @@ from tests.faults.sim.checkers.models.base import Model
 from tests.faults.sim.checkers.models.locks import Condition, Lock
 from tests.faults.sim.checkers.models.reference import Reference
 from tests.replicas.machine.random_log import OBJECTS, Chaos, check
+from tests.scale import SCALE
 
-LOGS: Final = int(os.environ.get("REFERENCE_LOGS", "32"))
+LOGS: Final = 32 * SCALE
 LENGTH: Final = 1_500
 
 SCENES: Final[tuple[tuple[str, ...], ...]] = (

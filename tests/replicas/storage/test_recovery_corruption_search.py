@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Corruption anywhere in a synced directory is reported, makes slots doubtful, or affects only unused bytes.
 
-STORAGE_ROT=20 corrupts that many directories, like `python -m tests.replicas.storage.crashes --rot --workloads 20`.
+To corrupt more directories, run `python -m tests.replicas.storage.crashes --rot --workloads 20`.
 """
 
 from __future__ import annotations
 
-import os
 import random
 
 import pytest
@@ -22,8 +21,9 @@ from tests.replicas.storage.crashes.recorder import Files
 from tests.replicas.storage.crashes.search import opened
 from tests.replicas.storage.crashes.workload import Workload
 from tests.replicas.storage.harness import accepted, formatted, open_storage, reopen, take_snapshot, view_of
+from tests.scale import SCALE
 
-DIRECTORIES = int(os.environ.get("STORAGE_ROT") or 2)
+DIRECTORIES = 2 * SCALE
 
 
 @pytest.mark.parametrize("number", range(DIRECTORIES))

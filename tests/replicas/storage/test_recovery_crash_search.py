@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The crash search over 50,000 distinct states (or STORAGE_STATES), and tests of the crash model itself.
+"""The crash search over 50,000 distinct states, and tests of the crash model itself.
 
-To search deeper, set STORAGE_STATES=1000000 or see `python -m tests.replicas.storage.crashes --help`.
+To search deeper, see `python -m tests.replicas.storage.crashes --help`.
 """
 
 from __future__ import annotations
 
-import os
 import random
 import re
 
@@ -19,8 +18,9 @@ from tests.replicas.storage.crashes.recorder import Op, RecordingDisk
 from tests.replicas.storage.crashes.replay import replay, state_of
 from tests.replicas.storage.crashes.search import Search, digest_of
 from tests.replicas.storage.crashes.workload import Workload
+from tests.scale import SCALE
 
-STATES = int(os.environ.get("STORAGE_STATES") or 50_000)
+STATES = 50_000 * SCALE
 PARTS = 5
 KNOWN: set[bytes] = set()
 """Shared by all parts of the search, so that no state counts twice."""

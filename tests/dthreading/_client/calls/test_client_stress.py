@@ -2,8 +2,6 @@
 """Stress test in one process: timed and untimed calls, signal handlers that call or raise, disconnects, forks.
 
 No call may hang or get another call's reply, and no lock may stay held.
-
-`DTHREADING_STORM_S` sets the duration in seconds (default 2). The program prints its seed.
 """
 
 from __future__ import annotations
@@ -17,9 +15,11 @@ from pathlib import Path
 import pytest
 from client_fake import Fake
 
+from tests.scale import SCALE
+
 ROOT = Path(__file__).resolve().parents[4]
 
-SECONDS = float(os.environ.get("DTHREADING_STORM_S", "2"))
+SECONDS = 2 * SCALE
 
 PROGRAM = """
 import faulthandler, gc, itertools, os, random, signal, sys, threading, time, warnings
@@ -144,7 +144,7 @@ print("calm", counts, flush=True)
 def test_calls_survive_signals_disconnects_and_forks(
     fake: Fake, secret_file: Path, tmp_path: Path, threads: int
 ) -> None:
-    seed = int(os.environ.get("DTHREADING_STORM_SEED", "1"))
+    seed = SCALE  # a longer run also makes other choices
     script = tmp_path / "storm.py"
     script.write_text(PROGRAM)
     environment = {

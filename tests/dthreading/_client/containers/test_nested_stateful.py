@@ -2,7 +2,6 @@
 """A process that is alone keeps references to values and edits them later, and gets what a plain dict or list gives."""
 
 import copy
-import os
 import random
 
 import pytest
@@ -11,8 +10,9 @@ from dthreading import Dict, List
 from dthreading._client.containers import parts, steps
 from dthreading._client.containers.nodes import Node
 from dthreading._client.process import pending_writes
+from tests.scale import SCALE
 
-SEEDS = int(os.environ.get("STATEFUL_EXAMPLES", "12"))
+SEEDS = 12 * SCALE
 
 NEW = ["[]", "{}", "{n}", "[{'n': n}, {'n': n}]", "{'a': [n], 'b': (0, [])}"]
 

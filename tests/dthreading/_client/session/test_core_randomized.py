@@ -4,12 +4,10 @@
 There are no replicas, network or clock. A client's message is applied at a random time, possibly late from a
 half-open connection, or never. At the end everything is delivered. The state must then match what the clients
 believe, every call slot must be free, and each item must be with its consumer or in its queue.
-Set `SESSION_RUNS` in the environment for more runs.
 """
 
 from __future__ import annotations
 
-import os
 import random
 from collections import deque
 from typing import Any
@@ -24,8 +22,9 @@ from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.messages import Lifetime, Status
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
+from tests.scale import SCALE
 
-RUNS = int(os.environ.get("SESSION_RUNS", "200"))
+RUNS = 200 * SCALE
 STEPS = 250
 TTL_MS = 10_000
 KINDS = (("Lock", "lock", ()), ("Queue", "queue", (0, False)), ("SimpleQueue", "simple", ()), ("Event", "event", ()))

@@ -1,13 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The linearizability search finds an order exactly when one exists, or reports that it is undecided.
-
-CHECKER_SEEDS=n in the environment runs n seeds of each simulation instead of the default.
-"""
+"""The linearizability search finds an order exactly when one exists, or reports that it is undecided."""
 
 from __future__ import annotations
 
 import itertools
-import os
 from random import Random
 from typing import Any
 
@@ -19,8 +15,9 @@ from dthreading.testing.history.models import MODELS
 from tests.dthreading.testing.history.brute_force import has_an_order
 from tests.dthreading.testing.history.mutations import MUTATIONS
 from tests.dthreading.testing.history.simulations import SIMULATION_RUNS, Locks, Queues, Simulation
+from tests.scale import SCALE
 
-SEEDS = int(os.environ.get("CHECKER_SEEDS") or 60)
+SEEDS = 60 * SCALE
 
 
 @pytest.mark.parametrize("simulation", SIMULATION_RUNS)

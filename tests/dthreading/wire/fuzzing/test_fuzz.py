@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fuzzing in CI: seeded cases under a memory limit, Hypothesis runs, and mutants that the fuzzers must find.
 
-FUZZ_FRAMES in the environment sets the number of frames. For longer runs use
-`python -m tests.dthreading.wire.fuzzing.fuzz`.
+For longer runs use `python -m tests.dthreading.wire.fuzzing.fuzz`.
 """
 
 from __future__ import annotations
 
-import os
 import random
 import subprocess
 import sys
@@ -24,9 +22,10 @@ from dthreading.wire.messages import Status
 from replicas.daemon.settings.address import BadOptions
 from replicas.replica import peer_messages as peers
 from tests.dthreading.wire.fuzzing import extreme_targets, fuzz, stateful_targets, stateless_targets
+from tests.scale import SCALE
 
 ROOT = Path(__file__).resolve().parents[4]
-FRAMES = int(os.environ.get("FUZZ_FRAMES") or 60_000)
+FRAMES = 60_000 * SCALE
 
 EXAMPLES = settings(derandomize=True, database=None, deadline=None, suppress_health_check=list(HealthCheck))
 

@@ -1,13 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The state audit never reports a divergence among correct replicas, under any faults.
 
-(tests/replica/test_auditing.py tests that a real divergence is found.) AUDIT_SEEDS in the environment is the
-number of simulations with continuous audits; CI runs a few.
+(tests/replicas/replica/test_auditor.py tests that a real divergence is found.)
 """
 
 from __future__ import annotations
-
-import os
 
 import pytest
 
@@ -17,10 +14,11 @@ from replicas.replica.peer_messages import AuditDigests
 from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.runner import DRAWN
 from tests.faults.sim.runner import simulation_of as drawn_simulation
+from tests.scale import SCALE
 
 pytestmark = pytest.mark.deep
 
-SEEDS = range(int(os.environ.get("AUDIT_SEEDS") or 8))
+SEEDS = range(8 * SCALE)
 AUDIT_MS = 300
 
 

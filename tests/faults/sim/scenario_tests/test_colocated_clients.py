@@ -2,13 +2,11 @@
 """Simulations in which clients and replicas share machines, so that a replica sees a client's process die.
 
 All the usual invariants hold, although sessions end while their clients' last messages are in flight. Finally all
-clients die at once, and their sessions end before any lease expires. NEIGHBOUR_SEEDS in the environment is the
-number of simulations; CI runs a few.
+clients die at once, and their sessions end before any lease expires.
 """
 
 from __future__ import annotations
 
-import os
 import random
 from functools import partial
 from typing import Final
@@ -21,8 +19,9 @@ from tests.faults.sim.clients.client import SimulatedClient
 from tests.faults.sim.group.plan import Fault, Part, Plan, drawn
 from tests.faults.sim.group.simulation import TTL_MS, Simulation
 from tests.faults.sim.runner import MENU
+from tests.scale import SCALE
 
-SEEDS = range(int(os.environ.get("NEIGHBOUR_SEEDS") or 8))
+SEEDS = range(8 * SCALE)
 FAULTS_US: Final = 20_000_000
 DEATHS: Final = 12
 LOOK_US: Final = 20_000

@@ -6,8 +6,9 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.runner import COROUTINES, run_group
+from tests.scale import SCALE
 
-SEEDS = 16
+SEEDS = 16 * SCALE
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])

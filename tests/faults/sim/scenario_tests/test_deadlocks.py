@@ -6,8 +6,9 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.runner import DEADLOCKS, run_group
+from tests.scale import SCALE
 
-SEEDS = 24
+SEEDS = 24 * SCALE
 
 
 @pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, SEEDS))])

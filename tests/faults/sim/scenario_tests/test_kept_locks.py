@@ -13,8 +13,9 @@ from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.faults.sim.checkers.test_checkers import Group
 from tests.faults.sim.runner import KEEPING, run_group
 from tests.replicas.machine.random_log import check
+from tests.scale import SCALE
 
-SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(4, 12))]
+SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(4, 12 * SCALE))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

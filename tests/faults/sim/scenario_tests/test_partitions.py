@@ -6,8 +6,9 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.runner import PARTITIONS, run_group
+from tests.scale import SCALE
 
-SEEDS = 6
+SEEDS = 6 * SCALE
 """Each shape with five replicas and with three."""
 
 

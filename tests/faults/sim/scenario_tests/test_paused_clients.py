@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulations in which programs pause for longer than their leases, and re-execute themselves with exec().
 
-All the usual guarantees hold, and no program relies on a session that the log has ended. STANDING_SEEDS in the
-environment is the number of simulations; CI runs a few.
+All the usual guarantees hold, and no program relies on a session that the log has ended.
 """
 
 from __future__ import annotations
 
-import os
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -26,8 +24,9 @@ from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, PROGRAMS, Program
 from tests.faults.sim.group.plan import Fault, Part, Plan
 from tests.faults.sim.scenarios.user_programs import FAULTS_US, ProgramsSimulation, plan_of
+from tests.scale import SCALE
 
-SEEDS = range(int(os.environ.get("STANDING_SEEDS") or 4))
+SEEDS = range(4 * SCALE)
 LOOK_US: Final = 5_000
 
 

@@ -6,8 +6,9 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.runner import DELAYS, QUEUE_ENDINGS, QUEUES, run_group
+from tests.scale import SCALE
 
-SEEDS = 18
+SEEDS = 18 * SCALE
 """Each kind of queue three times, with and without redelivery."""
 
 

@@ -6,8 +6,9 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.runner import READ_WRITE, run_group
+from tests.scale import SCALE
 
-SEEDS = 12
+SEEDS = 12 * SCALE
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])

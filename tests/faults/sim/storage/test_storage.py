@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Simulations of storage alone through many crashes. `SIM_SEEDS` or `--sim-seeds` runs more of them."""
+"""Simulations of storage alone through many crashes."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.faults.sim.storage.simulation import Directory
+from tests.scale import SCALE
 
-SEEDS = 150
+SEEDS = 150 * SCALE
 """These take two seconds."""
 
 
