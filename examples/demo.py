@@ -2,15 +2,13 @@
 """`make demo`: one ordinary program, run three ways, with one result.
 
 1. index_words.py as it is, with the standard library's `threading` and `queue`: threads in one process.
-2. Its two imports swapped, as one producer and four workers on three durable replicas. While it runs, the leading
-   replica is killed with SIGKILL and started again, and so is a worker that holds the lock, with another in its place.
-3. Its two imports swapped and nothing configured: the same processes on the embedded local group.
+2. Its two imports swapped and nothing configured: one producer and four workers as processes, which use all cores.
+3. The same processes on three durable replicas. While they run, the leading replica is killed with SIGKILL and started
+   again, and so is a worker that holds the lock, with another in its place.
 
 Everything happens in a temporary folder, and every process that is started here is ended here.
 """
 
-import argparse
-import difflib
 import hashlib
 import json
 import re
@@ -20,8 +18,8 @@ import sqlite3
 import subprocess
 import sys
 import time
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -32,6 +30,7 @@ SWAPS = {
     "import queue\n": "import dthreading.queue as queue\n",
     "import threading\n": "import dthreading as threading\n",
 }
+DATABASE = "index_words.sqlite"
 LOCK = "index_words.database_lock"  # the automatic name of `database_lock = threading.Lock()`
 WORKERS = 4
 PART_S = 240.0
@@ -49,10 +48,17 @@ class Result(NamedTuple):
         return f"{self.words} words in {self.files} files, sha256 {self.digest[:16]}..."
 
 
+class Run(NamedTuple):
+    """What a run produced, and how long it took from the start of its processes to their exit."""
+
+    result: Result
+    seconds: float
+
+
 def read_result(folder: Path) -> Result:
     """Summarize both tables, with a digest of all their rows in order."""
     digest = hashlib.sha256()
-    with closing(sqlite3.connect(folder / "index_words.sqlite")) as database:
+    with closing(sqlite3.connect(folder / DATABASE)) as database:
         for query in ("SELECT * FROM counts ORDER BY file, initial", "SELECT * FROM words ORDER BY word"):
             for row in database.execute(query):
                 digest.update(repr(row).encode())
@@ -61,33 +67,49 @@ def read_result(folder: Path) -> Result:
     return Result(files, words, digest.hexdigest())
 
 
-def swap_imports(folder: Path) -> Path:
-    """Write a copy of the program with its two imports swapped, and print the difference."""
+def finish(on: Stage, processes: list[Child], began: float) -> Run:
+    """Wait for the processes of a run, and print its result."""
+    for process in processes:
+        process.finish(began + PART_S)
+    seconds = time.monotonic() - began
+    result = read_result(on.folder)
+    say(f"   {result}")
+    return Run(result, seconds)
+
+
+def swap_imports() -> str:
+    """Return the program's text with its two imports swapped, and print the difference."""
     text = PROGRAM.read_text(encoding="utf-8")
-    swapped = text
     for before, after in SWAPS.items():
         assert text.count(before) == 1, f"{PROGRAM} must have the line {before!r} once"
-        swapped = swapped.replace(before, after)
-    for line in difflib.unified_diff(text.splitlines(), swapped.splitlines(), "index_words.py", "swapped", "", "", n=0):
-        if not line.startswith("@@"):
-            say(f"    {line.rstrip()}")
-    copy = folder / PROGRAM.name
-    copy.write_text(swapped, encoding="utf-8")
-    return copy
+        text = text.replace(before, after)
+        say(f"     -{before.rstrip()}")
+        say(f"     +{after.rstrip()}")
+    return text
 
 
-def run_plainly() -> Result:
+def run_with_threads() -> Run:
     """Run the unchanged program, in one process with the standard library's modules."""
-    say("1. The program as it is, with the standard library's threading and queue, in one process.")
-    with stage() as plain:
-        plain.start("plain", str(PROGRAM)).finish(time.monotonic() + PART_S)
-        return read_result(plain.folder)
+    say("1. The program as it is: five threads in one process, with the standard library's threading and queue.")
+    with stage() as on:
+        began = time.monotonic()
+        return finish(on, [on.start("plain", str(PROGRAM))], began)
 
 
-def start_processes(on: Stage, program: Path) -> tuple[Child, list[Child]]:
-    """Start one producer and its workers."""
+def start_processes(on: Stage, text: str) -> tuple[Child, list[Child]]:
+    """Write the program into the stage's folder, and start one producer and its workers."""
+    program = on.folder / PROGRAM.name
+    program.write_text(text, encoding="utf-8")
     workers = [on.start(f"worker {number}", str(program), "work") for number in range(1, WORKERS + 1)]
     return on.start("producer", str(program), "produce"), workers
+
+
+def run_with_nothing_configured(text: str) -> Run:
+    """Run the swapped program on the embedded local group, which its first process starts."""
+    with stage(configured=False) as on:
+        began = time.monotonic()
+        producer, workers = start_processes(on, text)
+        return finish(on, [producer, *workers], began)
 
 
 def handed_out(share: float) -> Callable[[str], bool]:
@@ -142,26 +164,28 @@ class Group:
             time.sleep(0.1)
         raise Failed("no replica is the leader")
 
-    def holder(self) -> str:
-        """Return the label of the session that holds the program's lock, which names its process, or ""."""
-        for known in (self.ask("locks", LOCK) or {}).get("objects", ()):
-            if known["name"] == LOCK and known["holders"]:
-                return str(known["holders"][0]["label"])
-        return ""
-
-    def kill_the_leader(self, deadline: float) -> None:
-        address = self.leader(deadline)
-        dead = self.replicas[address]
-        dead.send(signal.SIGKILL)
-        dead.process.wait()
-        say(f"   Killed the leading replica, {address} (process {dead.pid}), with SIGKILL.")
-        after = self.leader(deadline)
-        while after == address:
+    def holder(self, workers: list[Child], deadline: float) -> Child:
+        """Return the worker that holds the program's lock while another waits for it."""
+        while time.monotonic() < deadline:
+            for known in (self.ask("locks", LOCK) or {}).get("objects", ()):
+                if known["name"] == LOCK and known["holders"] and known["waiters"]:
+                    for worker in workers:
+                        if re.search(rf"\b{worker.pid}\b", known["holders"][0]["label"]):
+                            return worker
             time.sleep(0.1)
-            after = self.leader(deadline)
-        say(f"   {after} leads now. Starting {address} again, on what it has on disk.")
+        raise Failed("no worker was found holding the lock")
+
+    def kill_leader(self, deadline: float) -> str:
+        """Kill the leading replica, and return its address."""
+        address = self.leader(deadline)
+        self.replicas[address].kill()
+        say(f"   Killed the leading replica, {address} (process {self.replicas[address].pid}), with SIGKILL.")
+        return address
+
+    def restart(self, address: str, deadline: float) -> None:
+        """Start a killed replica again, once another leads."""
+        say(f"   {self.leader(deadline)} leads now. Starting {address} again, on what it has on disk.")
         self.replicas[address] = self._start(address)
-        self.replicas[address].wait_for(bool, deadline)
 
 
 def free_ports(count: int) -> list[int]:
@@ -173,86 +197,64 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def kill_the_holder(group: Group, workers: list[Child], deadline: float) -> Child:
-    """Kill a worker while it holds the lock.
+@contextmanager
+def writes_blocked(on: Stage) -> Iterator[None]:
+    """Keep the program from writing to its database.
 
-    All workers are paused first, so that the holder that the group reports still holds the lock when it is killed.
+    The next worker to write waits inside `with database_lock`. So a kill finds it holding the lock, and the program
+    cannot finish before the kill, however fast the machine is.
     """
-    while time.monotonic() < deadline:
-        for worker in workers:
-            worker.send(signal.SIGSTOP)
-        time.sleep(0.05)  # let their requests in flight arrive
-        label = group.holder()
-        held_by = [worker for worker in workers if re.search(rf"\b{worker.pid}\b", label)]
-        if held_by:
-            held_by[0].send(signal.SIGKILL)
-        for worker in workers:
-            worker.send(signal.SIGCONT)
-        if held_by:
-            held_by[0].process.wait()
-            return held_by[0]
-        time.sleep(0.05)
-    raise Failed("no worker was found holding the lock")
+    with closing(sqlite3.connect(on.folder / DATABASE, timeout=PART_S)) as database:
+        database.execute("BEGIN IMMEDIATE")
+        yield
 
 
-def run_on_three_replicas(*, kill: bool) -> Result:
-    """Run the swapped program on three replicas. With `kill`, kill the leader and a worker during the run."""
-    say("2. Two imports swapped, as five processes on three durable replicas.")
+def run_with_kills(text: str) -> Run:
+    """Run the swapped program on three replicas, and kill the leader and a worker during the run."""
     deadline = time.monotonic() + PART_S
     with stage() as on:
-        program = swap_imports(on.folder)
         on.environment["DTHREADING_REDELIVER"] = "1"  # a dead worker's unfinished item is delivered again
         group = Group(on)
         group.wait_until_ready(deadline)
-        say(f"   Three replicas are ready; {group.leader(deadline)} leads.")
-        producer, workers = start_processes(on, program)
-        if kill:
-            producer.wait_for(handed_out(0.2), deadline)
-            group.kill_the_leader(deadline)
-            producer.wait_for(handed_out(0.5), deadline)
-            dead = kill_the_holder(group, workers, deadline)
-            workers.remove(dead)
-            say(f"   Killed {dead.name} (process {dead.pid}) with SIGKILL while it held the lock.")
-            workers.append(on.start("worker 5", str(program), "work"))
-            say("   Started worker 5 in its place. The lock has passed on already.")
-        for process in (producer, *workers):
-            process.finish(deadline)
+        began = time.monotonic()
+        producer, workers = start_processes(on, text)
+        producer.wait_for(handed_out(0.25), deadline)
+        with writes_blocked(on):
+            address = group.kill_leader(deadline)
+        producer.wait_for(handed_out(0.5), deadline)
+        with writes_blocked(on):
+            group.restart(address, deadline)
+            dead = group.holder(workers, deadline)
+            dead.kill()
+        say(f"   Killed {dead.name} (process {dead.pid}) with SIGKILL while it held the lock.")
+        workers.remove(dead)
+        workers.append(on.start("worker 5", str(on.folder / PROGRAM.name), "work"))
+        say("   Started worker 5 in its place.")
+        run = finish(on, [producer, *workers], began)
+        group.wait_until_ready(deadline)
         group.check()
-        return read_result(on.folder)
-
-
-def run_with_nothing_configured() -> Result:
-    """Run the swapped program on the embedded local group, which its first process starts."""
-    say("3. Two imports swapped, the same five processes, and nothing configured: the embedded local group.")
-    deadline = time.monotonic() + PART_S
-    with stage(configured=False) as on:
-        producer, workers = start_processes(on, swap_imports(on.folder))
-        for process in (producer, *workers):
-            process.finish(deadline)
-        return read_result(on.folder)
+        return run
 
 
 def main() -> None:
-    """Run the requested parts, and compare their results with that of the plain run."""
-    parser = argparse.ArgumentParser(description="One ordinary program, run three ways, with one result.")
-    parser.add_argument(
-        "--part", choices=["group", "calm-group", "local"], action="append", help="default: group, local"
-    )
-    parts = parser.parse_args().part or ["group", "local"]
+    """Run the program three ways, and compare the results and the times."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    plain = run_plainly()
-    say(f"   {plain}")
-    for part in parts:
-        result = run_with_nothing_configured() if part == "local" else run_on_three_replicas(kill=part == "group")
-        say(f"   {result}")
-        if result != plain:
-            raise Failed("the results differ")
-        say("   The same as the plain run's.")
+    threads = run_with_threads()
+    say("2. Two imports swapped and nothing configured: five processes.")
+    text = swap_imports()
+    processes = run_with_nothing_configured(text)
+    say("3. The same five processes on three durable replicas, with kills.")
+    killed = run_with_kills(text)
+    if not threads.result == processes.result == killed.result:
+        raise Failed("the results differ")
     say("Equal results.")
-    if "group" in parts:
-        say(
-            "Survived: SIGKILL of the leading replica, and SIGKILL of a worker that held the lock and had taken a file."
-        )
+    say(f"   threads               {threads.seconds:5.1f} s")
+    say(
+        f"   processes             {processes.seconds:5.1f} s   {threads.seconds / processes.seconds:.1f} times as fast"
+    )
+    say(f"   processes with kills  {killed.seconds:5.1f} s")
+    say("Threads share one GIL, while processes use every idle core.")
+    say("Survived: SIGKILL of the leading replica, and SIGKILL of a worker that held the lock and had taken a file.")
 
 
 if __name__ == "__main__":

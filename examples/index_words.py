@@ -1,14 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Index the words of all .py files of this interpreter's standard library, in index_words.sqlite in the current folder.
+"""Index the words of the standard library's largest modules, in index_words.sqlite in the current folder.
 
     python index_words.py            everything in this process: one producer thread, four worker threads
     python index_words.py produce    the producer alone; start four workers beside it
     python index_words.py work       one worker
 
+A word that a file uses only once is counted as the common word that it resembles: "methods" as "method". Comparing the
+words takes most of the time. That is pure Python, which the GIL lets only one thread of a process run at a time.
+
 A worker may be killed at any moment: what it wrote is kept by input file, so doing a file twice changes nothing, and a
 file that it had taken is redone by another worker.
 """
 
+import difflib
 import json
 import queue
 import re
@@ -17,21 +21,30 @@ import sys
 import sysconfig
 import threading
 from collections import Counter
-from collections.abc import Iterable
-from contextlib import closing, suppress
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 LIBRARY = Path(sysconfig.get_path("stdlib"))
-NOT_LIBRARY = {"site-packages", "dist-packages", "__pycache__"}
+FILES = 64
 DATABASE = Path("index_words.sqlite")
-WORD = re.compile(r"[a-z_]\w{2,}", re.ASCII)
-INITIALS = "_abcdefghijklmnopqrstuvwxyz"
+WORD = re.compile(r"[a-z]{4,}")
+COMMON = 5  # how often a file uses a word that is common in it
+SIMILARITY = 0.85
+INITIALS = "abcdefghijklmnopqrstuvwxyz"
 WORKERS = 4
+
+
+@contextmanager
+def transaction() -> Iterator[sqlite3.Connection]:
+    """Open the database, and commit at the end. If another program is writing to it, wait for that."""
+    with closing(sqlite3.connect(DATABASE, timeout=240)) as database, database:
+        yield database
 
 
 def prepare_counting() -> None:
     """Create an empty table for each file's word counts, split by the words' first letter."""
-    with closing(sqlite3.connect(DATABASE)) as database, database:
+    with transaction() as database:
         database.execute("DROP TABLE IF EXISTS counts")
         database.execute("DROP TABLE IF EXISTS words")
         database.execute("CREATE TABLE counts (file, initial, words, PRIMARY KEY (file, initial)) WITHOUT ROWID")
@@ -39,13 +52,13 @@ def prepare_counting() -> None:
 
 def begin_merging() -> None:
     """Start the second phase with an empty table of words. This is the barrier's action."""
-    with closing(sqlite3.connect(DATABASE)) as database, database:
+    with transaction() as database:
         database.execute("DROP TABLE IF EXISTS words")
         database.execute("CREATE TABLE words (word PRIMARY KEY, times, files) WITHOUT ROWID")
     merging.set()
 
 
-tasks = queue.Queue(maxsize=64)
+tasks = queue.Queue(maxsize=8)
 database_lock = threading.Lock()
 open_files = threading.BoundedSemaphore(3)
 between_phases = threading.Barrier(WORKERS + 1, action=begin_merging)
@@ -54,9 +67,20 @@ stop = threading.Event()
 
 
 def library_files() -> list[str]:
-    """Return the .py files of the standard library, without installed packages."""
-    paths = (path.relative_to(LIBRARY) for path in LIBRARY.rglob("*.py"))
-    return sorted(path.as_posix() for path in paths if NOT_LIBRARY.isdisjoint(path.parts))
+    """Return the largest modules of the standard library, largest first."""
+    paths = sorted(LIBRARY.glob("*.py"), key=lambda path: (-path.stat().st_size, path.name))
+    return [path.name for path in paths[:FILES]]
+
+
+def count_words(text: str) -> Counter[str]:
+    """Count the words of a text. One that occurs once is counted as the common word that it resembles, if any."""
+    found = Counter(WORD.findall(text.lower()))
+    common = [word for word, times in found.items() if times >= COMMON]
+    counts: Counter[str] = Counter()
+    for word, times in found.items():
+        similar = difflib.get_close_matches(word, common, 1, SIMILARITY) if times == 1 else []
+        counts[similar[0] if similar else word] += times
+    return counts
 
 
 def count_file(file: str) -> None:
@@ -64,10 +88,10 @@ def count_file(file: str) -> None:
     with open_files:
         text = (LIBRARY / file).read_text(encoding="utf-8", errors="replace")
     by_initial: dict[str, Counter[str]] = {}
-    for word, times in sorted(Counter(WORD.findall(text.lower())).items()):
+    for word, times in sorted(count_words(text).items()):
         by_initial.setdefault(word[0], Counter())[word] = times
     rows = [(file, initial, json.dumps(words)) for initial, words in by_initial.items()]
-    with database_lock, closing(sqlite3.connect(DATABASE)) as database, database:
+    with database_lock, transaction() as database:
         database.executemany("INSERT OR REPLACE INTO counts VALUES (?, ?, ?)", rows)
 
 
@@ -75,7 +99,7 @@ def merge_initial(initial: str) -> None:
     """Add up, over all files, the words that begin with this letter."""
     times: Counter[str] = Counter()
     files: Counter[str] = Counter()
-    with database_lock, closing(sqlite3.connect(DATABASE)) as database, database:
+    with database_lock, transaction() as database:
         for (words,) in database.execute("SELECT words FROM counts WHERE initial = ?", initial):
             counts = json.loads(words)
             times.update(counts)
@@ -89,7 +113,7 @@ def put_all(kind: str, names: Iterable[str]) -> None:
     names = list(names)
     for done, name in enumerate(names):
         tasks.put((kind, name))
-        if done % 100 == 0:
+        if done % 8 == 0:
             print(f"{kind}: {done} of {len(names)} handed out", flush=True)
     tasks.join()
     print(f"{kind}: all {len(names)} done", flush=True)

@@ -90,16 +90,16 @@ class Child:
         if code != 0:
             raise Failed(f"{self.name} exited with code {code}: {self.last_words()}")
 
-    def send(self, number: int) -> None:
-        """Send a signal, if the process is still running."""
-        self.process.send_signal(number)
+    def kill(self) -> None:
+        """Kill the process with SIGKILL, and wait until it is gone."""
+        self.process.kill()
+        self.process.wait()
 
     def end(self) -> None:
         """Terminate the process, whatever state it is in."""
         for number, patience_s in ((signal.SIGTERM, 5.0), (signal.SIGKILL, 5.0)):
             if self.process.poll() is None:
-                self.send(signal.SIGCONT)
-                self.send(number)
+                self.process.send_signal(number)
                 with suppress(subprocess.TimeoutExpired):
                     self.process.wait(patience_s)
         self._reader.join(5)

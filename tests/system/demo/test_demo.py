@@ -20,7 +20,7 @@ DEMO = ROOT / "examples" / "demo.py"
 RUN_S = 500
 
 
-def tell(*parts: str, home: Path) -> subprocess.CompletedProcess[str]:
+def run_demo(home: Path) -> subprocess.CompletedProcess[str]:
     """Run the demo with its temporary folders, and the embedded group's, under `home`."""
     outside = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
     environment = {
@@ -30,9 +30,8 @@ def tell(*parts: str, home: Path) -> subprocess.CompletedProcess[str]:
         "XDG_STATE_HOME": str(home / "state"),
     }
     (home / "folders").mkdir()
-    options = [option for part in parts for option in ("--part", part)]
     return subprocess.run(
-        [sys.executable, str(DEMO), *options],
+        [sys.executable, str(DEMO)],
         env=environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -73,26 +72,26 @@ def home(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.deep
 def test_demo_survives_kills_and_cleans_up(home: Path) -> None:
     """The leader and a lock holder are killed, the results are equal, and no process or folder is left."""
-    done = tell("group", "local", home=home)
+    done = run_demo(home)
     assert done.returncode == 0, done.stdout[-8000:]
     for words in (
         r"Killed the leading replica, 127\.0\.0\.1:\d+ \(process \d+\), with SIGKILL",
         r"Killed worker \d \(process \d+\) with SIGKILL while it held the lock",
         r"Started worker 5 in its place",
+        r"threads +\d+\.\d s\n.*processes +\d+\.\d s .*\n.*processes with kills +\d+\.\d s",
         r"Survived: ",
     ):
         assert re.search(words, done.stdout), done.stdout[-8000:]
-    results = re.findall(r"\d+ words in \d+ files, sha256 \w+", done.stdout)
+    results = re.findall(r"\d+ words in 64 files, sha256 \w+", done.stdout)
     assert len(results) == 3
     assert len(set(results)) == 1
     changed = re.findall(r"  ([-+](?![-+]).*)$", done.stdout, re.MULTILINE)
-    assert changed[:4] == [
+    assert changed == [
         "-import queue",
         "+import dthreading.queue as queue",
         "-import threading",
         "+import dthreading as threading",
     ]
-    assert len(changed) == 8
     assert not processes_in(home / "folders")
     assert not list((home / "folders").iterdir())
 

@@ -17,8 +17,8 @@ from types import ModuleType
 import pytest
 
 PROGRAM = Path(__file__).resolve().parents[3] / "examples" / "index_words.py"
-TEXTS = {"one.py": "alpha beta alpha\n", "two.py": "beta = 'Gamma'\n", "deep/three.py": "_private alpha é\n"}
-TOTALS = {"alpha": (3, 2), "beta": (2, 2), "gamma": (1, 1), "_private": (1, 1)}
+TEXTS = {"one.py": "alpha beta alpha\n", "two.py": "beta = 'Gamma'\n", "three.py": "_private alpha é\n"}
+TOTALS = {"alpha": (3, 2), "beta": (2, 2), "gamma": (1, 1), "private": (1, 1)}
 
 
 @pytest.fixture
@@ -75,6 +75,17 @@ def test_program_counts_words_of_each_file(program: ModuleType) -> None:
         by_file.setdefault(file, Counter()).update(json.loads(words))
     assert by_file["one.py"] == {"alpha": 2, "beta": 1}
     assert set(by_file) == set(TEXTS)
+
+
+def test_only_largest_files_are_indexed(program: ModuleType) -> None:
+    program.FILES = 2
+    assert program.library_files() == ["three.py", "one.py"]
+
+
+def test_single_word_counts_as_similar_common_word(program: ModuleType) -> None:
+    text = "method " * 5 + "methods queue queues"
+    assert program.count_words(text) == {"method": 6, "queue": 1, "queues": 1}
+    assert program.count_words(f"{text} methods")["methods"] == 2
 
 
 def test_repeated_task_is_idempotent(program: ModuleType) -> None:
