@@ -127,6 +127,14 @@ def test_invalid_delay_is_refused(placement, seconds, error):
     assert jobs.unfinished_tasks == 0
 
 
+def test_error_for_delay_names_only_the_bound_that_it_breaks():
+    jobs = queue.Queue(private=True)
+    with pytest.raises(ValueError, match=r"must be a non-negative number, not -0\.5$"):
+        jobs.put(1, delay=-0.5)
+    with pytest.raises(ValueError, match=r"must be at most \d+ seconds, not inf$"):
+        jobs.put(1, delay=math.inf)
+
+
 @pytest.mark.usefixtures("_old_group")
 def test_old_group_refuses_delays():
     jobs, retrying = queue.Queue(name="jobs"), queue.Queue(name="retrying", retry_delay=1)

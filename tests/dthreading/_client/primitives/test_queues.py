@@ -201,13 +201,13 @@ def test_private_attribute_error_suggests_public_api(kind, name):
         getattr(q, name)
 
 
-def test_clearing_internal_deque_suggests_get_nowait():
+def test_clearing_internal_deque_suggests_clear():
     """`with q.mutex: q.queue.clear()`, as people write it."""
     q = queue.Queue()
     q.put("old")
-    with pytest.raises(AttributeError, match=r"To empty the queue, call get_nowait\(\)"), q.mutex:
+    with pytest.raises(AttributeError, match=r"clear\(\) empties it"), q.mutex:
         q.queue.clear()
-    with pytest.raises(AttributeError, match=r"To empty the queue, call get_nowait\(\)"):
+    with pytest.raises(AttributeError, match=r"clear\(\) empties it"):
         q.queue.clear()
 
 

@@ -28,8 +28,23 @@ def test_failed_items_of_queue_that_was_dropped_are_shown_and_retried(command, s
     assert dthreading.queue.PriorityQueue(7, name="jobs", max_deliveries=1).get_nowait() == 3
 
 
+def test_failed_items_are_shown_and_retried_after_max_deliveries_is_removed(command, shop):
+    with shop.client("worker") as worker:
+        jobs = dthreading.queue.Queue(name="jobs", max_deliveries=1)
+        jobs.put_many(["bad", "a"])
+        with pytest.raises(KeyError), jobs.task():
+            raise KeyError
+    shop.lose(worker)
+    jobs = dthreading.queue.Queue(name="jobs", max_deliveries=None)
+    assert jobs.qsize() == 1
+    assert "Failed:\n  'bad'\n" in command("show", "jobs").out
+    assert command("retry", "jobs").out == "moved 1 failed item back to Queue 'jobs' of shop\n"
+    assert jobs.peek(9) == ["a", "bad"]
+
+
 def test_retry_after_shutdown_or_with_negative_limit_is_refused(command, jobs):
     assert "--limit takes a number of items" in command("retry", "jobs", "--limit", -1).err
     jobs.shutdown()
-    assert command("retry", "jobs") == (2, "", "dthreading: Queue 'jobs' of shop was shut down\n")
+    said = "dthreading: Queue 'jobs' of shop was shut down, so its failed items stay in 'jobs.failed'\n"
+    assert command("retry", "jobs") == (2, "", said)
     assert jobs.failed.qsize() == 1

@@ -226,6 +226,11 @@ def test_why_shows_each_open_block_with_its_line(programs: Programs) -> None:
         assert f"worker.py:{next(at for at, line in enumerate(text, 1) if line.endswith(f'in the {mark}'))}" in place
 
 
+def test_why_gives_command_that_shows_failed_items(command, fake_group) -> None:
+    fake_group.objects = [entry("my jobs", "Queue", size=0, unfinished=0, max_deliveries=1, failed=2)]
+    assert "  `dthreading show 'my jobs'` says why items have failed" in command("why", "my jobs").out.splitlines()
+
+
 def test_why_shows_command_of_dthreading_lock_and_no_stack(command, fake_group) -> None:
     fake_group.objects = [entry("deploy", holders=[party(2, label="lock -- sh deploy.sh one:77")])]
     assert command("why", "deploy").out.splitlines()[1:] == ["  it is `dthreading lock`, for the command sh deploy.sh"]
