@@ -28,18 +28,19 @@ def test_failed_items_of_queue_that_was_dropped_are_shown_and_retried(command, s
     assert dthreading.queue.PriorityQueue(7, name="jobs", max_deliveries=1).get_nowait() == 3
 
 
-def test_failed_items_are_shown_and_retried_after_max_deliveries_is_removed(command, shop):
+@pytest.mark.parametrize(("left", "options"), [(["a"], {"max_deliveries": None}), ([], {})], ids=["edited", "dropped"])
+def test_failed_items_are_shown_and_retried_after_max_deliveries_is_removed(command, shop, left, options):
     with shop.client("worker") as worker:
         jobs = dthreading.queue.Queue(name="jobs", max_deliveries=1)
-        jobs.put_many(["bad", "a"])
+        jobs.put_many(["bad", *left])
         with pytest.raises(KeyError), jobs.task():
             raise KeyError
     shop.lose(worker)
-    jobs = dthreading.queue.Queue(name="jobs", max_deliveries=None)
-    assert jobs.qsize() == 1
+    jobs = dthreading.queue.Queue(name="jobs", **options)
+    jobs.put("b")
     assert "Failed:\n  'bad'\n" in command("show", "jobs").out
     assert command("retry", "jobs").out == "moved 1 failed item back to Queue 'jobs' of shop\n"
-    assert jobs.peek(9) == ["a", "bad"]
+    assert jobs.peek(9) == [*left, "b", "bad"]
 
 
 def test_retry_after_shutdown_or_with_negative_limit_is_refused(command, jobs):
