@@ -38,7 +38,7 @@ def _run(arguments: argparse.Namespace) -> int:
         if not origin or entry["lifetime"] != "named":
             raise CommandRefused(f"the queue of the items in {described(entry)} has gone: start a program that uses it")
         entry |= {"name": arguments.name, "kind": origin[0], "arguments": origin[1]}
-    elif "max_deliveries" not in entry:
+    elif "failed" not in entry:
         raise CommandRefused(f"{described(entry)} has no failed items: only a queue with max_deliveries has")
     count = call_queue(entry, "retry_failed", -1 if arguments.limit is None else arguments.limit, policy=CALL_GUARDED)
     if arguments.json:

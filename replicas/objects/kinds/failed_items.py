@@ -161,9 +161,9 @@ class FailingQueue(DelayingQueue):
             self.machine.unpin(failed)  # so that it is dropped too, if nothing else needs it
 
     def summary(self) -> dict[str, Any]:
-        if not self.max_deliveries:
-            return super().summary()
         failed = self.failed_queue()
+        if not self.max_deliveries:  # it may have had a limit before
+            return super().summary() | ({"failed": failed.size} if failed and failed.origin else {})
         return {**super().summary(), "max_deliveries": self.max_deliveries, "failed": failed.size if failed else 0}
 
     def dump_rows(self) -> Iterable[Any]:
