@@ -78,7 +78,7 @@ def _is_failed_of(entry: dict[str, Any], name: str) -> bool:
 
 def failed_of(settings: Settings, server: str, entry: dict[str, Any]) -> dict[str, Any] | None:
     """The queue of the object's failed items, if it has one."""
-    listed = ask_one(settings, server, "locks", entry["name"] + FAILED_SUFFIX) if "max_deliveries" in entry else []
+    listed = ask_one(settings, server, "locks", entry["name"] + FAILED_SUFFIX) if "failed" in entry else []
     add_projects(settings, listed)
     space = entry["namespace"]
     return next((one for one in listed if _is_failed_of(one, entry["name"]) and one["namespace"] == space), None)
@@ -112,7 +112,8 @@ def call_queue(entry: dict[str, Any], operation: str, *about: object, policy: Ca
     except ObjectGone:
         raise CommandRefused(f"{described(entry)} has gone by itself") from None
     except ShutDown:
-        raise CommandRefused(f"{described(entry)} was shut down") from None
+        failed = entry["name"] + FAILED_SUFFIX
+        raise CommandRefused(f"{described(entry)} was shut down, so its failed items stay in {failed!r}") from None
     except (ObjectMismatch, TypeError):  # an older group takes neither this attachment nor this operation
         raise CommandRefused(too_old(operation, version_needed(entry["kind"], (), operation))) from None
     except NotAllowed as error:

@@ -21,7 +21,8 @@ def _as_seconds(seconds: Any, name: str) -> float:
     if not hasattr(seconds, "__float__"):
         raise TypeError(f"{name!r} must be a number of seconds, not {type(seconds).__name__}")
     if not 0 <= seconds <= _SECONDS_MAX:
-        raise ValueError(f"{name!r} must be a non-negative number, at most {_SECONDS_MAX}, not {seconds!r}")
+        bound = f"at most {_SECONDS_MAX} seconds" if seconds > 0 else "a non-negative number"
+        raise ValueError(f"{name!r} must be {bound}, not {seconds!r}")
     return float(seconds)
 
 

@@ -101,7 +101,7 @@ _KEPT_BY_SERVERS = (
     " _get, which call those of the base class"
 )
 
-_TO_EMPTY = " To empty the queue, call get_nowait(), and task_done() if somebody joins it, until that raises Empty"
+_TO_EMPTY = " peek() shows the queue's items, and clear() empties it"
 
 
 class Queue(Taking, standard_types.Queue[T]):

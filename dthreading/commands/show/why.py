@@ -136,7 +136,7 @@ def _backlog_lines(entry: dict[str, Any]) -> Iterator[str]:
         unserved = ", and the queue has no consumers" if is_unserved(entry) else ""
         yield f"  The oldest item has been there {duration_of(entry['oldest'])}{unserved}"
     if entry.get("failed"):
-        yield f"  The failed items were delivered {entry['max_deliveries']} times each: `dthreading show` says why"
+        yield f"  `dthreading show {shlex.quote(entry['name'])}` says why items have failed"
 
 
 def _ended_lines(entry: dict[str, Any]) -> Iterator[str]:
