@@ -156,6 +156,9 @@ _THREAD_CLASSES = {"Thread": _threading.Thread, "Timer": _threading.Timer}
 them may wait for seconds.
 """
 
+_QUEUE_NAMES = frozenset({"Queue", "LifoQueue", "PriorityQueue", "SimpleQueue", "Empty", "Full", "ShutDown"})
+"""Programs look for these here, but they are in `dthreading.queue`, as they are in `queue` and not in `threading`."""
+
 __all__.extend(name for name in _threading.__all__ if name not in __all__)  # noqa: PYI056 - later versions' own
 
 
@@ -187,6 +190,10 @@ class _Module(_types.ModuleType):
             return value
         if name in _moved.FORMER_NAMES:
             return _moved.submodule(name)
+        if name in _QUEUE_NAMES:
+            star_imports = _importlib.import_module(f"{__name__}._system.modules.star_imports")
+            error = star_imports.missing_name_error(_sys._getframe(1))  # noqa: SLF001 - as above
+            raise error(f"module {__name__!r} has no attribute {name!r}: write `from dthreading.queue import {name}`")
         if name.startswith("__") and name != "__excepthook__":
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         try:

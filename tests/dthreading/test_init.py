@@ -44,6 +44,17 @@ def test_star_import():
     assert len(dthreading.__all__) == len(set(dthreading.__all__))
 
 
+@pytest.mark.parametrize("name", ["Queue", "PriorityQueue", "Empty"])
+def test_queue_name_gets_error_that_says_what_to_import(name):
+    advice = f"from dthreading.queue import {name}"
+    with pytest.raises(AttributeError, match=advice):
+        getattr(dthreading, name)
+    with pytest.raises(ImportError, match=advice):
+        exec(f"from dthreading import {name}", {})
+    assert not hasattr(dthreading, name)
+    exec(advice, {})
+
+
 def test_private_and_deprecated_names_come_from_stdlib():
     """Programs use old spellings and private helpers. An unknown name still raises AttributeError."""
     assert dthreading._DummyThread is threading._DummyThread

@@ -41,7 +41,9 @@ NOT_USES = {"name", "all_tasks_done", "mutex", "not_empty", "not_full", "queue"}
 
 def members(cls: type, *, is_async: bool) -> set[str]:
     """Return the public names of the class, and the operators that a row of its kind can use."""
-    operators = OPERATORS & {"__getitem__", "__aiter__", "__aenter__", "__call__"} if is_async else OPERATORS
+    operators = (
+        OPERATORS & {"__getitem__", "__aiter__", "__aenter__", "__call__"} if is_async else OPERATORS - {"__aenter__"}
+    )
     defined = {name for name in operators if any(name in vars(base) for base in cls.__mro__[:-1])}
     public = {name for name in dir(getattr(cls, "__plain__", cls)) if not name.startswith("_") and not name.isupper()}
     return (public | defined) - NOT_USES

@@ -19,6 +19,7 @@ from dthreading._client.containers.sequences import Indexed, SharedSequence, lis
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.locks import RLock
 from dthreading._client.primitives.managed_locks import ValueLock
+from dthreading._client.primitives.threads_only import ThreadsOnly
 from dthreading._client.process.interpreter import Forwarded
 from dthreading.wire.values import Serializer, encode_items
 
@@ -92,7 +93,7 @@ class WithLock(Container):
         return lock
 
 
-class _Synchronized(WithLock):
+class _Synchronized(WithLock, ThreadsOnly):
     """The lock's methods, for threads."""
 
     def get_lock(self) -> RLock:

@@ -14,6 +14,7 @@ from dthreading._client.naming import names
 from dthreading._client.primitives.arguments import as_count, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.decorators import holding
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
+from dthreading._client.primitives.threads_only import ThreadsOnly
 from dthreading._client.primitives.with_statement import Within
 from dthreading._client.process import pending_writes
 from dthreading._client.process.interpreter import Forwarded
@@ -36,7 +37,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Condition(Proxy, standard_types.Condition):
+class Condition(Proxy, ThreadsOnly, standard_types.Condition):
     """`threading.Condition` for all processes that use the group.
 
     wait() is one command to the group: it releases the lock, waits, and returns once the lock is held again.

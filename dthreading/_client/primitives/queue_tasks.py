@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.queue_batches import as_item_count
 from dthreading._client.primitives.queue_items import Timer
+from dthreading._client.primitives.threads_only import ThreadsOnly
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.thread_ids import block_owners, new_token
 from dthreading._client.proxies.holding import fencing
@@ -216,7 +217,7 @@ def _end_quietly(queue: Any, block: Block, is_done: bool, _reference: object = N
         queue._proxy_end_block(block, is_done=is_done, waits=False)
 
 
-class TaskBlock(BaseTaskBlock):
+class TaskBlock(BaseTaskBlock, ThreadsOnly):
     """The result of a thread's `task()` or `tasks()`."""
 
     def __enter__(self) -> Any:

@@ -12,6 +12,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, ParamSpec, TypeVar
 
 from dthreading._client.primitives.decorators import holding
+from dthreading._client.primitives.threads_only import ThreadsOnly
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.local import Local
@@ -30,7 +31,7 @@ INTERRUPTS_MAX: Final = 1000
 """How often a clean-up is retried. Nobody presses Ctrl-C that often in one lease; such interrupts will not stop."""
 
 
-class WithBlock:
+class WithBlock(ThreadsOnly):
     """A context manager: acquired on entry, released on exit."""
 
     __slots__ = ()
@@ -107,7 +108,7 @@ class WithBlock:
             logger.warning("%s was not released properly after an error in its body", self._for_log(), exc_info=True)
 
 
-class Within:
+class Within(ThreadsOnly):
     """The result of `lock.within(seconds)`. It has no state, so it can be reused, also by several threads at once."""
 
     __slots__ = ("_lock", "_seconds")

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`from dthreading import *` does not replace a name such as `typing.List`, which `from threading import *` leaves."""
+"""What `from dthreading import ...` gets, where that differs from reading an attribute of the module."""
 
 import opcode
 from types import FrameType
 from typing import Final
 
-__all__ = ["names_for"]
+__all__ = ["missing_name_error", "names_for"]
 
 _COMMON_NAMES: Final = frozenset(
     {"Array", "Busy", "Dict", "List", "Manager", "Namespace", "Set", "TemporaryName", "Value"}
@@ -17,12 +17,21 @@ _STAR_IMPORT: Final = "IMPORT_STAR", "CALL_INTRINSIC_1"
 
 
 def names_for(reader: FrameType, names: list[str]) -> list[str]:
-    """The `__all__` for that frame. A star import is not given the common names that it has from elsewhere."""
-    if opcode.opname[reader.f_code.co_code[reader.f_lasti]] not in _STAR_IMPORT:
+    """The `__all__` for that frame. A star import does not replace a common name such as `typing.List`."""
+    if _instruction(reader) not in _STAR_IMPORT:
         return names
     bound = reader.f_locals
     taken = {name for name in _COMMON_NAMES if name in bound and not _is_ours(bound[name])}
     return [name for name in names if name not in taken]
+
+
+def missing_name_error(reader: FrameType) -> type[Exception]:
+    """The error whose message reaches that frame: `from ... import` replaces the message of an AttributeError."""
+    return ImportError if _instruction(reader) == "IMPORT_FROM" else AttributeError
+
+
+def _instruction(frame: FrameType) -> str:
+    return opcode.opname[frame.f_code.co_code[frame.f_lasti]]
 
 
 def _is_ours(value: object) -> bool:
