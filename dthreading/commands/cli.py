@@ -33,8 +33,8 @@ from dthreading.errors import GroupUnreachable
 __all__ = ["main", "make_parser"]
 
 EXIT_CODES_HELP: Final = """exit codes:
-  0  status: all is well; all others: answered, or it is so
-  1  status: somebody should look, at what it says; all others: no replica answered, or the answer could not be written
+  0  the command succeeded; for status, the group has no problem
+  1  no replica answered, or the output could not be written; for status, there is a problem
   2  bad arguments, or refused: nothing was changed
 `dthreading lock --help` has those of that command.
 """
@@ -92,26 +92,24 @@ def make_parser() -> argparse.ArgumentParser:
     """The parser of all subcommands."""
     parser = argparse.ArgumentParser(
         prog="dthreading",
-        description="Ask a group of dthreading replicas what they are doing, and change who is in it.",
-        epilog=f"{EXIT_CODES_HELP}\nThe manual came with the package: `dthreading docs` says where it lies.",
+        description="Inspect and manage a group of dthreading replicas.",
+        epilog=f"{EXIT_CODES_HELP}\nThe manual came with the package: `dthreading docs` lists its pages.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--version", action="version", version=f"dthreading {__version__}")
     add_completion(parser)
     connection_options = argparse.ArgumentParser(add_help=False)
-    where = "HOST:PORT,... (default: DTHREADING_SERVERS, else client.toml, else this user's embedded local group)"
+    where = "HOST:PORT,... (default: DTHREADING_SERVERS, else client.toml, else the embedded group)"
     connection_options.add_argument("--servers", metavar="ADDRESSES", help=where)
     connection_options.add_argument(
-        "--secret-file", metavar="FILE", help="default: DTHREADING_SECRET_FILE, else this user's own"
+        "--secret-file", metavar="FILE", help="the group's secret, or a grant (default: DTHREADING_SECRET_FILE)"
     )
-    own = "a certificate of your own (PEM), in place of the secret (default: DTHREADING_TLS_CERT)"
+    own = "a certificate (PEM), in place of the secret (default: DTHREADING_TLS_CERT)"
     connection_options.add_argument("--tls-cert", metavar="FILE", help=own)
-    connection_options.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a file of its own")
-    connection_options.add_argument(
-        "--tls-ca", metavar="FILE", help="the authority whose certificates replicas have to show"
-    )
+    connection_options.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a separate file")
+    connection_options.add_argument("--tls-ca", metavar="FILE", help="the authority for the replicas' certificates")
     common = argparse.ArgumentParser(add_help=False, parents=[connection_options])
-    common.add_argument("--json", action="store_true", help="one JSON document instead of a table")
+    common.add_argument("--json", action="store_true", help="print JSON instead of a table")
     commands = parser.add_subparsers(metavar="COMMAND")
     status.add_parser(commands, common)
     locks.add_parser(commands, common)

@@ -27,7 +27,7 @@ from dthreading.wire.admin.listing import RUNS
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "run a command while holding a lock of the group, as flock does on one machine"
+ABOUT: Final = "run a command while holding a lock"
 
 # As in sysexits.h, and as shells have them.
 UNAVAILABLE: Final = 69
@@ -58,19 +58,19 @@ def add_parser(commands: Any, connection_options: argparse.ArgumentParser) -> No
         "lock", parents=[connection_options], help=ABOUT, description=ABOUT, epilog=HELP,
         usage="%(prog)s [OPTIONS] NAME -- COMMAND [ARGUMENT ...]", formatter_class=argparse.RawDescriptionHelpFormatter,
     )  # fmt: skip
-    locking.add_argument("name", metavar="NAME", help="as in Lock(name=...)")
-    locking.add_argument("command", nargs="*", metavar="COMMAND", help=f"finds the lock's fence in {FENCE_VARIABLE}")
-    locking.add_argument("--namespace", metavar="TEXT", help="default: DTHREADING_NAMESPACE")
-    local = "use the embedded group, whatever servers are configured: the lock holds on this host only"
+    locking.add_argument("name", metavar="NAME", help="the name of the lock")
+    locking.add_argument("command", nargs="*", metavar="COMMAND", help=f"it gets the fence in {FENCE_VARIABLE}")
+    locking.add_argument("--namespace", metavar="TEXT", help="the lock's namespace (default: DTHREADING_NAMESPACE)")
+    local = "use this host's embedded group, even if servers are configured"
     locking.add_argument("--local", action="store_true", help=local)
     waiting = locking.add_mutually_exclusive_group()
-    waiting.add_argument("--wait", type=seconds, metavar="SECONDS", help="wait so long at most (default: for ever)")
+    waiting.add_argument("--wait", type=seconds, metavar="SECONDS", help="wait at most this long (default: for ever)")
     waiting.add_argument("--no-wait", dest="wait", action="store_const", const=0.0, help="the same as --wait 0")
-    locking.add_argument("--shared", type=int, metavar="N", help="up to N commands at once: a Semaphore(N)")
+    locking.add_argument("--shared", type=int, metavar="N", help="use a Semaphore(N), so that N commands run at once")
     losing = locking.add_mutually_exclusive_group()
-    killing = f"if the lock is lost: SIGTERM, and so much later SIGKILL (default {KILL_AFTER_S:g})"
+    killing = f"if the lock is lost: the time from SIGTERM to SIGKILL (default {KILL_AFTER_S:g})"
     losing.add_argument("--kill-after", type=seconds, default=KILL_AFTER_S, metavar="SECONDS", help=killing)
-    losing.add_argument("--keep-running", action="store_true", help="if the lock is lost: say so, and do no more")
+    losing.add_argument("--keep-running", action="store_true", help="if the lock is lost: let the command run on")
     locking.set_defaults(run=_run)
 
 

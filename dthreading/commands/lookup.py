@@ -35,8 +35,8 @@ __all__ = [
 
 def add_name(command: argparse.ArgumentParser, *, optional: bool = False) -> None:
     """Adds the arguments that select one object."""
-    command.add_argument("name", nargs="?" if optional else None, metavar="NAME", help="its name, in full")
-    where = "its namespace or project, as `dthreading locks` shows it: needed where several have an object of that name"
+    command.add_argument("name", nargs="?" if optional else None, metavar="NAME", help="the object's name")
+    where = "the object's namespace or project, if several have an object of that name"
     command.add_argument("--namespace", "--project", metavar="TEXT", help=where)
 
 

@@ -26,7 +26,7 @@ from dthreading.wire.auth.keys import default_secret_path
 
 __all__ = ["add_parser"]
 
-USE: Final = "make these servers the group of this user's programs, also under cron and systemd"
+USE: Final = "save the servers for this user's programs in client.toml"
 CONFIG: Final = "show each setting, where it comes from, and the group and namespace that a file would use"
 
 CREDENTIALS: Final = ("secret", "tls_cert", "tls_key", "tls_ca")
@@ -43,9 +43,9 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     using.add_argument("--system", action="store_true", help=f"for all users: write {client_file.SYSTEM_FILE}")
     using.add_argument("--namespace", metavar="TEXT", help="the scope in which names are shared")
     using.add_argument("--secret-file", dest="secret", metavar="FILE", help="the group's secret, or a grant")
-    using.add_argument("--tls-cert", metavar="FILE", help="a certificate of your own (PEM), in place of the secret")
-    using.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a file of its own")
-    using.add_argument("--tls-ca", metavar="FILE", help="the authority whose certificates replicas have to show")
+    using.add_argument("--tls-cert", metavar="FILE", help="a certificate (PEM), in place of the secret")
+    using.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a separate file")
+    using.add_argument("--tls-ca", metavar="FILE", help="the authority for the replicas' certificates")
     using.set_defaults(run=_use)
     showing = commands.add_parser("config", parents=[common], help=CONFIG, description=CONFIG)
     about = "a Python file or a folder (default: the current folder)"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Man pages and shell completions are generated from the programs' own options.
+"""Man pages, the reference of the command and shell completions are generated from the programs' own options.
 
 `python -m tests.project.test_documents` regenerates the pages.
 """
@@ -11,7 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -21,8 +21,9 @@ from replicas.daemon.settings import option_table
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "docs" / "man"
+REFERENCE = ROOT / "docs" / "commands.md"
 PROGRAMS = {
-    "dthreading": (make_parser, "ask a group of dthreading replicas, and change who is in it"),
+    "dthreading": (make_parser, "inspect and manage a group of dthreading replicas"),
     "dthreading-server": (option_table.parser, "one replica of a dthreading group"),
 }
 
@@ -84,7 +85,62 @@ def page(program: str) -> str:
     return "\n".join(parts) + "\n"
 
 
+def spelling(action: argparse.Action) -> str:
+    """Return an argument as it is typed, as in `--wait SECONDS` or `[NAME]`."""
+    takes = "|".join(action.choices) if action.choices else str(action.metavar)
+    if action.option_strings:
+        return action.option_strings[0] + ("" if action.nargs == 0 else f" {takes}")
+    return {"?": f"[{takes}]", "+": f"{takes}...", "*": f"[{takes}...]", "...": f"{takes}..."}.get(action.nargs, takes)
+
+
+def listed(actions: Iterable[argparse.Action], indent: str = "") -> str:
+    return "".join(f"{indent}- `{spelling(action).strip('[]')}`: {action.help}\n" for action in actions if action.help)
+
+
+def own_arguments(parser: argparse.ArgumentParser, without: Iterable[argparse.Action] = ()) -> list[argparse.Action]:
+    """Return the arguments of a command, except for its subcommands and those that are described like `without`."""
+    described = {argparse.SUPPRESS, *(action.help for action in without)}
+    return [one for one in parser._actions if one.dest != "help" and not command_of(one) and one.help not in described]
+
+
+def subcommands(parser: argparse.ArgumentParser) -> Iterator[tuple[str, str, argparse.ArgumentParser]]:
+    """Yield the name, the description and the parser of each subcommand."""
+    for action in parser._actions:
+        for choice in getattr(action, "_choices_actions", ()):
+            yield choice.dest, choice.help, command_of(action)[choice.dest]
+
+
+def synopsis(name: str, parser: argparse.ArgumentParser) -> str:
+    if parser.usage:
+        return name + parser.usage.removeprefix("%(prog)s")
+    return " ".join([name, *(spelling(action) for action in own_arguments(parser) if not action.option_strings)])
+
+
+def reference() -> str:
+    """Return the manual's page on the `dthreading` command."""
+    parser = make_parser()
+    inner = {name: command for name, _, command in subcommands(parser)}
+    common = own_arguments(inner["status"])
+    of_objects = own_arguments(inner["purge"], common)
+    parts = [
+        "# The `dthreading` command\n",
+        "This page is generated from `dthreading --help`. The commands that ask a group take these options:\n",
+        listed(common),
+        "Those that act on one object also take these:\n",
+        listed(of_objects),
+        "The command exits with one of these codes, except for [`lock`](howto-cron.md#how-the-command-runs):\n",
+        "".join(f"- {code}: {text}\n" for code, text in re.findall(r"^  (\d)  (.*)", parser.epilog, re.MULTILINE)),
+    ]
+    for name, about, command in subcommands(parser):
+        items = listed(own_arguments(command, common + of_objects))
+        for verb, does, leaf in subcommands(command):
+            items += f"- `{synopsis(verb, leaf)}`: {does}\n" + listed(own_arguments(leaf, common), "  ")
+        parts += [f"## {name}\n", f"`dthreading {synopsis(name, command)}`: {about}.\n", items]
+    return "\n".join(filter(None, parts))
+
+
 def rewrite() -> None:
+    REFERENCE.write_text(reference(), encoding="utf-8")
     for program in PROGRAMS:
         (FOLDER / f"{program}.1").write_text(page(program), encoding="utf-8")
 
@@ -94,6 +150,15 @@ def test_man_page_matches_program_options(program: str) -> None:
     assert (FOLDER / f"{program}.1").read_text(encoding="utf-8") == page(program), (
         "see `python -m tests.project.test_documents`"
     )
+
+
+def test_reference_matches_command_options() -> None:
+    assert REFERENCE.read_text(encoding="utf-8") == reference(), "see `python -m tests.project.test_documents`"
+
+
+def test_reference_has_every_command() -> None:
+    (names,) = filter(None, map(command_of, make_parser()._actions))
+    assert re.findall(r"^## (.*)", reference(), re.MULTILINE) == list(names)
 
 
 @pytest.mark.skipif(shutil.which("man") is None, reason="there is no `man` here")

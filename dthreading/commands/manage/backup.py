@@ -23,7 +23,7 @@ from dthreading.wire.admin.backup_format import BackupChecker
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "write the state of the whole group into one file, while it serves"
+ABOUT: Final = "write the state of the running group to a file"
 
 POLL_S: Final = 0.02
 """The interval of polling until the replica has written its snapshot."""
@@ -35,7 +35,7 @@ TIMEOUT_S: Final = 600.0
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     saving = commands.add_parser("backup", parents=[common], help=ABOUT, description=ABOUT)
-    where = "replaced, once the backup is whole; only its owner may read it. A folder gets a new file each time"
+    where = "the file to write or replace, or a folder that gets a new file each time"
     saving.add_argument("file", metavar="FILE", help=where)
     saving.set_defaults(run=_run)
 

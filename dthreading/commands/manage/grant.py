@@ -31,18 +31,18 @@ ID_BYTES = 4
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
-    about = "print a line for a program's secret file that lets it do less than the group's secret"
+    about = "print a credential that allows less than the group's secret"
     granting = commands.add_parser("grant", parents=[common], help=about, description=about)
-    granting.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="default: client")
+    granting.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="its role (default: client)")
     granting.add_argument(
         "--namespace",
         action="append",
         default=[],
         metavar="PATTERN",
-        help='"*" is any text; may be given several times',
+        help='a namespace that it covers, where "*" is any text; may be repeated',
     )
-    granting.add_argument("--until", default="", metavar="DATE", help="its end, in UTC: 2027-01-31 or 2027-01-31T18:00")
-    granting.add_argument("--id", default="", help="what to revoke it by (default: made up)")
+    granting.add_argument("--until", default="", metavar="DATE", help="its expiry in UTC, as in 2027-01-31T18:00")
+    granting.add_argument("--id", default="", metavar="ID", help="the id by which to revoke it (default: a new one)")
     granting.set_defaults(run=_run)
 
 

@@ -40,47 +40,37 @@ NOT_LISTENING: Final = (os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOEN
 
 COLUMNS: Final = ("replica", "address", "role", "state")
 
-HELP: Final = """commands:
-  list                          the members, and the learners, which are still catching up
-  add ADDRESS...                make members of the learners that listen there (dthreading-server --join)
-  remove MEMBER                 go on without it; MEMBER is an id or an address, as list shows them
-  replace MEMBER ADDRESS        let the learner at ADDRESS take the place of MEMBER
-  transfer-leader [MEMBER]      let another member lead, or this one
-"""
-
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
-    about = "the members of the group, and changing them while it serves"
-    members = commands.add_parser(
-        "members", help=about, description=about, epilog=HELP, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    about = "list or change the members of the running group"
+    members = commands.add_parser("members", help=about, description=about)
     verbs = members.add_subparsers(required=True, metavar="list|add|remove|replace|transfer-leader")
-    listing = verbs.add_parser("list", parents=[common])
+    listing = verbs.add_parser("list", parents=[common], help="list the members, and the replicas that are joining")
     listing.set_defaults(run=_run, verb=_list)
-    adding = verbs.add_parser("add", parents=[common])
+    adding = verbs.add_parser("add", parents=[common], help="add the replicas that were started there with --join")
     adding.add_argument("addresses", nargs="+", metavar="ADDRESS")
     adding.set_defaults(run=_run, verb=_add)
-    removing = verbs.add_parser("remove", parents=[common])
+    removing = verbs.add_parser("remove", parents=[common], help="remove a member, given by its id or address")
     removing.add_argument("member", metavar="MEMBER")
     removing.set_defaults(run=_run, verb=_remove)
-    replacing = verbs.add_parser("replace", parents=[common])
+    replacing = verbs.add_parser("replace", parents=[common], help="put the new replica in the member's place")
     replacing.add_argument("member", metavar="MEMBER")
     replacing.add_argument("address", metavar="ADDRESS")
     replacing.set_defaults(run=_run, verb=_replace)
-    transferring = verbs.add_parser("transfer-leader", parents=[common])
+    transferring = verbs.add_parser("transfer-leader", parents=[common], help="make another member the leader")
     transferring.add_argument("member", nargs="?", default="", metavar="MEMBER")
     transferring.set_defaults(run=_run, verb=_transfer)
 
 
 def add_recovery(commands: Any) -> None:
     """Adds `recover-unsafe`, which runs `dthreading-server` on a survivor's machine."""
-    about = "a majority of the members is lost for good: make a new group of what a survivor's data directory holds"
+    about = "make a new group from a surviving replica, when a majority is lost for good"
     recovering = commands.add_parser("recover-unsafe", help=about, description=about)
-    recovering.add_argument("directory", metavar="DIR", help="the survivor's data directory; it stays as it is")
-    recovering.add_argument("new", metavar="NEW", help="the data directory of the new group, empty or not there yet")
+    recovering.add_argument("directory", metavar="DIR", help="the survivor's data directory, which is not changed")
+    recovering.add_argument("new", metavar="NEW", help="an empty or new data directory for the new group")
     recovering.add_argument("--listen", metavar="ADDRESS", required=True, help="where the new replica will listen")
-    recovering.add_argument("--yes", action="store_true", help="do not ask")
+    recovering.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     recovering.set_defaults(run=_recover)
 
 

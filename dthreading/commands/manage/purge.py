@@ -14,7 +14,7 @@ from dthreading.commands.queries import settings_of
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "discard the waiting and delayed items of a queue; its workers go on, and its failed items stay"
+ABOUT: Final = "discard the waiting and delayed items of a queue, but not its failed items"
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:

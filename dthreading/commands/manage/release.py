@@ -15,7 +15,7 @@ from dthreading.commands.queries import best_answer, settings_of
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "take a lock from a program that does not give it back, or with --session all that a program has"
+ABOUT: Final = "take a lock from its holder, or end a program's session"
 
 LOCKS: Final = kinds_of(Family.LOCK)
 """Only locks can be released by force, since a fence identifies the hold. A permit could be given back
@@ -27,9 +27,9 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     releasing = commands.add_parser("release", parents=[common], help=ABOUT, description=ABOUT)
     add_name(releasing, optional=True)
-    ending = "end this session of `dthreading sessions`, as if its lease had run out"
+    ending = "the session to end, as `dthreading sessions` lists it"
     releasing.add_argument("--session", type=int, metavar="ID", help=ending)
-    doing = "do it; without, it is only said what would be taken from whom"
+    doing = "do it, instead of only saying what would be taken"
     releasing.add_argument("--force", action="store_true", help=doing)
     releasing.set_defaults(run=_run)
 

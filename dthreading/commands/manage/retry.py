@@ -16,7 +16,7 @@ from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "move the failed items of a queue back into it, each with all its deliveries again"
+ABOUT: Final = "move the failed items of a queue back into it"
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:

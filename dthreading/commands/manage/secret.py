@@ -19,7 +19,7 @@ __all__ = ["add_parser"]
 def add_parser(commands: Any) -> None:
     """Registers the subcommand."""
     making = commands.add_parser("secret", help="make the file that all replicas and clients of a group share")
-    where = "default: where this user's own is looked for"
+    where = "where to write it (default: this user's secret file)"
     making.add_argument("file", nargs="?", default="", metavar="FILE", help=where)
     making.set_defaults(run=_run)
 

@@ -11,20 +11,20 @@ from typing import Any, Final
 __all__ = ["add_parser"]
 
 VERBS: Final = {
-    "check": "say what the hosts lack, and change nothing",
+    "check": "check the hosts, and change nothing",
     "prepare": "check the hosts and copy the package there, but start nothing",
-    "status": "what runs on each host, and what the group says of itself",
-    "logs": "the last lines of each replica's log",
-    "upgrade": "give the replicas the version that is installed here, one at a time",
-    "replace": "let a new replica take the place of a member",
-    "run": "give a command of dthreading's on one of the hosts, as in `run members list`",
-    "down": "stop all replicas; their data stays",
+    "status": "show what runs on each host, and the group's status",
+    "logs": "print the last lines of each replica's log",
+    "upgrade": "upgrade the replicas to the version that is installed here, one at a time",
+    "replace": "replace a member with a new replica, and set its old data aside",
+    "run": "run a command of dthreading on one of the hosts, as in `run members list`",
+    "down": "stop all replicas, and keep their data",
 }
 
 
 def add_parser(commands: Any) -> None:
     """Registers the subcommand."""
-    about = "set up and start a group on other hosts, over ssh; given again, it changes only what differs"
+    about = "set up and start a group on other hosts over ssh, or bring it in line with the file"
     up = commands.add_parser("up", help=about, description=about, epilog="`dthreading docs ssh` says more.")
     up.add_argument("file", metavar="FILE", help="a TOML file with a table for each host")
     up.set_defaults(run=_run, verb="up", host="", successor="", words=[])
@@ -32,9 +32,9 @@ def add_parser(commands: Any) -> None:
     parsers = {verb: verbs.add_parser(verb, help=text, description=text) for verb, text in VERBS.items()}
     for verb, parser in parsers.items():
         parser.set_defaults(verb=verb)
-    parsers["logs"].add_argument("host", nargs="?", default="", metavar="HOST", help="of this one alone")
-    parsers["replace"].add_argument("host", metavar="HOST", help="the member: its name in the file, or its address")
-    where = "where the new one is to run (default: a spare host, else HOST itself)"
+    parsers["logs"].add_argument("host", nargs="?", default="", metavar="HOST", help="only this host's log")
+    parsers["replace"].add_argument("host", metavar="HOST", help="the member's name in the file, or its address")
+    where = "the new replica's host (default: a spare host, else HOST itself)"
     parsers["replace"].add_argument("successor", nargs="?", default="", metavar="NEW", help=where)
     parsers["run"].add_argument("words", nargs=argparse.REMAINDER, metavar="WORDS", help="the command")
 

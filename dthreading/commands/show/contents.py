@@ -22,7 +22,7 @@ from dthreading.wire.versions import too_old
 
 __all__ = ["add_parser", "ask_contents"]
 
-ABOUT: Final = "the first items of a queue and its failed items, or the entries of a container; no pickle is loaded"
+ABOUT: Final = "show a queue's first items and its failed items, or a container's entries"
 
 WIDTH_MAX: Final = 200
 """Where a value in a list is cut. KEY and --json show all of it."""
@@ -34,7 +34,7 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     showing = commands.add_parser("show", parents=[common], help=ABOUT, description=ABOUT)
     add_name(showing)
-    showing.add_argument("key", nargs="?", metavar="KEY", help="only this key or index: text, or a Python literal")
+    showing.add_argument("key", nargs="?", metavar="KEY", help="only this key or index, as text or a Python literal")
     showing.add_argument("--limit", type=int, default=20, metavar="N", help="the first N (default: 20)")
     showing.set_defaults(run=_run)
 

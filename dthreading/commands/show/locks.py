@@ -22,7 +22,7 @@ _PROJECT_COLUMNS: Final = tuple("project" if column == "namespace" else column f
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
-    listing = commands.add_parser("locks", parents=[common], help="the objects, who holds them and who waits")
+    listing = commands.add_parser("locks", parents=[common], help="list the objects, with their holders and waiters")
     listing.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
     listing.set_defaults(run=_run)
 

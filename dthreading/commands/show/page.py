@@ -15,16 +15,14 @@ from dthreading.commands.queries import ask_one, replicas_with_overview, setting
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "open the page of who holds and who waits in a browser"
+ABOUT: Final = "open the live page in a browser"
 
 
 def add_parser(commands: Any, connection_options: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     opening = commands.add_parser("page", parents=[connection_options], help=ABOUT, description=ABOUT)
-    opening.add_argument(
-        "--print", action="store_true", help="only write its address, with a key that is good for a day"
-    )
-    only = 'a key that shows this namespace alone; "*" is any text; may be given several times'
+    opening.add_argument("--print", action="store_true", help="only print its address, which is valid for a day")
+    only = 'show only this namespace, where "*" is any text; may be repeated'
     opening.add_argument("--namespace", action="append", default=[], metavar="PATTERN", help=only)
     opening.set_defaults(run=_run)
 

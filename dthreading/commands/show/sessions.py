@@ -12,7 +12,7 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "the programs that use the group, what each holds and what it waits for"
+ABOUT: Final = "list the programs, with what each holds and waits for"
 
 COLUMNS: Final = ("session", "program", "namespace", "here", "lease", "holds", "waits for")
 

@@ -22,7 +22,7 @@ STATUS_COLUMNS: Final = (
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
-    replicas = commands.add_parser("status", parents=[common], help="the replicas, one a line")
+    replicas = commands.add_parser("status", parents=[common], help="show the replicas and their problems")
     replicas.set_defaults(run=_run)
 
 

@@ -25,7 +25,7 @@ from dthreading.wire.admin.deadlocks import format_deadlock
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "who holds, who waits and how the group fares, live; arrow keys scroll, and q ends it"
+ABOUT: Final = "show the live page in the terminal; q quits"
 
 POLL_S: Final = 1.0
 

@@ -24,7 +24,7 @@ from dthreading.wire.limits import PLACES_SHOWN
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "who holds an object, since when, at which line of which program, and who waits for it"
+ABOUT: Final = "show an object's holders and waiters, with their source lines"
 
 ASKED_MAX: Final = 10
 """The most threads whose stacks are fetched: the holders and the first in line."""
@@ -34,9 +34,9 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     asking = commands.add_parser("why", parents=[common], help=ABOUT, description=ABOUT)
     add_name(asking)
-    picture = "record who holds and who waits, and write it there, as Perfetto and Chrome's tracing open it"
+    picture = "record the holds and waits in this file, for Perfetto"
     asking.add_argument("--trace", metavar="FILE", help=picture)
-    lasts = f"with --trace: for so long, or until Ctrl-C (default {trace.RECORDED_S:g})"
+    lasts = f"with --trace: how long to record (default {trace.RECORDED_S:g})"
     asking.add_argument("--for", dest="seconds", type=float, metavar="SECONDS", help=lasts)
     asking.set_defaults(run=_run)
 
