@@ -2,6 +2,7 @@
 """Sphinx's configuration. The source folder is the repository, so that links work both in the site and in Markdown."""
 
 import re
+from pathlib import Path
 from typing import Any
 
 import dthreading
@@ -13,7 +14,7 @@ root_doc = "docs/index"
 include_patterns = ["*.md", "docs/*.md", "docs/*.rst", "benchmarks/peers/README.md"]
 exclude_patterns = ["README.md", ".*", "build", "dist", "tests"]
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_copybutton"]
 myst_heading_anchors = 4
 default_role = "literal"  # docstrings quote code with single backticks
 napoleon_numpy_docstring = False
@@ -29,6 +30,19 @@ html_theme = "furo"
 html_title = f"dthreading {release}"
 html_show_copyright = False
 html_copy_source = False
+html_static_path = ["site.css"]
+html_css_files = ["site.css"]
+copybutton_prompt_text = r"(\w+(, \w+)*)?\$ "  # copies only the commands, without their prompts and output
+copybutton_prompt_is_regexp = True
+
+_NOT_SEARCHED = {"ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "benchmarks/peers/README"}
+"""These pages mention nearly every term, and would crowd out the manual's own."""
+
+_FRONT_PAGE = f"""<!DOCTYPE html>
+<title>{html_title}</title>
+<meta http-equiv="refresh" content="0; url={root_doc}.html">
+<a href="{root_doc}.html">The manual of dthreading</a>
+"""
 
 
 def _hide_misplaced(*arguments: Any) -> tuple[str | None, str | None]:
@@ -43,7 +57,20 @@ def _keep_first_line(_app: Any, what: str, _name: str, _member: Any, _options: A
         lines[0] = f": {lines[0]}"
 
 
+def _limit_search(_app: Any, environment: Any) -> None:
+    for page in _NOT_SEARCHED:
+        environment.metadata[page]["no-search"] = True
+
+
+def _write_front_page(app: Any, error: Exception | None) -> None:
+    """Leads from the root of the site to the manual's first page."""
+    if error is None:
+        Path(app.outdir, "index.html").write_text(_FRONT_PAGE, encoding="utf-8")
+
+
 def setup(app: Any) -> None:
     """Called by Sphinx."""
     app.connect("autodoc-process-signature", _hide_misplaced)
     app.connect("autodoc-process-docstring", _keep_first_line, priority=400)  # before napoleon
+    app.connect("env-updated", _limit_search)
+    app.connect("build-finished", _write_front_page)
