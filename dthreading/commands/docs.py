@@ -20,7 +20,9 @@ FORMER_NAMES: Final = {
     "mistakes": "troubleshooting",
     "naming": "dns",
     "page": "live-page",
+    "platforms": "install",
     "production": "systemd",
+    "shell": "howto-cron",
     "swap": "primitives",
 }
 """The names that these pages had in earlier releases, which still work."""
@@ -30,8 +32,8 @@ def add_parser(commands: Any) -> None:
     """Registers the subcommand."""
     about = "list the manual's pages, or print one"
     reading = commands.add_parser("docs", help=about, description=about)
-    reading.add_argument("page", nargs="?", default="", metavar="PAGE", help="print this one, as in `docs errors`")
-    reading.add_argument("--json", action="store_true", help="one JSON document instead of a table")
+    reading.add_argument("page", nargs="?", default="", metavar="PAGE", help="the page to print, as in `docs errors`")
+    reading.add_argument("--json", action="store_true", help="print JSON instead of a table")
     reading.set_defaults(run=_run)
 
 

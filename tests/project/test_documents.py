@@ -173,7 +173,7 @@ def test_reference_lists_client_settings() -> None:
     expected += [("", name) for name in (config.NAMING_VARIABLE, config.REDELIVER_VARIABLE, config.KEEP_VARIABLE)]
     found = rows("reference.md", "Settings of the client")
     assert [row[:2] for row in found] == [[code(name), code(variable)] for name, variable in expected]
-    defaults = {row[0]: row[3] for row in found}
+    defaults = {row[0]: row[2] for row in found}
     assert (float(defaults["`lease`"]), float(defaults["`patience`"])) == (config.LEASE_S, config.PATIENCE_S)
 
 
@@ -222,8 +222,14 @@ def limit_row(name: str, value: int, docstring: str) -> list[str]:
     return [code(name), f"{value:,}", " ".join(docstring.split()).partition(". ")[0].rstrip(".")]
 
 
+INTERNAL_LIMITS = re.compile(
+    r"FRAME|^(NESTING|ELEMENTS|INT_BYTES|LABEL|OP|ARGUMENTS|ITEM|PART|DELAY|ATTACHMENTS|PROBED|PLACES?)_"
+)
+"""The limits of the protocol, which a program does not meet."""
+
+
 def named_numbers(path: Path) -> list[list[str]]:
-    """Return a module's constants, each with the first sentence of its docstring."""
+    """Return the limits that a program can reach, each with the first sentence of its docstring."""
     body = ast.parse(path.read_text(encoding="utf-8")).body
     found = []
     for node, after in zip(body, [*body[1:], None], strict=True):
@@ -231,7 +237,7 @@ def named_numbers(path: Path) -> list[list[str]]:
             assert isinstance(after, ast.Expr), f"{node.target.id} has no reason below it"
             assert isinstance(after.value, ast.Constant)
             found.append(limit_row(node.target.id, getattr(limits, node.target.id), after.value.value))
-    return found
+    return [row for row in found if not INTERNAL_LIMITS.search(row[0].strip("`"))]
 
 
 def share_rows() -> list[list[str]]:

@@ -24,6 +24,7 @@ def test_tutorial_runs_from_start_to_end(reader: Reader) -> None:
     def roles() -> list[str]:
         return column(reader.run("dthreading status 2>/dev/null", check=False), "ROLE")
 
+    reader.run(reader.take_command("until dthreading status").line)
     status = reader.take_command("dthreading status")
     until(lambda: sorted(roles()) == sorted(column(status.output, "ROLE")))
     assert reader.run(status.line, check=False).splitlines()[0].split() == status.output.splitlines()[0].split()

@@ -14,7 +14,7 @@ from dthreading import DThreadingError
 
 def parser() -> argparse.ArgumentParser:
     """Returns the parser for the commands and their options."""
-    whole = argparse.ArgumentParser(prog="concoord", epilog="The manual: `dthreading docs migrating`.")
+    whole = argparse.ArgumentParser(prog="concoord", epilog="The manual: `dthreading docs concoord`.")
     commands = whole.add_subparsers(required=True, metavar="COMMAND")
 
     add = (command := commands.add_parser("replica", help="start a replica")).add_argument

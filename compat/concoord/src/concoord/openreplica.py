@@ -28,7 +28,7 @@ Table = dict[str, Any]
 
 def parser() -> argparse.ArgumentParser:
     """Returns the parser for the commands and their options."""
-    whole = argparse.ArgumentParser(prog="openreplica", epilog="The manual: `dthreading docs ssh`.")
+    whole = argparse.ArgumentParser(prog="openreplica", epilog="The manual: `dthreading docs concoord`.")
     commands = whole.add_subparsers(required=True, metavar="COMMAND")
     for name, run, word, about in (
         ("config", _print_config, "", "print the configuration, and the files of the groups"),
