@@ -11,7 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -97,10 +97,10 @@ def listed(actions: Iterable[argparse.Action], indent: str = "") -> str:
     return "".join(f"{indent}- `{spelling(action).strip('[]')}`: {action.help}\n" for action in actions if action.help)
 
 
-def own_arguments(parser: argparse.ArgumentParser, without: Iterable[argparse.Action] = ()) -> list[argparse.Action]:
-    """Return the arguments of a command, except for its subcommands and those that are described like `without`."""
-    described = {argparse.SUPPRESS, *(action.help for action in without)}
-    return [one for one in parser._actions if one.dest != "help" and not command_of(one) and one.help not in described]
+def own_arguments(parser: argparse.ArgumentParser, without: Container[argparse.Action] = ()) -> list[argparse.Action]:
+    """Return the arguments of a command, except for its subcommands and `without`."""
+    shown = [action for action in parser._actions if action.dest != "help" and action.help != argparse.SUPPRESS]
+    return [action for action in shown if not command_of(action) and action not in without]
 
 
 def subcommands(parser: argparse.ArgumentParser) -> Iterator[tuple[str, str, argparse.ArgumentParser]]:
@@ -122,6 +122,7 @@ def reference() -> str:
     inner = {name: command for name, _, command in subcommands(parser)}
     common = own_arguments(inner["status"])
     of_objects = own_arguments(inner["purge"], common)
+    explained = {action.help for action in of_objects}
     parts = [
         "# The `dthreading` command\n",
         "This page is generated from `dthreading --help`. The commands that ask a group take these options:\n",
@@ -132,7 +133,7 @@ def reference() -> str:
         "".join(f"- {code}: {text}\n" for code, text in re.findall(r"^  (\d)  (.*)", parser.epilog, re.MULTILINE)),
     ]
     for name, about, command in subcommands(parser):
-        items = listed(own_arguments(command, common + of_objects))
+        items = listed(one for one in own_arguments(command, common) if one.help not in explained)
         for verb, does, leaf in subcommands(command):
             items += f"- `{synopsis(verb, leaf)}`: {does}\n" + listed(own_arguments(leaf, common), "  ")
         parts += [f"## {name}\n", f"`dthreading {synopsis(name, command)}`: {about}.\n", items]

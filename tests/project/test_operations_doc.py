@@ -121,7 +121,7 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 @pytest.fixture
 def three(terminal: Terminal) -> Terminal:
     """Start the page's group of three, by running its first command for each replica."""
-    ((first, _),) = typed("Running replicas")
+    ((first, _),) = typed("Running replicas in production")
     for number in (1, 2, 3):
         mine = first.replace("--listen 127.0.0.1:7450", f"--listen 127.0.0.1:{7449 + number}")
         terminal.type(mine.replace("/dthreading/1", f"/dthreading/{number}") + " &")
