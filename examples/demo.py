@@ -9,7 +9,9 @@
 Everything happens in a temporary folder, and every process that is started here is ended here.
 """
 
+import compileall
 import hashlib
+import importlib.resources
 import json
 import re
 import signal
@@ -86,6 +88,12 @@ def swap_imports() -> str:
         say(f"     -{before.rstrip()}")
         say(f"     +{after.rstrip()}")
     return text
+
+
+def compile_packages() -> None:
+    """Compile dthreading once, as pip does when it installs it. In a fresh clone, each process would do that itself."""
+    for package in ("dthreading", "replicas"):
+        compileall.compile_dir(str(importlib.resources.files(package)), quiet=2)
 
 
 def run_with_threads() -> Run:
@@ -242,6 +250,7 @@ def main() -> None:
     threads = run_with_threads()
     say("2. Two imports swapped and nothing configured: five processes.")
     text = swap_imports()
+    compile_packages()
     processes = run_with_nothing_configured(text)
     say("3. The same five processes on three durable replicas, with kills.")
     killed = run_with_kills(text)

@@ -26,7 +26,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 LIBRARY = Path(sysconfig.get_path("stdlib"))
-FILES = 64
+FILES = 48
 DATABASE = Path("index_words.sqlite")
 WORD = re.compile(r"[a-z]{4,}")
 COMMON = 5  # how often a file uses a word that is common in it
@@ -147,7 +147,7 @@ def work() -> None:
     done: Counter[str] = Counter()
     while not stop.is_set():
         try:
-            kind, name = tasks.get(timeout=0.5)
+            kind, name = tasks.get(timeout=0.1)
         except queue.Empty:
             continue
         if kind == "count":

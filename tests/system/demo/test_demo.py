@@ -82,7 +82,7 @@ def test_demo_survives_kills_and_cleans_up(home: Path) -> None:
         r"Survived: ",
     ):
         assert re.search(words, done.stdout), done.stdout[-8000:]
-    results = re.findall(r"\d+ words in 64 files, sha256 \w+", done.stdout)
+    results = re.findall(r"\d+ words in 48 files, sha256 \w+", done.stdout)
     assert len(results) == 3
     assert len(set(results)) == 1
     changed = re.findall(r"  ([-+](?![-+]).*)$", done.stdout, re.MULTILINE)
