@@ -5,6 +5,7 @@ VENV   := .venv
 PYTHON := $(VENV)/bin/python
 PIP    := $(PYTHON) -m pip install --quiet --disable-pip-version-check
 READY  := $(VENV)/.ready
+PINNED := --constraint constraints.txt
 # Other interpreters that CPython's own suites run on, if they are installed. "t" is the build without the GIL.
 OTHERS := 3.11 3.12 3.13 3.14 3.14t 3.15
 # Our tests of code that depends on the interpreter. They run on each of those.
@@ -39,11 +40,13 @@ MINUTES := 5
 SEEDS   := 200
 # How many crash states `make crashes` opens.
 STATES := 1000000
+# The tests that `make coverage` runs.
+TESTS := tests/dthreading tests/replicas
 
 # The plugin prints a line of progress every few seconds.
 PYTEST := $(PYTHON) -m pytest -p tests.progress
 
-.PHONY: demo test test-deep check format lint types unit deep docs sim nemesis mutants crashes compat compat-running bench clean help
+.PHONY: demo test test-deep check format lint types unit deep docs coverage sim nemesis mutants crashes compat compat-running bench clean help
 
 help:
 	@echo "make demo       run one program with threads, on three replicas while processes are killed, and unconfigured"
@@ -51,7 +54,8 @@ help:
 	@echo "make test-deep  run all other tests: situations, simulations, mutants, crashes, CPython's suites, other interpreters"
 	@echo "make check      check format, lint, types and import rules"
 	@echo "make docs       build the manual as a site in build/site"
-	@echo "make sim        run simulations on all cores: make sim MINUTES=60"
+	@echo "make coverage   measure what the tests of the source folders cover: make coverage TESTS=tests/replicas/paxos"
+	@echo "make sim        run simulations from a new seed on all cores: make sim MINUTES=60"
 	@echo "make nemesis    kill, pause and disconnect real processes, MINUTES for each fault and group size"
 	@echo "make mutants    count the simulations that it takes to catch each mutant: make mutants SEEDS=200"
 	@echo "make crashes    open the states that a power cut can leave on a disk: make crashes STATES=1000000"
@@ -71,9 +75,9 @@ $(VENV)/.product: pyproject.toml | $(PYTHON)
 	@$(PIP) --editable .
 	@touch $@
 
-$(VENV)/.with-%: pyproject.toml | $(PYTHON)
+$(VENV)/.with-%: pyproject.toml constraints.txt | $(PYTHON)
 	@echo "Installing dthreading with its '$*' extra ..."
-	@$(PIP) --editable '.[$*]'
+	@$(PIP) $(PINNED) --editable '.[$*]'
 	@touch $@
 
 $(READY): $(VENV)/.with-test $(VENV)/.with-dev tests/dthreading/testing/plugin/plugins.txt
@@ -96,7 +100,7 @@ check: format lint types
 # A warning is an error, and a broken link is a warning.
 docs: $(VENV)/.with-docs
 	$(PYTHON) -m sphinx --quiet --fail-on-warning --keep-going --conf-dir docs . build/site
-	@echo "The manual is in build/site/docs/index.html"
+	@echo "The manual is in build/site/index.html"
 
 format: $(READY)
 	$(PYTHON) -m ruff format --check .
@@ -112,6 +116,14 @@ unit: $(READY)
 
 deep: $(READY)
 	$(PYTEST) -n $(TESTERS) -m deep tests
+
+# The report is also written after a test has failed, since measuring slows programs and adds to their imports.
+coverage: $(READY) $(VENV)/.with-coverage
+	$(PYTHON) -m coverage erase
+	-$(PYTHON) -m coverage run -m pytest -p tests.progress -n $(TESTERS) -m "not deep" $(TESTS)
+	$(PYTHON) -m coverage combine --quiet
+	$(PYTHON) -m coverage report
+	$(PYTHON) -m coverage html
 
 sim: $(READY)
 	$(PYTHON) -m tests.faults.sim --minutes $(MINUTES) --jobs $(JOBS)
@@ -146,9 +158,9 @@ compat-on-%: $(READY)
 	    echo "compat: CPython $* is not on this machine, so it was not tried"; \
 	fi
 
-.venv-%/.ready: pyproject.toml
+.venv-%/.ready: pyproject.toml constraints.txt
 	[ -x .venv-$*/bin/python ] || $(FOUND) -m venv .venv-$*
-	.venv-$*/bin/python -m pip install --quiet --disable-pip-version-check --editable . ipython pytest pytest-timeout
+	.venv-$*/bin/python -m pip install --quiet --disable-pip-version-check $(PINNED) --editable . ipython pytest pytest-timeout
 	@touch $@
 
 bench: $(READY)
