@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+# The targets that .ci/run makes one after another, as separate jobs, and the client's tests on macOS and Windows.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  test:
+    name: make test (${{ matrix.python }})
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test
+
+  check:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [check, docs]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make ${{ matrix.target }}
+
+  deep:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [unit, deep]
+    # .ci/run installs Debian's packages as root, and tests make network namespaces and leave orphans to be reaped.
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the tests take the earlier releases from the history
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run ${{ matrix.target }}
+
+  compat:
+    name: make compat
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          # The last comes first in PATH, so .venv is made of it.
+          python-version: |
+            3.15
+            3.14t
+            3.14
+            3.13
+            3.12
+            3.11
+      - run: make compat
+
+  # Replicas need Linux, and the Makefile and the `test` extra need Unix.
+  client:
+    name: client (${{ matrix.system }})
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: python -m pip install --constraint constraints.txt --editable '.[server]' hypothesis pytest pytest-timeout
+      - run: python -m pytest -m "not deep" @.ci/client-tests.txt
+      # The fake replica of these tests waits with poll(), which Windows lacks.
+      - if: ${{ !cancelled() && runner.os == 'macOS' }}
+        run: python -m pytest -m "not deep" @.ci/client-tests-unix.txt

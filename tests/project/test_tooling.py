@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The files for other tools agree with the project: constraints, workflow, pre-commit hooks and Dockerfile."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from pathlib import Path
+
+import pytest
+import yaml
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def read(name: str) -> str:
+    return (ROOT / name).read_text(encoding="utf-8")
+
+
+PYPROJECT = tomllib.loads(read("pyproject.toml"))
+EXTRAS = PYPROJECT["project"]["optional-dependencies"]
+TARGETS = set(re.findall(r"^([\w-]+):", read("Makefile"), re.MULTILINE))
+
+
+def test_constraints_pin_every_requirement_within_its_range() -> None:
+    pins = re.findall(r"^([\w.-]+)==([\w.]+)", read("constraints.txt"), re.MULTILINE)
+    versions = {canonicalize_name(name): version for name, version in pins}
+    for lines in (PYPROJECT["project"]["dependencies"], *EXTRAS.values()):
+        for requirement in map(Requirement, lines):
+            assert versions[canonicalize_name(requirement.name)] in requirement.specifier, requirement
+
+
+def test_workflow_makes_the_same_targets_as_ci_script() -> None:
+    made = set()
+    for job in yaml.safe_load(read(".github/workflows/ci.yml"))["jobs"].values():
+        for step in job["steps"]:
+            program, _, target = step.get("run", "").partition(" ")
+            if program in {"make", ".ci/run"}:
+                made.update(job["strategy"]["matrix"]["target"] if target == "${{ matrix.target }}" else [target])
+    recipe = read("Makefile").partition("\ntest-deep:")[2].partition("\n\n")[0]
+    assert made == {"test", *TARGETS.intersection(recipe.split())}
+
+
+@pytest.mark.parametrize("name", [".ci/client-tests.txt", ".ci/client-tests-unix.txt"])
+def test_listed_client_tests_exist(name: str) -> None:
+    assert name in read(".github/workflows/ci.yml")
+    assert [line for line in read(name).splitlines() if not (ROOT / line).is_file()] == []
+
+
+def test_pre_commit_hooks_make_existing_targets() -> None:
+    (repository,) = yaml.safe_load(read(".pre-commit-config.yaml"))["repos"]
+    assert {hook["entry"] for hook in repository["hooks"]} <= {f"make {target}" for target in TARGETS}
+
+
+def test_docker_context_has_all_files_of_wheel() -> None:
+    wheel = PYPROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]
+    patterns = re.findall(r"^!(.*)", read(".dockerignore"), re.MULTILINE)
+    sent = {path.name for pattern in patterns for path in ROOT.glob(pattern)}
+    assert {Path(name).parts[0] for name in (*wheel["only-include"], *wheel["shared-data"])} <= sent
+
+
+@pytest.mark.parametrize("manifest", ["deploy/statefulset.yaml", "deploy/deployment.yaml"])
+def test_image_has_user_and_extras_of_manifest(manifest: str) -> None:
+    (user,) = re.findall(r"runAsUser: (\d+), runAsGroup: (\d+)", read(manifest))
+    assert f"\nUSER {':'.join(user)}\n" in read("Dockerfile")
+    (extras,) = re.findall(r"^ARG EXTRAS=(.*)", read("Dockerfile"), re.MULTILINE)
+    assert {"server", "metrics", "postgres"} <= set(extras.split(",")) <= set(EXTRAS)
