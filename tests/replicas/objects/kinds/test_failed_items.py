@@ -133,3 +133,18 @@ def test_name_of_failed_items_is_refused_to_the_second_object(other: tuple[Any, 
     _, second = [client.attach(*one) for one in (reversed(objects) if is_queue_first else objects)]
     with pytest.raises(ObjectMismatch, match=f"both this {other[0]} and the failed items of 'q'"):
         second.clear()
+
+
+def test_client_of_previous_release_does_not_wait_for_its_own_block_after_shutdown() -> None:
+    """It sends a plain `get` from inside the block. Another client of that release still waits for the block."""
+    bench = bench_of(5)
+    worker, other = (bench.open().attach("Queue", "q", 0, False) for _ in range(2))
+    put(worker, "a")
+    worker.get_many(False, THREAD, 1, BLOCK)
+    nested, waiting = worker.parked("get", True, THREAD), other.parked("get", True)
+    other.shutdown(False)
+    with pytest.raises(ShutDown):
+        nested.outcome()
+    with pytest.raises(ShutDown):
+        worker.get(True, THREAD)
+    assert waiting.waits
