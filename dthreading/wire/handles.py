@@ -8,7 +8,7 @@ count from the moment of an upgrade.
 
 from typing import Final
 
-__all__ = ["EDITS", "FLAGS_SINCE", "TEMPORARY", "flags_of", "left_out", "next_handle"]
+__all__ = ["EDITS", "FLAGS_SINCE", "TEMPORARY", "flags_of", "has_flags", "left_out", "next_handle"]
 
 FLAGS_SINCE: Final = 5
 
@@ -34,6 +34,11 @@ def next_handle(previous: int, flags: int) -> int:
     return (max(previous, _FIRST) // _STEP + 1) * _STEP + flags
 
 
+def has_flags(handle: int) -> bool:
+    """Whether that handle, or an earlier one of its session, was given flags."""
+    return handle >= _FIRST
+
+
 def flags_of(handle: int) -> int:
     """The flags of a handle."""
-    return handle % _STEP if handle >= _FIRST else 0
+    return handle % _STEP if has_flags(handle) else 0

@@ -146,6 +146,9 @@ class Services(Protocol):
     def unpin(self, other: Replicated) -> None:
         """Takes one `pin` back."""
 
+    def is_legacy(self, session: int) -> bool:
+        """Whether its client may be of 0.3.0 or earlier, since it has sent neither a note nor a handle with flags."""
+
     def attached(self, session: int, handle: int) -> Replicated:
         """The object of `handle` in `session`; raises Refused if there is none."""
 

@@ -124,6 +124,10 @@ class Deliveries:
     def __contains__(self, session: int) -> bool:
         return session in self.takers
 
+    def has_block(self, session: int) -> bool:
+        """Whether a `with task()` block of that session is open."""
+        return session in self.takers and any(one.is_block for one in self.takers[session].items.values())
+
     def keeps(self, delivery: Delivery) -> bool:
         """Whether its entries are stored until their tasks end."""
         return self.mode == KEEP or delivery.is_block

@@ -102,7 +102,7 @@ class Queue(FailingQueue, Resizable):
         """`get_many` for a caller who is inside a block of this queue. After a shutdown it does not wait for blocks to
         end, since its own cannot.
         """
-        if self._is_drained(in_block=True):
+        if self._is_drained(call.session, in_block=True):
             raise Refused("shutdown")
         return self.get_many(call, blocking, thread, most, block)
 

@@ -65,19 +65,22 @@ class DeliveringQueue(QueueContents):
             most, _ = waiter.payload or (1, 0)
             self._answer_getter(waiter, self._pop(self.store or self.postponed, min(most, share)))
 
-    def _is_drained(self, *, in_block: bool = False) -> bool:
+    def _is_drained(self, session: int, *, in_block: bool = False) -> bool:
         """Whether it is shut down, and has no item for a getter, now or later. The items of blocks may come back, but
-        a getter who is `in_block` itself cannot wait for that.
+        a getter who is `in_block` itself cannot wait for that. A client of 0.3.0 does not say so, and counts as
+        inside a block while its session has one.
         """
         if not self.is_shutdown or self.occupied:
             return False
         waits_for_blocks = not (in_block or self.discards) and self.machine.limits.machine_version >= FAILURES_SINCE
-        return not (waits_for_blocks and self.deliveries.in_blocks)
+        if not (waits_for_blocks and self.deliveries.in_blocks):
+            return True
+        return self.deliveries.has_block(session) and self.machine.is_legacy(session)
 
     def _turn_getters_away(self) -> None:
         """Ends the waits of the getters for whom the queue is drained."""
         for waiter in tuple(self.getters) if self.is_shutdown and not self.occupied else ():
-            if self._is_drained(in_block=waiter.operation.name == "get_in_block"):
+            if self._is_drained(waiter.session, in_block=waiter.operation.name == "get_in_block"):
                 waiter.leave()
                 waiter.refuse(Refused("shutdown"))
 

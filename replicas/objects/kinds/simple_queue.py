@@ -104,7 +104,7 @@ class SimpleQueue(DeliveringQueue):
             answer = self._deliver(call.session, call.call_slot, thread, wanted, entries)
             self._admit_putters()
             return answer
-        if self._is_drained():
+        if self._is_drained(call.session):
             raise Refused("shutdown")
         if not blocking:
             raise Refused("empty")

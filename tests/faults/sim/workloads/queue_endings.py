@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dthreading._client.session import calls
+from dthreading.wire.handles import EDITS
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.workloads.base import Scene, Workload, repeat_until_done, target
@@ -31,7 +32,9 @@ class EndingJobs(Workload):
 
     def _queue(self) -> calls.Target:
         kind = ("Queue", "LifoQueue", "PriorityQueue")[self._round % 3]
-        return target(kind, f"round {self._round} of {self.name}", CAPACITY, False, MAX_DELIVERIES)
+        queue = target(kind, f"round {self._round} of {self.name}", CAPACITY, False, MAX_DELIVERIES)
+        queue.flags = EDITS  # as a named queue's proxy has them
+        return queue
 
     def _producer(self, rng: random.Random) -> Thread:
         number = self.scene.thread_number()

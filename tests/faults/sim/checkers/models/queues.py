@@ -164,6 +164,9 @@ class SimpleQueue(Model):
     def _has_ended_for(self, getter: Caller) -> bool:
         """Return whether no item can reach that getter any more."""
         waits_for_blocks = self.reference.machine_version >= 5 and getter.operation != "get_in_block"
+        if any(handed.block and handed.session == getter.session for handed in self.handed):
+            has_flags = self.reference.sessions[getter.session].handle_top >= 1 << 40
+            waits_for_blocks &= has_flags or getter.session in self.reference.lifetimes.process  # else it is of 0.3.0
         may_return = waits_for_blocks and self._in_blocks() and not self.dropped
         return self.over and not self._occupied() and not may_return
 
