@@ -165,6 +165,8 @@ class LocalClient(BaseClient):
             for notify in on_session_lost:
                 notify(former)
 
+    tell, launch, call_in_turn = send_one_way, start_call, call_ordered  # their names in 0.3.0
+
     # --- the steps of a call that depend on the group ---
 
     def _submit(self, call: PendingCall) -> None:

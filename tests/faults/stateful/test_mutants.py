@@ -130,7 +130,7 @@ def pop_largest(self: Sorted) -> Any:
     return self._remove(-1, len(self._unpack(-1)) - 1)
 
 
-def enter_quietly(self: SimpleQueue, priority: Any, item: bytes, putter: int) -> None:
+def enter_quietly(self: SimpleQueue, priority: Any, item: bytes, putter: int, delay_us: int = 0) -> None:
     """Store an item without waking a getter."""
     self.serial += 1
     self.store.append((priority, self.serial, item, putter))

@@ -48,7 +48,8 @@ def thing(name: str, value: Any) -> Iterator[Said]:
             if of_ours and (part in SPECIAL or not part.startswith("_")):
                 yield from thing(f"{name}.{part}", getattr(value, part))
     elif callable(value):
-        yield name, {"is": "function", "takes": signature(value)}
+        is_exit = name.endswith(".__exit__")  # `with` passes its arguments by position, and it may be a descriptor
+        yield name, {"is": "function", "takes": None if is_exit else signature(value)}
     else:
         yield name, {"is": "value", "value": value if isinstance(value, int | float | str) else None}
 
