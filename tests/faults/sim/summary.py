@@ -20,7 +20,7 @@ from tests.faults.sim.clients.network_clients import SOMETIMES as GUESTS_SOMETIM
 from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.injectors import FAULT_WEIGHTS, MEMBERSHIP_FAULTS
 
-_NOT_SIMULATED = frozenset({"Challenge", "CloseAtEnd", "Query", "Answer"})
+_NOT_SIMULATED = frozenset({"Challenge", "CloseAtEnd", "Query", "QueryAnswer"})
 """Messages of the 0.1.0 handshake and of operators' queries, which the daemon's tests cover."""
 
 

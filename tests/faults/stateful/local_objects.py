@@ -162,7 +162,7 @@ def local_objects(scheduler: Scheduler) -> Iterator[None]:
         (monitor, {"_thread": _replaced(_thread, allocate_lock=lock)}),
         (simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _replaced(_thread, allocate_lock=lock)}),
         (conditions, {"_thread": _replaced(_thread, RLock=partial(ScheduledRLock, scheduler), allocate_lock=lock)}),
-        (conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": ScheduledWaiter}),
+        (conditions, {"sharing": sharing, "monotonic": _clock, "ConditionWaiter": ScheduledWaiter}),
         (signals, {"_threading": _replaced(real_signals, RLock=partial(BarrierLock, scheduler)), "monotonic": _clock}),
         (queue_items, {"monotonic": _clock}),
         (threading, {"_time": _clock}),

@@ -119,7 +119,7 @@ class SteppedClient:
         assert begun is None, "no lock is kept here"
         assert within in {0, self.session}, "no session ends here"
         call = self._begin(PendingCall(target, operation, arguments, policy, others, tell=timeout is not None))
-        return self._end(call, timeout if policy.parks else None, kept)
+        return self.end(call, timeout if policy.parks else None, kept)
 
     def begin(
         self,
