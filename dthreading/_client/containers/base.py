@@ -151,12 +151,13 @@ class Container(Proxy):
     def _proxy_get(self, place: steps.Place) -> Steps[Any]:
         """The value at that place, or MISSING."""
         written: set[sources.Source] = set()
+        key = id(written)  # not in `finally`, where an interrupt could follow the call and skip the removal
         try:
-            sources.reads[id(written)] = written
+            sources.reads[key] = written
             row = yield from steps.fetch(place)
             return MISSING if row is None else nested.load(self, row)
         finally:
-            sources.reads.pop(id(written), None)
+            sources.reads.pop(key, None)
 
     def _proxy_set(self, key: bytes, value: object) -> Steps[None]:
         row = yield from steps.store(key, self._proxy_encode_value(value))
