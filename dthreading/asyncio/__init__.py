@@ -14,8 +14,6 @@ import asyncio as _asyncio
 import importlib as _importlib
 import sys as _sys
 
-from dthreading._system.modules.star_imports import names_for as _names_for
-
 _OURS = frozenset({
     "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "ReadWriteLock",
     "Semaphore",
@@ -29,7 +27,8 @@ _ALL = [*_asyncio.__all__, "ReadWriteLock", *sorted(_CONTAINERS)]
 
 def __getattr__(name: str) -> object:
     if name == "__all__":
-        return _names_for(_sys._getframe(1), _ALL)  # noqa: SLF001 - the only way to see who imports
+        star_imports = _importlib.import_module("dthreading._system.modules.star_imports")
+        return star_imports.names_for(_sys._getframe(1), _ALL)  # noqa: SLF001 - the only way to see who imports
     if name in _OURS or name in _CONTAINERS:
         module = "classes" if name in _OURS else "_containers"
         value = globals()[name] = getattr(_importlib.import_module(f"{__name__}.{module}"), name)

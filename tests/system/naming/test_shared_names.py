@@ -206,7 +206,10 @@ def test_same_name_for_two_kinds_raises_object_mismatch(group: Group, start: Pro
                 assert isinstance(error, ValueError)
                 say(error)
     """)
-    for theirs in ("Semaphore(5)", "Lock()", "Queue(0, False)"):
+    said = program.hears()
+    assert "Semaphore 'x'" in said
+    assert "has value=3, not 5" in said, said
+    for theirs in ("Lock()", "Queue(0, False)"):
         said = program.hears()
         assert "'x'" in said
         assert "Semaphore(3)" in said, said
