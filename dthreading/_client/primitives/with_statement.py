@@ -15,7 +15,6 @@ from dthreading._client.primitives.decorators import holding
 from dthreading._client.primitives.threads_only import ThreadsOnly
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies.local import Local
 from dthreading.errors import Busy, DThreadingError
 
 if TYPE_CHECKING:
@@ -135,7 +134,8 @@ class Within(ThreadsOnly):
     def _own_exit(self) -> Any:
         """The exit of `with lock`, but not a subclass's, which may rely on its `__enter__`."""
         lock = self._lock
-        return lock.__exit__ if isinstance(lock, Local) else MethodType(WithBlock.__exit__, lock)
+        is_local = hasattr(type(lock), "_local_move")  # importing `Local` would load the client for asyncio's locks
+        return lock.__exit__ if is_local else MethodType(WithBlock.__exit__, lock)
 
     if TYPE_CHECKING:
 
