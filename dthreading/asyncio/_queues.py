@@ -131,7 +131,19 @@ class Queue(Shareable, asyncio.Queue[T]):
         if self._proxy_init(named, maxsize, **options, serializer=serializer):
             super().__init__(plain(maxsize))
 
-    async def put(self, item: T, *, delay: float | None = None) -> None:
+    if TYPE_CHECKING:
+        # Type checkers see these signatures, so that a subclass may override the methods without `delay`.
+        async def put(self, item: T, *_: Any, **delay: Any) -> None: ...
+        async def put_many(
+            self,
+            items: Iterable[T],
+            block: bool = True,
+            timeout: float | None = None,  # noqa: ASYNC109
+            *_: Any,
+            **delay: Any,
+        ) -> None: ...
+
+    async def put(self, item: T, *, delay: float | None = None) -> None:  # type: ignore[no-redef]
         """Put `item` into the queue; wait while the queue is full. `delay` is as for `dthreading.queue.Queue.put`."""
         try:
             if delay is None:
@@ -229,7 +241,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
         return 0 < self._maxsize <= self.qsize() + (len(blocks.delayed) if (blocks := self._local_blocks) else 0)
 
-    async def put_many(
+    async def put_many(  # type: ignore[no-redef]
         self,
         items: Iterable[T],
         block: bool = True,

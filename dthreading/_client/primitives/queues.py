@@ -181,7 +181,14 @@ class Queue(Taking, standard_types.Queue[T]):
 
     # --- in and out
 
-    def put(self, item: T, block: bool = True, timeout: float | None = None, *, delay: float | None = None) -> None:
+    if TYPE_CHECKING:
+        # Type checkers see these signatures, so that a subclass may override the methods without `delay`.
+        def put(self, item: T, block: bool = True, timeout: float | None = None, *_: Any, **delay: Any) -> None: ...
+        def put_many(
+            self, items: Iterable[T], block: bool = True, timeout: float | None = None, *_: Any, **delay: Any
+        ) -> None: ...
+
+    def put(self, item: T, block: bool = True, timeout: float | None = None, *, delay: float | None = None) -> None:  # type: ignore[no-redef]
         """Put `item` into the queue. If it is full and `block` is true, wait for room, for `timeout` seconds at most.
 
         With a `delay`, the item becomes available so many seconds later. Until then it counts for `maxsize` and
@@ -240,7 +247,7 @@ class Queue(Taking, standard_types.Queue[T]):
         """Take the next item out without waiting. Raises `Empty` if there is none."""
         return self.get(block=False)
 
-    def put_many(
+    def put_many(  # type: ignore[no-redef]
         self, items: Iterable[T], block: bool = True, timeout: float | None = None, *, delay: float | None = None
     ) -> None:
         """Put several items in order, as a loop of `put` would, but with one round trip for thousands.
