@@ -9,6 +9,7 @@ as the time), a model sets it to a fixed value before taking the fingerprint.
 from __future__ import annotations
 
 import enum
+import functools
 import io
 import itertools
 import pickle
@@ -63,6 +64,8 @@ class _Freezer:
             return kind.__name__ if kind is Timing else value.name
         if isinstance(value, types.FunctionType | types.MethodType | type):
             return value.__qualname__
+        if kind is functools.partial:
+            return self.freeze((value.func, *value.args))
         if isinstance(value, int | str | bytes):  # an enum member
             return (kind.__name__, str(value))
         if isinstance(value, enum.Enum):
