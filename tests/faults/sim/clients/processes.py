@@ -72,7 +72,7 @@ class _Client(Client):
 
     def send_one_way(self, *arguments: Any) -> bool:
         self._process.thread()
-        return super().tell(*arguments)
+        return super().send_one_way(*arguments)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Do nothing, because the garbage collector would make the time of a detach nondeterministic."""
