@@ -84,7 +84,7 @@ class Instant:
         for _ in range(2):  # when the second is answered, all answers that preceded the first have been delivered
             wake = threading.Lock()
             wake.acquire()
-            call = self._client.launch(self._nothing, wake)
+            call = self._client.start_call(self._nothing, wake)
             while not call.completed:
                 wake.acquire(timeout=0.01)
             self._client.collect(call)
