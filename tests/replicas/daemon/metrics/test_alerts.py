@@ -99,6 +99,7 @@ def use_lock(raw: Raw, handle: int) -> None:
 
 def healthy_group(group: Watched) -> None:
     """Only alerts that do not depend on the machine's load are checked."""
+    group.cluster.until(lambda: not Looks(group.look(), group.look()).ask(ALERTS["DthreadingNotReady"]))  # it is new
     before = group.look()
     with session(group) as raw:
         use_lock(raw, raw.attach("Lock", "quiet"))
