@@ -1,133 +1,170 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bytecodes and Python calls per command on the leader, a follower and the client, and where they are spent.
+"""Bytecodes and Python calls of the common operations in the client, the leader and a follower, and their budgets.
 
-Unlike timings, counts do not grow on a busy machine. Runs still differ by a few percent, depending on timers and
-on how messages happen to be batched.
+The counts are exact, whatever the load on the machine: see `stepped_group`.
+
+    python -m benchmarks.cost.opcodes               # the counts beside their budgets
+    python -m benchmarks.cost.opcodes pair leader   # every function that the leader runs for a lock pair
+    python -m benchmarks.cost.opcodes --record      # make the counts the new budgets
 """
 
 from __future__ import annotations
 
+import argparse
+import contextlib
+import gc
+import json
+import os
+import subprocess
 import sys
+import tempfile
 from collections import Counter
-from dataclasses import dataclass
-from typing import Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
-from benchmarks.harness.bytecode_counter import CountedWorker, Counters, Counts
-from benchmarks.harness.core import Cluster, Options, Section, Table, followers
+import dthreading
+import dthreading.queue
+from benchmarks.harness.bytecode_counter import ROOT, Counts, charge, counts_so_far, watch
+from benchmarks.harness.core import Options, Section, Table
+from benchmarks.harness.stepped_group import SteppedGroup
+from dthreading._client.calls import runtime
+from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
+from dthreading.wire.messages import Lifetime
 
-THREADS: Final = 16
-WARM_UP_PAIRS: Final = 5
-WINDOWS: Final = 5
-"""How many consecutive windows are counted; the minimum counts for each process.
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
-Other load on the machine only adds bytecodes, by making a timer fire or a caller wait so long that another thread has
-to be woken.
+BUDGETS: Final = Path(__file__).with_name("budgets.json")
+BUDGETS_PYTHON: Final = (3, 11)
+"""The version that the budgets are for. Each version compiles to other bytecodes."""
+TOLERANCE: Final = 0.05
+
+PROCESSES: Final = ("client", "leader", "follower")
+WARM_UP: Final = 4
+REPEATS: Final = 20
+TOGETHER: Final = 8
+ITEM: Final = b"x" * 100
+
+PROGRAM: Final = """
+from benchmarks.harness import manual_clock
+manual_clock.install()
+from benchmarks.cost import opcodes
+opcodes.print_counts()
 """
-FILES: Final = 16
-FUNCTIONS: Final = 14
-
-CALM: Final = ("--heartbeat-ms", "1000", "--election-ms", "4000")
-"""Counting slows each command down, so heartbeats are made rare enough to be negligible."""
-
-DEMANDS: Final = {
-    ("memory", "leader"): 5300,
-    ("memory", "follower"): 3100,
-    ("memory", "client"): 2200,
-    ("durable", "leader"): 5800,
-    ("durable", "follower"): 3600,
-    ("durable", "client"): 2200,
-}
-"""The bytecode limits for one command of a sequential client: slightly above the counts on CPython 3.11.
-
-The client ran 1640 on an idle core and 1980 among 25 other processes, because another thread takes over reading during
-a long wait. Later versions of CPython need fewer.
-"""
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
-    """The counts of one process for a number of commands."""
+def operations() -> dict[str, Callable[[], object]]:
+    lock, entries = dthreading.Lock(name="lock"), dthreading.Dict(name="dict")
+    items, tasks = dthreading.queue.Queue(name="items"), dthreading.queue.Queue(name="tasks")
+    targets = [Target("counted", f"lock {number}", "Lock", (), Lifetime.NAMED) for number in range(TOGETHER)]
 
-    counts: Counts
-    commands: int
+    def task() -> None:
+        tasks.put(ITEM)
+        with tasks.task():
+            pass
 
-    @property
-    def steps(self) -> float:
-        return self.counts.steps.total() / self.commands
+    def pairs_together() -> None:
+        """As from several threads: the calls share a round, and the service thread reads their answers."""
+        client = runtime.client()
+        for operation, arguments, policy in (("acquire", (True, 1), ACQUIRE), ("release", (None,), RELEASE)):
+            for call in [client.begin(target, operation, arguments, policy) for target in targets]:
+                client.end(call)
 
-    @property
-    def calls(self) -> float:
-        return self.counts.calls.total() / self.commands
+    return {
+        "pair": lambda: (lock.acquire(), lock.release()),
+        "write": lambda: entries.__setitem__("key", ITEM),
+        "item": lambda: (items.put(ITEM), items.get()),
+        "task": task,
+        f"{TOGETHER}-pairs": pairs_together,
+    }
 
 
-def run(options: Options) -> Section:
-    section = Section("Bytecodes per command")
-    version = ".".join(map(str, sys.version_info[:2]))
+def print_counts() -> None:
+    """Runs in a process of its own, whose clock is `manual_clock`."""
+    found = {}
+    with contextlib.ExitStack() as stack:
+        SteppedGroup(Path(sys.argv[1]), stack)
+        gc.disable()  # finalizers would be charged to whoever runs at that moment
+        each = operations()
+        watch()
+        for name, operation in each.items():
+            for _ in range(WARM_UP):
+                charge("client", operation)
+            before = {process: counts_so_far(process) for process in PROCESSES}
+            for _ in range(REPEATS):
+                charge("client", operation)
+            after = {process: counts_so_far(process).since(before[process]) for process in PROCESSES}
+            found[name] = {process: [counts.steps, counts.calls] for process, counts in after.items()}
+        print(json.dumps(found), flush=True)
+        os._exit(0)  # the client's exit would wait for a group that nobody steps
+
+
+def measure() -> dict[str, dict[str, Counts]]:
+    """Return the counts of `REPEATS` operations, by operation and process."""
+    environment = {key: value for key, value in os.environ.items() if not key.startswith(("DTHREADING_", "COV"))}
+    environment |= {"DTHREADING_KEEP_LOCKS": "0", "PYTHONHASHSEED": "0"}
+    with tempfile.TemporaryDirectory() as folder:
+        command = [sys.executable, "-c", PROGRAM, folder]
+        output = subprocess.check_output(command, cwd=ROOT, env=environment, timeout=120)
+    return {
+        name: {process: Counts(Counter(steps), Counter(calls)) for process, (steps, calls) in processes.items()}
+        for name, processes in json.loads(output).items()
+    }
+
+
+def totals(found: dict[str, dict[str, Counts]]) -> dict[str, int]:
+    """Return the bytecodes of one operation, with the keys of the budgets."""
+    return {
+        f"{name}, {process}": round(counts.steps.total() / REPEATS)
+        for name, processes in found.items()
+        for process, counts in processes.items()
+    }
+
+
+def budgets() -> dict[str, int]:
+    return json.loads(BUDGETS.read_text())
+
+
+def run(_options: Options | None = None) -> Section:
+    section = Section("Bytecodes per operation")
     section.notes.append(
-        f"Bytecodes that CPython {version} runs for one command (the mean of an acquire and a release), and calls of"
-        " Python functions, in the leader, one of two followers and the client, all threads. The client makes calls"
-        f" in sequence, or from {THREADS} threads that each have their own lock. Counting slows the processes"
-        " about thirty times, so more calls may be batched than usual, and a single caller occasionally"
-        " waits so long that the service thread takes over reading."
+        f"What CPython {sys.version_info.major}.{sys.version_info.minor} runs for a lock pair, a write to a Dict, a"
+        f" `put` with its `get` or its `task()`, and {TOGETHER} pairs at once, with three durable replicas."
     )
-    rows: list[list[object]] = []
-    shown: dict[str, Found] = {}
-    for mode in ("durable",) if options.quick else ("memory", "durable"):
-        for threads in (0, THREADS):
-            pairs = options.pick(96, 32) // (threads or 2)
-            found = measure(memory=mode == "memory", threads=threads, pairs=pairs)
-            for name, one in found.items():
-                rows.append([mode, threads or 1, name, one.steps, one.calls])
-                if not threads:
-                    demand = DEMANDS[mode, name]
-                    section.add(f"{name}, {mode}", one.steps, "bytecodes/command", demand, f"{one.calls:.0f} calls")
-            if not threads:
-                shown = found
-            else:
-                for name, one in found.items():
-                    section.add(f"{name}, {mode}, {threads} threads", one.steps, "bytecodes/command")
-    section.tables.append(Table(["", "threads", "process", "bytecodes/command", "calls/command"], rows))
-    section.tables.append(by_file(shown))
-    section.tables += [by_function(name, found) for name, found in shown.items()]
+    found, recorded = measure(), budgets() if sys.version_info[:2] == BUDGETS_PYTHON else {}
+    calls = [counts.calls.total() / REPEATS for processes in found.values() for counts in processes.values()]
+    for (what, steps), called in zip(totals(found).items(), calls, strict=True):
+        budget = recorded.get(what)
+        note = f"{called:.0f} calls" + (f"; {steps / budget:.2f} of the budget" if budget else "")
+        section.add(what, steps, "bytecodes", budget and round(budget * (1 + TOLERANCE)), note)
     return section
 
 
-def measure(*, memory: bool, threads: int, pairs: int, windows: int = WINDOWS) -> dict[str, Found]:
-    """Count `pairs` lock pairs in each of `threads` client threads (0: the main thread), on a new group."""
-    cluster = Cluster(3, memory=memory, options=CALM)
-    found: list[dict[str, Found]] = []
-    with Counters(cluster) as counters, cluster, CountedWorker(cluster) as client:
-        leader = cluster.leader()
-        nodes = {"leader": leader, "follower": followers(cluster, leader)[0]}
-        client.ask("locks", *(f"own {number}" for number in range(threads or 1)))
-        client.counted(threads, WARM_UP_PAIRS)
-        commands = 2 * pairs * (threads or 1)
-        for _ in range(windows):
-            before = {name: counters.of(node) for name, node in nodes.items()}
-            in_client = client.counted(threads, pairs)
-            counts = {name: counters.of(node).since(before[name]) for name, node in nodes.items()}
-            counts["client"] = in_client
-            found.append({name: Found(each, commands) for name, each in counts.items()})
-    return {name: min((window[name] for window in found), key=lambda one: one.steps) for name in found[0]}
-
-
-def by_file(found: dict[str, Found]) -> Table:
-    """Tabulate the bytecodes per command of the files that run the most."""
-    files = {name: one.counts.files() for name, one in found.items()}
-    total: Counter[str] = Counter()
-    for counts in files.values():
-        total += counts
+def by_function(counts: Counts) -> Table:
+    """Tabulate the functions by their own bytecodes for one operation."""
     rows = [
-        [file, *(counts[file] / found[name].commands for name, counts in files.items())]
-        for file, _ in total.most_common(FILES)
+        [name, steps / REPEATS, f"{counts.calls[name] / REPEATS:.2f}"] for name, steps in counts.steps.most_common()
     ]
-    return Table(["file", *found], rows, "By file: bytecodes/command, one client, durable")
+    return Table(["function", "bytecodes", "calls"], rows)
 
 
-def by_function(name: str, found: Found) -> Table:
-    """Tabulate the functions that run the most bytecodes, not counting their callees."""
-    rows = [
-        [function, steps / found.commands, f"{found.counts.calls[function] / found.commands:.2f}"]
-        for function, steps in found.counts.steps.most_common(FUNCTIONS)
-    ]
-    return Table([f"function, {name}", "bytecodes/command", "calls/command"], rows)
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("operation", nargs="?", choices=operations())
+    parser.add_argument("process", nargs="?", choices=PROCESSES)
+    parser.add_argument("--record", action="store_true")
+    options = parser.parse_args()
+    if options.record:
+        if sys.version_info[:2] != BUDGETS_PYTHON:
+            parser.error(f"the budgets are for CPython {'.'.join(map(str, BUDGETS_PYTHON))}")
+        BUDGETS.write_text(json.dumps(totals(measure()), indent=2) + "\n")
+    elif options.operation:
+        for process, counts in measure()[options.operation].items():
+            if options.process in {None, process}:
+                print(f"{process}:\n\n{by_function(counts).markdown()}\n")
+    else:
+        print(run().markdown())
+
+
+if __name__ == "__main__":
+    main()

@@ -6,11 +6,11 @@ They are checked against programs with known counts, and once each at a tiny siz
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import subprocess
 import sys
-from collections import Counter
 from typing import Any
 
 import pytest
@@ -24,27 +24,24 @@ from benchmarks.load import cpu_contention, soak
 from tests.cluster import ROOT
 
 PROGRAM = """
-import benchmarks.harness.bytecode_counter as counted, threading
-def twice(n):
-    return n + n
-def loop(n):
-    for i in range(n):
-        twice(i)
+import benchmarks.harness.bytecode_counter as counted, json, threading
 source = compile("def far(n):\\n  for i in range(n): near(i)\\ndef near(n): return n + n", "far.py", "exec")
 space = {}
 exec(source, space)
 counted.watch()
 far = space["far"]
-def work(n):
-    far(n)
-work(10)
-first = counted.counts_so_far()
-threads = [threading.Thread(target=far, args=(100,)) for _ in range(3)]
-for thread in threads: thread.start()
-for thread in threads: thread.join()
-with counted._unwatched():
-    far(1000)
-print(counted.counts_so_far().since(first).to_json())
+def work():
+    threads = [threading.Thread(target=far, args=(100,)) for _ in range(3)]
+    for thread in threads: thread.start()
+    for thread in threads: thread.join()
+    counted.charge("other", far, 1000)
+    counted.charge(None, far, 1000)
+counted.charge("ours", far, 10)
+first = counted.counts_so_far("ours")
+counted.charge("ours", work)
+far(1000)
+counts = counted.counts_so_far("ours").since(first)
+print(json.dumps([counts.steps, counts.calls]))
 """
 
 
@@ -55,37 +52,37 @@ def run(program: str) -> str:
 
 
 def test_bytecode_counter_counts_each_thread_once() -> None:
-    """Code that ran earlier, or while counting was paused, is not included."""
-    counts = Counts.from_json(run(PROGRAM))
-    assert counts.calls["far.py:near"] == 300
-    assert counts.calls["far.py:far"] == 3
-    near, rest = divmod(counts.steps["far.py:near"], 300)
+    """Code that ran earlier, for another account or for none, is not included."""
+    steps, calls = json.loads(run(PROGRAM))
+    assert calls["far.py:near"] == 300
+    assert calls["far.py:far"] == 3
+    near, rest = divmod(steps["far.py:near"], 300)
     assert rest == 0
     assert 3 <= near <= 5  # RESUME (not for sys.monitoring), LOAD_FAST twice or a double one, BINARY_OP, RETURN_VALUE
-    assert counts.steps["far.py:far"] > 300 * 4
-    assert counts.files()["far.py"] == counts.steps["far.py:near"] + counts.steps["far.py:far"]
-    assert not any("counted.py" in name for name in counts.steps)
+    assert steps["far.py:far"] > 300 * 4
+    assert not any("bytecode_counter.py" in name for name in steps)
 
 
-def test_counts_since_returns_difference() -> None:
-    before = Counts(Counter({"a:f": 3}), Counter({"a:f": 1}))
-    after = Counts(Counter({"a:f": 5, "a:g": 2, "b:f": 1}), Counter({"a:f": 2}))
-    assert after.since(before).files() == {"a": 4, "b": 1}
-    assert Counts.from_json(after.to_json()) == after
+@pytest.fixture(scope="module")
+def counted() -> dict[str, dict[str, Counts]]:
+    return opcodes.measure()
 
 
-@pytest.mark.parametrize("threads", [0, 2])
-def test_bytecodes_per_command_are_counted(threads: int) -> None:
-    """All three processes are counted, and the number of commands is exact."""
-    found = opcodes.measure(memory=True, threads=threads, pairs=4, windows=1)
-    assert set(found) == {"leader", "follower", "client"}
-    for one in found.values():
-        assert one.commands == 8 * (threads or 1)
-        assert one.counts.steps.total() > one.counts.calls.total() > 0
+def test_each_process_is_charged_for_its_own_part(counted: dict[str, dict[str, Counts]]) -> None:
+    client, leader, follower = (counted["pair"][process].calls for process in opcodes.PROCESSES)
     begin = "dthreading/_client/session/core.py:ClientSession.begin"
-    assert found["client"].counts.calls[begin] == found["client"].commands
-    acquire = found["leader"].counts.calls["replicas/objects/kinds/lock.py:Lock.acquire"]
-    assert acquire == found["leader"].commands // 2
+    acquire = "replicas/objects/kinds/lock.py:Lock.acquire"
+    assert (client[begin], leader[begin], follower[begin]) == (2 * opcodes.REPEATS, 0, 0)
+    assert (client[acquire], leader[acquire], follower[acquire]) == (0, opcodes.REPEATS, opcodes.REPEATS)
+
+
+@pytest.mark.skipif(sys.version_info[:2] != opcodes.BUDGETS_PYTHON, reason="each version has other bytecodes")
+def test_operations_stay_within_their_bytecode_budgets(counted: dict[str, dict[str, Counts]]) -> None:
+    """See "Bytecode budgets" in docs/development.md."""
+    found, budgets = opcodes.totals(counted), opcodes.budgets()
+    assert found.keys() == budgets.keys()
+    limit = 1 + opcodes.TOLERANCE
+    assert {what: (budgets[what], steps) for what, steps in found.items() if steps > budgets[what] * limit} == {}
 
 
 def test_bytes_per_connection_are_counted() -> None:
