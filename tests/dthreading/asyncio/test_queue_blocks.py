@@ -2,6 +2,7 @@
 """`task()` blocks, batches and items that keep failing, on asyncio's private and shared queues."""
 
 import copy
+from collections import deque
 from contextlib import suppress
 
 import pytest
@@ -128,6 +129,18 @@ async def test_put_many_error_says_how_many_were_put(make_queue, options):
     assert (raised.value.put, await drain(jobs)) == (2, ["a", "b"])
 
 
+async def test_waiting_batch_leaves_room_for_other_putters():
+    jobs = asyncio.Queue(3, private=True)
+    putters = asyncio.gather(jobs.put_many(range(6)), jobs.put("urgent"))
+    await asyncio.sleep(0)
+    assert await jobs.get_many(3) == [0, 1, 2]
+    while not jobs.full():
+        await asyncio.sleep(0)
+    assert set(await jobs.get_many(3)) == {3, 4, "urgent"}
+    await putters
+    assert jobs.get_nowait() == 5
+
+
 async def test_cancelled_put_many_puts_nothing_more(make_queue, granted):
     jobs = make_queue(maxsize=2)
     task = await granted(jobs.put_many("abcd"))
@@ -235,3 +248,17 @@ async def test_item_goes_back_to_subclass_with_storage_of_its_own():
     jobs = Bag()
     await jobs.put(1)
     assert await fail(jobs.task()) == await jobs.get() == 1
+
+
+async def test_returned_item_of_subclass_with_its_own_deque_moves_to_group():
+    class Items(deque):
+        pass
+
+    class Jobs(asyncio.Queue):
+        def _init(self, maxsize):
+            self._queue = Items()
+
+    jobs = Jobs()
+    await jobs.put_many([1, 2])
+    await fail(jobs.task())
+    assert await drain(copy.copy(jobs)) == [1, 2]

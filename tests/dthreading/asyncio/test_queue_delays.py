@@ -96,6 +96,15 @@ async def test_retry_delay_doubles(placement, advance_clocks, kind):
     assert drain_nowait(jobs) == [1]
 
 
+async def test_each_copy_of_one_object_has_its_own_retry_delay(placement, advance_clocks):
+    jobs = asyncio.Queue(**placement, retry_delay=HOUR, retry_delay_max=math.inf)
+    await jobs.put_many(["refresh"] * 3)
+    for _ in range(3):
+        await fail_awaited(jobs)
+    advance_clocks(1.25 * HOUR)
+    assert drain_nowait(jobs) == ["refresh"] * 3
+
+
 @pytest.mark.parametrize("block", [False, True])
 async def test_subclass_without_the_keyword_sees_delayed_items(placement, advance_clocks, block):
     class Doubling(asyncio.Queue):

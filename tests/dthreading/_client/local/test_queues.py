@@ -170,6 +170,18 @@ def test_waiting_getters_share_batch_equally(background, kind, count, shares):
     assert sorted(len(getter.result()) for getter in getters) == shares
 
 
+def test_waiting_batch_leaves_room_for_other_putters(background):
+    jobs = dthreading.queue.Queue(3, private=True)
+    batch = background(jobs.put_many, range(6))
+    until(lambda: jobs._local.not_full.waiting == 1)
+    single = background(jobs.put, "urgent")
+    until(lambda: jobs._local.not_full.waiting == 2)
+    assert jobs.get_many(3) == [0, 1, 2]
+    until(jobs.full)
+    assert set(jobs.get_many(3)) == {3, 4, "urgent"}
+    assert (batch.result(), single.result(), jobs.get()) == (None, None, 5)
+
+
 GREEN_PROGRAM = """
 import dthreading.queue as queue, threading
 for kind in (queue.Queue, queue.LifoQueue, queue.PriorityQueue, queue.SimpleQueue):

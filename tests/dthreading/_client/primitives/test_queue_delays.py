@@ -76,6 +76,20 @@ def test_retry_delay_doubles_up_to_its_maximum(placement, advance_clocks, kind, 
     assert drain(jobs) == [1]
 
 
+@KINDS
+def test_each_copy_of_one_object_has_its_own_retry_delay(placement, advance_clocks, kind):
+    jobs = getattr(queue, kind)(**placement, retry_delay=HOUR, retry_delay_max=math.inf)
+    jobs.put_many(["refresh"] * 4)
+    for hours in (1, 2):
+        with jobs.task(block=False):  # one that is done leaves the counts of the others alone
+            for _ in range(jobs.qsize()):
+                fail(jobs.task())
+        advance_clocks(hours * HOUR - 600)
+        assert jobs.empty()
+        advance_clocks(hours * HOUR / 4 + 600)
+        assert jobs.qsize() == 4 - hours
+
+
 def test_named_queue_keeps_a_retry_delay_that_is_left_out(late_group):
     made, opened = queue.Queue(name="jobs", retry_delay=HOUR), queue.Queue(name="jobs")
     made.put(1)
