@@ -11,22 +11,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import heapq
 import sys
-from collections import deque
-from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from dthreading._client.calls import event_loops
-from dthreading._client.local.queue_blocks import LocalBlocks
-from dthreading._client.local.queue_delays import LocalDelays
-from dthreading._client.primitives import queue_batches, queue_mending, queue_tasks
-from dthreading._client.primitives.queue_delays import Delay, as_delay_us, as_retry_delays
+from dthreading._client.primitives import queue_batches, queue_tasks
+from dthreading._client.primitives.queue_delays import Delay, as_delay_us
 from dthreading._client.primitives.queue_items import Timer
 from dthreading.asyncio._blocks import CancelledByLoss
+from dthreading.asyncio._queue_backlog import backlog_of
 from dthreading.asyncio.task_holds import task_token
 from dthreading.errors import DThreadingError, ShutDown
-from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
@@ -34,7 +29,7 @@ if TYPE_CHECKING:
 
     from dthreading._client.primitives.queue_tasks import Block
 
-__all__ = ["AsyncLocalBlocks", "AsyncTaskBlock", "get_many", "mend", "peek", "put_later", "put_many"]
+__all__ = ["AsyncTaskBlock", "backlog_of", "get_many", "put_each", "put_many"]
 
 
 def _overrides(queue: Any, *names: str) -> bool:
@@ -56,14 +51,15 @@ async def _in_time(timer: Timer, late: type[Exception], steps: Callable[[], Awai
         raise
 
 
-async def put_later(queue: Any, steps: Callable[[], Awaitable[None]], delay_us: int) -> None:
-    """Awaits the steps, whose puts into the queue have that delay."""
+async def put_each(queue: Any, put: Callable[[Any], Awaitable[None]], items: Iterable[Any], delay_us: int) -> None:
+    """Awaits `put` for each item. The items that it puts into the queue have that delay."""
     delay = Delay()
     try:
-        if delay_us and queue._local_blocks is None:
-            queue._local_blocks = AsyncLocalBlocks()
+        if delay_us and queue._proxy_methods is None:
+            backlog_of(queue)
         delay.begin(queue, delay_us)
-        await steps()
+        for item in items:
+            await put(item)
     finally:
         delay.queue = None
 
@@ -76,15 +72,20 @@ async def put_many(queue: Any, items: Iterable[Any], waits: bool, seconds: float
             await queue._proxy_put_many(items, timer, progress, delay_us)
             return
 
-        async def put_each() -> None:
-            for item in items:
-                if timer.waits:
-                    await queue.put(item)
-                else:
-                    queue.put_nowait(item)
-                progress.put += 1
+        has_waited = False
 
-        await _in_time(timer, asyncio.QueueFull, functools.partial(put_later, queue, put_each, delay_us))
+        async def put(item: Any) -> None:
+            nonlocal has_waited
+            if not timer.waits:
+                queue.put_nowait(item)
+            else:
+                if has_waited:
+                    await asyncio.sleep(0)  # for the other putters that were woken
+                has_waited = queue._proxy_methods is None and queue.full()
+                await queue.put(item)
+            progress.put += 1
+
+        await _in_time(timer, asyncio.QueueFull, functools.partial(put_each, queue, put, items, delay_us))
 
 
 def get_many(
@@ -100,14 +101,15 @@ def get_many(
 
 async def _get_singly(queue: Any, most: int, timer: Timer, block: Block | None) -> list[Any]:
     items: list[Any] = []
-    local = queue._local_blocks = queue._local_blocks or AsyncLocalBlocks()
+    if queue._proxy_methods is None:
+        backlog_of(queue)  # from now on each get asks it whether a block takes the item
 
     async def get_first() -> None:
-        local.getters += 1
+        queue._local_getters += 1
         try:
             items.append(await queue.get() if timer.waits else queue.get_nowait())
         finally:
-            local.getters -= 1
+            queue._local_getters -= 1
 
     try:
         with queue_tasks.TakingFor(block, queue):
@@ -115,30 +117,17 @@ async def _get_singly(queue: Any, most: int, timer: Timer, block: Block | None) 
             if timer.waits and _overrides(queue, "get"):
                 most = 1  # `get_nowait` would bypass it, and a second `get` might wait
             elif queue._proxy_methods is None:
-                most = min(most, 1 + local.rest_of_batch(queue))
+                most = min(most, 1 + backlog_of(queue).rest_of_batch())
             with contextlib.suppress(asyncio.QueueEmpty, getattr(asyncio, "QueueShutDown", ShutDown)):
                 while len(items) < most:
                     items.append(queue.get_nowait())
     except BaseException as error:
         if queue._proxy_methods is None and not _overrides(queue, "get", "get_nowait", "_get"):
-            local.put_back_into(queue, items if block is None else [])
+            backlog_of(queue).take_back(items if block is None else [])
         elif items:  # they have passed through the subclass, so they cannot go back
             vars(error)["items"] = items
         raise
     return items
-
-
-async def peek(queue: Any, n: int) -> Any:
-    """See `Queue.peek`."""
-    if queue._proxy_methods is not None:
-        return await mend(queue, "peek", n)
-    return (queue._local_blocks or AsyncLocalBlocks()).peek(queue, min(queue_mending.as_most(n), BATCH_ITEMS_MAX))
-
-
-async def mend(queue: Any, name: str, n: int | None) -> Any:
-    """The result of that function of `queue_mending`. None for a private queue, which has no failed items."""
-    most = queue_mending.as_most(n)
-    return None if queue._proxy_methods is None else await queue._proxy_mend(getattr(queue_mending, name), most)
 
 
 class _Cancellation(CancelledByLoss):
@@ -193,176 +182,3 @@ async def _wait_quietly(sent: Awaitable[None] | None, kind: type[BaseException] 
     with contextlib.suppress(DThreadingError):  # the session has ended, which has returned the items
         if sent is not None:
             await event_loops.wait_at_exit(sent, kind)
-
-
-def _push(heap: list[Any], item: Any) -> None:
-    """`heappush`, which would leave the item in the heap if a comparison raised. This raises TypeError instead."""
-    position = len(heap)
-    try:
-        while position and item < heap[parent := (position - 1) // 2]:
-            position = parent
-    except Exception as error:  # it is the item's own `__lt__`; NumPy's arrays cause a ValueError
-        raise TypeError from error
-    for _ in map(heapq.heappush, [heap], [item]):  # no interrupt comes after it
-        return
-
-
-_TO_HEAD: Final[dict[tuple[Any, type], Callable[[Any, Any], object]]] = {
-    (asyncio.Queue._get, deque): deque.appendleft,
-    (asyncio.LifoQueue._get, list): list.append,
-    (asyncio.PriorityQueue._get, list): _push,
-}
-"""How an item goes back to the head, by the queue's `_get` and the type of its storage."""
-
-
-class AsyncLocalBlocks(LocalBlocks):
-    """The open blocks of a private queue, and those of its items that have come back and are not in its storage."""
-
-    def __init__(self) -> None:
-        super().__init__(task_token)
-        self.head: deque[Any] = deque()
-        """The head of a subclass that stores items in its own way. They do not pass through its methods again."""
-        self.postponed: deque[Any] = deque()
-        """The tail of a queue that is not FIFO: these items come when there are no others."""
-        self.getters = 0
-        """How many tasks wait for the first item of a batch or a block."""
-        self.delayed = LocalDelays()
-        self._timer: tuple[asyncio.AbstractEventLoop, asyncio.TimerHandle] | None = None
-        self._took_postponed = False
-        self._gone: list[Any] = []
-
-    def take(self, queue: Any) -> Any:
-        """Removes the next item from a queue that is not empty."""
-        self.forget(self._gone)  # not at once, since an interrupt would then lose the item
-        self._gone, block = [], queue_tasks.taking_block(queue)
-        taken = self.open.setdefault(block, []) if block is not None else self._gone if self.returns else []
-        self._took_postponed = 0 < len(self.postponed) == queue.qsize()
-        if source := self.postponed if self._took_postponed else self.head:
-            item = source[0]
-            del source[0]
-        else:
-            item = queue._local_pop()
-        taken += (item,)
-        return item
-
-    def rest_of_batch(self, queue: Any) -> int:
-        """How many items may follow the one just taken: no postponed one among others, and a share for each getter."""
-        size: int = queue.qsize()
-        postponed = len(self.postponed)
-        return min(postponed if self._took_postponed else size - postponed, size // (1 + self.getters))
-
-    def end(self, queue: Any, block: Block, *, is_done: bool) -> None:
-        """Ends the tasks of a block, or puts its items back."""
-        taken = self.open.get(block, [])
-        block.forget()  # a move may have failed after it had taken the block's items
-        if is_done or queue._local_discards:
-            self.forget(taken)
-            queue._local_finish(len(taken))
-            taken.clear()
-        else:
-            self.count_returns(taken)
-            options = queue._proxy_arguments[1]
-            delays = as_retry_delays(options["retry_delay"], options["retry_delay_max"])
-            self.delayed.add_retries(taken, self.returns_of, delays, functools.partial(self._set_timer, queue))
-            self.put_back_into(queue, taken)
-        self.open.pop(block, None)
-        self.wake_after_shutdown(queue)
-
-    def wake_after_shutdown(self, queue: Any) -> None:
-        """Lets the getters of a queue that is shut down look again whether an item is still to come."""
-        while queue._local_is_shutdown and queue._getters:
-            queue._wakeup_next(queue._getters)
-
-    def expects_items(self, queue: Any) -> bool:
-        """Whether an item may still come to a queue that is shut down."""
-        has_items = queue_tasks.taking_block(queue) in self.open  # a subclass may get twice for a block
-        return bool(self.delayed) or (not (has_items or queue._local_discards) and self.may_return())
-
-    def peek(self, queue: Any, most: int) -> list[Any]:
-        """The next items."""
-        if self.delayed:
-            self.watch(queue)
-        kind, stored = queue._proxy_kind, queue._queue
-        if not isinstance(stored, deque if kind == "Queue" else list):
-            raise TypeError(f"{type(queue).__qualname__} stores its items in its own way, so it needs its own peek()")
-        in_order = (
-            stored if kind == "Queue" else reversed(stored) if kind == "LifoQueue" else heapq.nsmallest(most, stored)
-        )
-        return list(islice(chain(self.head, in_order, self.postponed), most))
-
-    def put_back_into(self, queue: Any, items: list[Any]) -> None:
-        """Moves the items from the list to the queue."""
-        for _ in items:
-            queue._wakeup_next(queue._getters)
-        if "_queue" not in vars(queue):  # the subclass counts its items itself, so there is no other way in
-            while items:
-                queue._put(items[0])
-                del items[0]
-        elif (to_head := _TO_HEAD.get((type(queue)._get, type(queue._queue)))) is None:
-            self.put_back(items, self.head.appendleft, self.postponed)
-        else:
-            tail = queue._queue if isinstance(queue._queue, deque) else self.postponed
-            self.put_back(items, functools.partial(to_head, queue._queue), tail)
-
-    # --- delayed items
-
-    def delay(self, queue: Any, item: Any, delay_us: int) -> None:
-        """The `put_nowait` of an item with a delay."""
-        if queue.full():
-            raise asyncio.QueueFull
-        row = self.delayed.row(item, delay_us, functools.partial(self._set_timer, queue))
-        try:
-            for _ in map(heapq.heappush, [self.delayed], [row]):
-                queue._unfinished_tasks += 1
-        finally:
-            if queue._unfinished_tasks:
-                queue._finished.clear()
-
-    def watch(self, queue: Any) -> None:
-        """Releases what is due, and gives the running loop the timer: the one that put the items may have ended."""
-        if self._timer is None or self._timer[0] is not asyncio._get_running_loop() or self.delayed.is_due:
-            self._release(queue)
-
-    def _set_timer(self, queue: Any, seconds: float = 0) -> None:
-        former, self._timer = self._timer, None
-        if (loop := asyncio._get_running_loop()) is not None:
-            self._timer = loop, loop.call_later(seconds, self._release, queue)
-        if former is not None:
-            former[1].cancel()
-
-    def _release(self, queue: Any) -> None:
-        if queue._proxy_methods is not None:  # they have moved to the group
-            self.delayed.clear()
-        try:
-            self.delayed.release(functools.partial(self._place, queue))
-        finally:
-            if (seconds := self.delayed.shorten(None)) is not None:
-                self._set_timer(queue, seconds)
-        self.wake_after_shutdown(queue)
-
-    def _place(self, queue: Any, items: list[Any], is_retry: bool) -> None:
-        """Moves an item that is due from the list to the queue. If a subclass's `_put` raises, it goes to the tail."""
-        if is_retry:
-            self.put_back_into(queue, items)
-            return
-        queue._wakeup_next(queue._getters)
-        put = type(queue)._put
-        if put is asyncio.PriorityQueue._put:
-            add = functools.partial(_push, queue._queue)
-        else:
-            add = queue._queue.append if put in {asyncio.Queue._put, asyncio.LifoQueue._put} else queue._put
-        with contextlib.suppress(Exception):
-            self.put_back(items, add, self.postponed)
-        self.postponed += items
-        items.clear()
-
-    async def get_after_shutdown(self, queue: Any) -> Any:
-        """The `get` of a queue that is shut down, which asyncio would end although an item is still to come."""
-        while queue._proxy_methods is None and queue.empty() and self.expects_items(queue):
-            queue._getters.append(getter := asyncio.get_running_loop().create_future())
-            try:
-                await getter
-            except asyncio.CancelledError:
-                queue._wakeup_next(queue._getters)
-                raise
-        return queue.get_nowait()

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from dthreading._client.primitives.queue_tasks import Block
-    from dthreading.asyncio._queue_blocks import AsyncLocalBlocks
+    from dthreading.asyncio._queue_backlog import AsyncBacklog
     from dthreading.wire.values import Serializer
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue"]
@@ -93,10 +93,10 @@ class Queue(Shareable, asyncio.Queue[T]):
     _proxy_failed: Queue[T] | None = None
 
     # While private:
-    _local_blocks: AsyncLocalBlocks | None = None
-    """Made by the first batch or block."""
-    _local_discards = False
-    """After an immediate shutdown, items that would come back are discarded."""
+    _local_backlog: AsyncBacklog | None = None
+    """Made by the first batch, block or delay."""
+    _local_getters = 0
+    """How many tasks wait for the first item of a batch or a block."""
     _local_is_shutdown = False
     _maxsize: int
     _unfinished_tasks: int
@@ -146,10 +146,12 @@ class Queue(Shareable, asyncio.Queue[T]):
     async def put(self, item: T, *, delay: float | None = None) -> None:  # type: ignore[no-redef]
         """Put `item` into the queue; wait while the queue is full. `delay` is as for `dthreading.queue.Queue.put`."""
         try:
-            if delay is None:
+            if delay is not None:
+                await _blocks().put_each(self, partial(asyncio.Queue.put, self), [item], as_delay_us(delay))
+            elif self.full():
                 await asyncio.Queue.put(self, item)
             else:
-                await _blocks().put_later(self, partial(asyncio.Queue.put, self, item), as_delay_us(delay))
+                self.put_nowait(item)
             return
         except (MovedWhileWaiting, asyncio.QueueFull):
             if self._proxy_methods is None:
@@ -158,16 +160,16 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     async def get(self) -> T:
         """Remove and return the next item; wait while there is none."""
-        if self._local_blocks is not None and self._local_blocks.delayed:
-            self._local_blocks.watch(self)
+        if self._local_backlog is not None:
+            self._local_backlog.watch()
         item: T
         try:
             try:
-                return await asyncio.Queue.get(self)
+                return await asyncio.Queue.get(self) if self.empty() else self.get_nowait()
             except _SHUT_DOWN:
-                if self._local_blocks is None:
+                if self._local_backlog is None:
                     raise
-            item = await self._local_blocks.get_after_shutdown(self)
+            item = await self._local_backlog.get_after_shutdown()
             return item
         except (MovedWhileWaiting, asyncio.QueueEmpty):
             if self._proxy_methods is None:
@@ -188,8 +190,8 @@ class Queue(Shareable, asyncio.Queue[T]):
         """Put `item` into the queue; raise QueueFull if there is no room."""
         if self._local_is_shutdown:
             raise _SHUT_DOWN
-        if self._local_blocks is not None and (delay_us := delay_for(self)):
-            self._local_blocks.delay(self, item, delay_us)
+        if self._local_backlog is not None and (delay_us := delay_for(self)):
+            self._local_backlog.delay(item, delay_us)
             return
         size, unfinished = len(self._queue), self._unfinished_tasks
         try:
@@ -203,15 +205,14 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     def get_nowait(self) -> T:
         """Remove and return the next item; raise QueueEmpty if there is none."""
-        blocks = self._local_blocks
-        if blocks is not None and blocks.delayed:
-            blocks.watch(self)
+        if (backlog := self._local_backlog) is not None:
+            backlog.watch()
         if self.empty():
-            has_ended = self._local_is_shutdown and not (blocks and blocks.expects_items(self))
+            has_ended = self._local_is_shutdown and not (backlog and backlog.expects_items())
             raise _SHUT_DOWN if has_ended else asyncio.QueueEmpty
         if self._putters:
             self._wakeup_next(self._putters)  # first, so that no interrupt comes after the item is taken
-        item: T = self._local_pop() if blocks is None else blocks.take(self)
+        item: T = self._local_pop() if backlog is None else backlog.take()
         return item
 
     def _local_pop(self) -> Any:
@@ -229,17 +230,16 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     def qsize(self) -> int:
         """The number of items at this moment, without the delayed ones."""
-        blocks = self._local_blocks
-        return len(self._queue) if blocks is None else len(self._queue) + len(blocks.head) + len(blocks.postponed)
+        backlog = self._local_backlog
+        return len(self._queue) if backlog is None else len(self._queue) + len(backlog.head) + len(backlog.postponed)
 
     def empty(self) -> bool:
         """Whether it has no items at this moment."""
-        blocks = self._local_blocks
-        return not self._queue and (blocks is None or not (blocks.head or blocks.postponed))
+        return not self._queue and ((backlog := self._local_backlog) is None or not (backlog.head or backlog.postponed))
 
     def full(self) -> bool:
         """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
-        return 0 < self._maxsize <= self.qsize() + (len(blocks.delayed) if (blocks := self._local_blocks) else 0)
+        return 0 < self._maxsize <= self.qsize() + (len(backlog.delayed) if (backlog := self._local_backlog) else 0)
 
     async def put_many(  # type: ignore[no-redef]
         self,
@@ -306,33 +306,31 @@ class Queue(Shareable, asyncio.Queue[T]):
         """
         if n != 1 and operator.index(n) < 0:
             raise ValueError(f"'n' must be at least 0, not {n}")
-        if n and self._local_blocks is not None:
-            self._local_blocks.check_task_done(
-                n, self._unfinished_tasks, self.qsize() + len(self._local_blocks.delayed)
-            )
+        if n and self._local_backlog is not None:
+            self._local_backlog.check_task_done(n, self._unfinished_tasks, self.qsize(), self._local_backlog.caller())
         if n > self._unfinished_tasks:
             raise ValueError("task_done() called too many times")
         self._local_finish(n)
         return DONE
 
     def _local_finish(self, n: int) -> None:
-        left = max(0, self._unfinished_tasks - n)
-        if not left:
+        if n >= self._unfinished_tasks:
             self._finished.set()
-        self._unfinished_tasks = left
+            n = self._unfinished_tasks
+        self._unfinished_tasks -= n
 
     def _proxy_end_block(self, block: Block, *, is_done: bool, waits: bool) -> None:  # noqa: ARG002 - for shared queues
-        if self._local_blocks is not None:
-            self._local_blocks.end(self, block, is_done=is_done)
+        if self._local_backlog is not None:
+            self._local_backlog.end_block(block, is_done=is_done)
 
     async def peek(self, n: int = 1) -> list[T]:
         """The next `n` items, without taking them, as for `dthreading.queue.Queue.peek`."""
-        items: list[T] = await _blocks().peek(self, n)
+        items: list[T] = await self._local_mend("peek", n, lambda most: _blocks().backlog_of(self).peek(most))
         return items
 
     async def peek_failed(self, n: int = 1) -> list[Any]:
         """The first `n` failed items and their reasons, as for `dthreading.queue.Queue.peek_failed`."""
-        items: list[Any] = await _blocks().mend(_FailedAttribute().__get__(self), "peek_failed", n) or []
+        items: list[Any] = await _FailedAttribute().__get__(self)._local_mend("peek_failed", n, lambda _: [])
         return items
 
     async def clear(self) -> int:
@@ -345,7 +343,16 @@ class Queue(Shareable, asyncio.Queue[T]):
         """Move the first `n` failed items back, as `dthreading.queue.Queue.retry_failed` does. Return how many."""
         if self._proxy_methods is None and self._local_is_shutdown:
             raise _SHUT_DOWN
-        return await _blocks().mend(self, "retry_failed", n) or 0
+        return int(await self._local_mend("retry_failed", n, lambda _: 0))
+
+    async def _local_mend(self, name: str, n: int | None, local: Callable[[int], Any]) -> Any:
+        """The result of that function of `queue_mending`, or for a private queue that of `local`."""
+        with loading():
+            from dthreading._client.primitives import queue_mending
+        most = queue_mending.as_most(n)
+        if self._proxy_methods is None:
+            return local(most)
+        return await self._proxy_methods._proxy_mend(self, getattr(queue_mending, name), most)
 
     def resize(self, maxsize: int) -> Sent:
         """Set `maxsize`, as `dthreading.queue.Queue.resize` does. The result can be awaited."""
@@ -367,16 +374,17 @@ class Queue(Shareable, asyncio.Queue[T]):
         self._local_is_shutdown = True
         if sys.version_info >= (3, 13):
             self._is_shutdown = True
-        self._local_discards |= bool(immediate)
+        if immediate and self._local_backlog is not None:
+            self._local_backlog.discards = True
         self._local_reset(discards=bool(immediate))
         return DONE
 
     def _local_reset(self, *, discards: bool) -> int:
         """Discards the items if so asked, and has all waiters look again. Returns how many were discarded."""
         count = 0
-        if discards and self._local_blocks is not None:
-            self._local_finish(count := len(self._local_blocks.delayed))
-            self._local_blocks.delayed.clear()
+        if discards and self._local_backlog is not None:
+            self._local_finish(count := len(self._local_backlog.delayed))
+            self._local_backlog.delayed.clear()
         while discards and not self.empty():
             Queue.get_nowait(self)
             self._local_finish(1)

@@ -17,15 +17,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor
-from dthreading._client.local.queue_blocks import LocalBlocks
-from dthreading._client.local.queue_delays import LocalDelays
+from dthreading._client.local.queue_backlog import LocalBacklog
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.primitives.queue_items import Timer
 from dthreading.errors import ShutDown
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from dthreading._client.primitives.queue_batches import Progress
     from dthreading._client.primitives.queue_tasks import Block
@@ -76,23 +75,18 @@ class _SortedEntries:
     appendleft = append
 
 
-class LocalContents:
+class LocalContents(LocalBacklog):
     """The entries and tasks of a queue of that kind. An entry is the item itself, except in a PriorityQueue."""
 
     def __init__(self, kind: str, maxsize: int, retry_delays: tuple[Any, ...]) -> None:
+        super().__init__(retry_delays)
         self.is_sorted = kind == "PriorityQueue"
         self.queue: Any = _SortedEntries() if self.is_sorted else deque()
         """The next entry is on the left."""
-        self.postponed: deque[Any] = deque()
-        """The tail of a queue that is not FIFO: these entries come when there are no others."""
-        self.delayed, self.retry_delays = LocalDelays(), retry_delays
         self._kind = kind
         self.maxsize = maxsize
         self.unfinished = 0
         self.is_shutdown = False
-        self.discards = False
-        """After an immediate shutdown, items that would come back are discarded."""
-        self.blocks = LocalBlocks(runtime.thread_token)
         self.make_locks()
 
     def make_locks(self) -> None:
@@ -113,12 +107,12 @@ class LocalContents:
     def qsize(self) -> int:
         with self.not_empty:
             if self.delayed:
-                self.delayed.release(self._place, len(self.delayed))
+                self.release(len(self.delayed))
             return self.size
 
-    @property
     def state(self) -> QueueState:
-        return QueueState(self.occupied, self.maxsize, self.unfinished, self.is_shutdown)
+        with self.all_tasks_done:
+            return QueueState(self.occupied, self.maxsize, self.unfinished, self.is_shutdown)
 
     # --- in and out
 
@@ -139,7 +133,7 @@ class LocalContents:
         with self.not_full:
             try:
                 for entry in islice(entries, progress.put, None):
-                    self._wait_for_room(timer)
+                    self._wait_for_room(timer, takes_turns=True)
                     self._add(entry, delay_us)
                     progress.put += 1
             except BaseException:
@@ -151,7 +145,7 @@ class LocalContents:
         with self.not_empty:
             try:
                 if self.delayed or not self.queue or (timeout is not None and timeout < 0):
-                    if self.is_shutdown and self._is_drained():
+                    if self._is_drained():
                         raise ShutDown  # noqa: TRY301 - before the timeout is checked
                     self._wait_for_item(Timer.of(block, timeout))
                 self.not_full.notify()
@@ -162,8 +156,8 @@ class LocalContents:
             except BaseException:
                 self._pass_on_wakeup()
                 raise
-            if self.blocks.returns:
-                self.blocks.forget(taken)
+            if self.returns:
+                self.note_taken(taken, None)
         return entry[-1] if self.is_sorted else entry
 
     def get_many(self, taken: list[Any], most: int, timer: Timer, block: Block | None) -> list[Any]:
@@ -175,7 +169,7 @@ class LocalContents:
                 count = min(most, len(source), -(-self.size // getters))
                 self.not_full.notify(count)
                 if block is not None:
-                    taken = self.blocks.open[block] = []
+                    taken = self.blocks[block] = []
                 for _ in range(count):
                     entry = source[0]
                     del source[0]
@@ -183,8 +177,8 @@ class LocalContents:
             except BaseException:
                 self._pass_on_wakeup()
                 raise
-            if block is None:
-                self.blocks.forget(taken)
+            if self.returns:
+                self.note_taken(taken, block)
             return self.items_of(taken)
 
     def items_of(self, entries: list[Any]) -> list[Any]:
@@ -192,48 +186,57 @@ class LocalContents:
 
     def _add(self, entry: Any, delay_us: int) -> None:
         if delay_us:
-            for _ in map(heappush, [self.delayed], [self.delayed.row(entry, delay_us, self.not_empty.notify_all)]):
+            for _ in map(heappush, [self.delayed], [self.row(entry, delay_us)]):
                 self.unfinished += 1
                 return
         if self.delayed:
-            self.delayed.release(self._place)
+            self.release()
         self.not_empty.notify()
         for _ in map(self.queue.appendleft if self._kind == "LifoQueue" else self.queue.append, (entry,)):
             self.unfinished += 1
             return
 
-    def _place(self, entries: list[Any], is_back: bool) -> None:
-        """Moves entries from the list to where they go if they come back now, or else if they are put now."""
-        self.not_empty.notify(len(entries))
-        add = self.queue.appendleft if is_back or self._kind == "LifoQueue" else self.queue.append
-        self.blocks.put_back(entries, add, self.queue if self._kind == "Queue" else self.postponed)
+    def _ends(self, *, is_new: bool) -> tuple[Callable[[Any], object], deque[Any]]:
+        add = self.queue.append if is_new and self._kind != "LifoQueue" else self.queue.appendleft
+        return add, self.queue if self._kind == "Queue" else self.postponed
 
-    def _wait_for_room(self, timer: Timer) -> None:
+    def _wake_getters(self, n: int) -> None:
+        self.not_empty.notify(n)
+
+    def _reschedule(self) -> None:
+        self.not_empty.notify_all()
+
+    def _wait_for_room(self, timer: Timer, *, takes_turns: bool = False) -> None:
+        """A putter that `takes_turns` leaves a place for each one that was woken and has yet to run."""
         while not self.is_shutdown:
-            if not 0 < self.maxsize <= self.occupied:
+            woken = self._woken_putters() if takes_turns and self.maxsize > 0 and not timer.is_over else 0
+            if not 0 < self.maxsize <= self.occupied + woken:
                 return
-            if timer.is_over:
+            if timer.is_over and not woken:
                 raise Full
             self.not_full.wait(timer.left())
         raise ShutDown
+
+    def _woken_putters(self) -> int:
+        return self.not_full.waiting - len(self.not_full._waiters)  # noqa: SLF001 - those that are not notified yet
 
     def _wait_for_item(self, timer: Timer) -> int:
         """Returns how many getters have waited together."""
         getters = 1
         while True:
             if self.delayed:
-                self.delayed.release(self._place)
+                self.release()
             if self.size:
                 return getters
-            if self.is_shutdown and self._is_drained():
+            if self._is_drained():
                 raise ShutDown
             if timer.is_over:
                 raise Empty
-            self.not_empty.wait(self.delayed.shorten(timer.left()))
+            self.not_empty.wait(self.until_due(timer.left()))
             getters = 1 + self.not_empty.waiting
 
     def _is_drained(self) -> bool:
-        return not self.occupied and (self.discards or not self.blocks.may_return())
+        return self.is_shutdown and not self.size and not self.expects_items()
 
     def _pass_on_wakeup(self) -> None:
         """For a caller that raises, and may have been woken for an item or a place that it has not used."""
@@ -246,39 +249,22 @@ class LocalContents:
 
     def task_done(self, n: int) -> None:
         with self.all_tasks_done:
-            if self.blocks.open or n > self.unfinished:
-                self.blocks.check_task_done(n, self.unfinished, self.occupied)
-            self._finish(n)
+            if self.blocks or n > self.unfinished:
+                self.check_task_done(n, self.unfinished, self.size, runtime.thread_token())
+            self.finish(n)
 
     def put_back(self, taken: list[Any]) -> None:
         """Returns the entries of a get that was interrupted."""
         with self.all_tasks_done:
-            self._end(taken, is_done=False)
+            self.take_back(taken)
 
     def end_block(self, block: Block, *, is_done: bool) -> None:
-        """Ends the tasks of a block, or puts its entries back."""
         with self.all_tasks_done:
-            taken = self.blocks.open.get(block, [])
             if self.is_shutdown:
                 self.not_empty.notify_all()
-            if not is_done:
-                self.blocks.count_returns(taken)
-                if not self.discards:
-                    self.delayed.add_retries(
-                        taken, self.blocks.returns_of, self.retry_delays, self.not_empty.notify_all
-                    )
-            self._end(taken, is_done=is_done)
-            self.blocks.open.pop(block, None)
+            super().end_block(block, is_done=is_done)
 
-    def _end(self, taken: list[Any], *, is_done: bool) -> None:
-        if is_done or self.discards:
-            self.blocks.forget(taken)
-            self._finish(len(taken))
-            taken.clear()
-        else:
-            self._place(taken, is_back=True)
-
-    def _finish(self, n: int) -> None:
+    def finish(self, n: int) -> None:
         left = max(0, self.unfinished - n)
         if not left:
             self.all_tasks_done.notify_all()
@@ -298,26 +284,25 @@ class LocalContents:
 
     def peek(self, most: int) -> list[Any]:
         with self.not_empty:
-            self.delayed.release(self._place, len(self.delayed))
+            self.release(len(self.delayed))
             return self.items_of(list(islice(chain(self.queue, self.postponed), most)))
 
-    def clear(self) -> int:
+    def clear(self, *, shuts_down: bool = False) -> int:
+        """Discards the waiting and the delayed entries. Returns how many."""
         with self.all_tasks_done:
             self.not_empty.notify_all()
             self.not_full.notify_all()
-            return self._discard(discards=self.discards)
-
-    def _discard(self, *, discards: bool) -> int:
-        count, empty, postponed, delayed = self.occupied, type(self.queue)(), deque[Any](), LocalDelays()
-        self.blocks.keep_returns_of_blocks()
-        self._finish(count)
-        self.queue, self.postponed, self.delayed, self.discards = empty, postponed, delayed, discards
-        return count
+            count, queue, postponed = self.occupied, type(self.queue)(), deque[Any]()
+            self.finish(count)
+            self.queue, self.postponed, self.delayed, self.returns = queue, postponed, [], {}
+            if shuts_down:
+                self.is_shutdown = self.discards = True
+            return count
 
     def shutdown(self, immediate: bool) -> None:
+        if immediate:
+            self.clear(shuts_down=True)
         with self.all_tasks_done:
             self.not_empty.notify_all()
             self.not_full.notify_all()
-            if immediate:
-                self._discard(discards=True)
             self.is_shutdown = True

@@ -19,8 +19,8 @@ from dthreading.wire.kinds.item_refs import is_item_ref
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from dthreading._client.local.queue_backlog import LocalBacklog
     from dthreading._client.primitives.answers import QueueState
-    from dthreading._client.primitives.queue_tasks import Block
     from dthreading.wire.values import Priority
 
 __all__ = ["Encoded", "fill"]
@@ -38,18 +38,12 @@ Encoded: TypeAlias = "tuple[list[bytes], list[Priority | None] | None]"
 
 
 def fill(
-    calls: Calls,
-    state: QueueState,
-    entries: list[Any],
-    delayed: list[tuple[float, Any]],
-    blocks: dict[Block, list[Any]],
-    encode: Callable[[list[Any]], Encoded],
-    *,
-    discards: bool,
+    calls: Calls, state: QueueState, stored: list[Any], backlog: LocalBacklog, encode: Callable[[list[Any]], Encoded]
 ) -> tuple[int, int]:
-    """Fills the new queue with the entries, which are in the order of their delivery. If one cannot be encoded, nothing
+    """Fills the new queue. The `stored` entries are in the order of their delivery. If one cannot be encoded, nothing
     has changed. Returns the session and the number of the tasks that the caller has taken outside blocks.
     """
+    entries, delayed, blocks = [*stored, *backlog.postponed], backlog.delayed_in_order(), backlog.blocks
     queue = calls.queue
     step = -1 if queue._proxy_kind == "LifoQueue" else 1
     queued = encode(entries[::step])
@@ -72,7 +66,7 @@ def fill(
     if state.maxsize > 0:
         queue._proxy_call("set_maxsize", (state.maxsize,), CHANGE)
     if state.is_shutdown:
-        queue._proxy_call("shutdown", (discards,), CHANGE)
+        queue._proxy_call("shutdown", (backlog.discards,), CHANGE)
     return session, max(tasks, 0)
 
 

@@ -8,28 +8,29 @@ from __future__ import annotations
 import _thread
 import copy
 from functools import partial
-from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dthreading._client.connection.unused_objects import is_collecting
 from dthreading._client.local import queue_move
 from dthreading._client.local.monitor import Monitor, Moved, moved_to
 from dthreading._client.local.on_demand import SharedOnDemand
+from dthreading._client.local.queue_backlog import serials
 from dthreading._client.local.queue_contents import LocalContents
 from dthreading._client.primitives import queue_batches, queue_gets
+from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.queue_delays import as_delay_us
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.primitives.queues import LifoQueue, PriorityQueue, Queue
 from dthreading.wire.values import encode_items
 
 if TYPE_CHECKING:
-    from dthreading._client.primitives.answers import QueueState
+    from collections.abc import Callable
+
     from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["MonitoredQueue"]
 
-_serials: Final = count()
-"""They order the items of equal priority."""
+T = TypeVar("T")
 
 
 class MonitoredQueue(SharedOnDemand):
@@ -112,44 +113,19 @@ class MonitoredQueue(SharedOnDemand):
         moved_to(self).task_done(n)
 
     def join(self) -> None:
-        try:
-            self._local.join()
-            return
-        except Moved:
-            pass
-        moved_to(self).join()
+        _call(self, "join", self._local.join)
 
     def shutdown(self, immediate: bool = False) -> None:
-        try:
-            self._local.shutdown(immediate)
-            return
-        except Moved:
-            pass
-        moved_to(self).shutdown(immediate)
+        _call(self, "shutdown", self._local.shutdown, immediate)
 
     def _proxy_first_items(self, most: int) -> Any:
-        try:
-            return self._local.peek(most)
-        except Moved:
-            pass
-        return moved_to(self)._proxy_first_items(most)
+        return _call(self, "_proxy_first_items", self._local.peek, most)
 
     def _proxy_clear(self) -> Any:
-        try:
-            return self._local.clear()
-        except Moved:
-            pass
-        return moved_to(self)._proxy_clear()
+        return _call(self, "_proxy_clear", self._local.clear)
 
     def _proxy_status(self) -> QueueState:
-        local = self._local
-        try:
-            with local.all_tasks_done:
-                return local.state
-        except Moved:
-            pass
-        state: QueueState = moved_to(self)._proxy_status()
-        return state
+        return _call(self, "_proxy_status", self._local.state)
 
     def _qsize(self) -> int:
         try:
@@ -189,9 +165,9 @@ class MonitoredQueue(SharedOnDemand):
         return not (self._local.occupied or self._local.unfinished or self._local.is_shutdown)
 
     def _local_fill(self) -> None:
-        local, encode = self._local, partial(_encode, self)
-        contents = [*local.queue, *local.postponed], local.delayed.in_order(), local.blocks.open
-        session, tasks = queue_move.fill(Calls(self), local.state, *contents, encode, discards=local.discards)
+        local = self._local
+        state = QueueState(local.occupied, local.maxsize, local.unfinished, local.is_shutdown)
+        session, tasks = queue_move.fill(Calls(self), state, [*local.queue], local, partial(_encode, self))
         if tasks:
             self._proxy_taken.note(session, tasks)
             self._proxy_taken.disown()
@@ -205,7 +181,7 @@ class MonitoredQueue(SharedOnDemand):
 
     def _local_resume(self) -> None:
         self._local_reopen()
-        for block in reversed(list(self._local.blocks.open)):  # they were the parent's
+        for block in reversed(list(self._local.blocks)):  # they were the parent's
             self._local.end_block(block, is_done=False)
 
 
@@ -224,8 +200,18 @@ class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQue
 # --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.
 
 
+def _call(queue: MonitoredQueue, name: str, method: Callable[..., T], *arguments: Any) -> T:
+    """Calls that method of its contents, or after a move the queue's method of that name. Hot paths do this inline."""
+    try:
+        return method(*arguments)
+    except Moved:
+        pass
+    result: T = getattr(moved_to(queue), name)(*arguments)
+    return result
+
+
 def _sorted_entry(queue: MonitoredQueue, item: Any) -> tuple[Any, int, Any]:
-    return queue._proxy_priority(item), next(_serials), item
+    return queue._proxy_priority(item), next(serials), item
 
 
 def _encode(queue: MonitoredQueue, entries: list[Any]) -> queue_move.Encoded:
