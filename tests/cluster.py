@@ -14,7 +14,7 @@ from dthreading.wire.auth.keys import load_keys
 from dthreading.wire.messages import ConnectorRole
 from tests.raw_client import Raw
 
-__all__ = ["READY_S", "ROOT", "Cluster", "Node"]
+__all__ = ["READY_S", "ROOT", "Cluster", "Node", "UnixCluster"]
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -138,3 +138,10 @@ class Cluster(Group):
 
     def _replica(self, number: int, site: Site, joins: str) -> Node:
         return Node(self, number, site, joins)
+
+
+class UnixCluster(Cluster):
+    """A group on Unix sockets. These need no secret, so version 0.1.0, which proves it in another way, takes part."""
+
+    def _site(self, name: str) -> Site:
+        return Site(name, f"unix:{self.directory / name}")

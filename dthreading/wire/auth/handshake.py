@@ -15,9 +15,6 @@ a folder that only its user can enter, the kernel has checked already, and neith
 
 A connector with a grant instead of the secret sends GrantHello, with its text, instead of Hello, and proves that it
 knows the grant's key. It has to see the certificate that the grant names, so it always encrypts.
-
-Version 0.1.0 knows no binding. Newer connectors mark the first bytes of their nonce, which the proof covers, so a relay
-cannot force a downgrade.
 """
 
 import hashlib
@@ -63,7 +60,7 @@ __all__ = [
 NONCE_BYTES: Final = 16
 
 BINDS: Final = b"binds\0"
-"""The prefix of the nonce of a connector that knows bindings. A random nonce has it once in 10**14 times."""
+"""The prefix of the nonce of a connector that has a key. Those of version 0.1.0, which knew no binding, have none."""
 
 NEWER: Final = b"newer\0"
 """The prefix if the connector has no secret to prove: on the embedded group's socket, or with a certificate."""
@@ -126,14 +123,6 @@ def _mac(key: bytes, *fields: bytes) -> bytes:
     """Each field is prefixed with its length, so that different lists of fields never give the same text."""
     text = b"dthreading 2" + b"".join(len(field).to_bytes(4, "big") + field for field in fields)
     return hmac.digest(key, text, "sha256")
-
-
-def _unbound_mac(secret: bytes | None, side: bytes, role: int, connector_nonce: bytes, acceptor_nonce: bytes) -> bytes:
-    """The MAC of version 0.1.0, which has no binding."""
-    if secret is None:
-        return b""
-    text = b"\0".join((b"dthreading 1", side, b"%d" % role, connector_nonce, acceptor_nonce))
-    return hmac.digest(secret, text, "sha256")
 
 
 _WHY_ABORTED: Final = {
@@ -207,7 +196,7 @@ class Connector:
             NotAuthenticated: it could not show that it knows our secret.
 
         """
-        proof = self._unbound(challenge) if isinstance(challenge, Challenge) else self._bound(challenge)
+        proof = self._without_key(challenge) if isinstance(challenge, Challenge) else self._bound(challenge)
         if proof is None:
             raise NotAuthenticated(
                 "the server could not prove that it knows this client's secret: it was started by another user or with"
@@ -237,20 +226,13 @@ class Connector:
             )
         return _mac(secret, b"connector", *fields)
 
-    def _unbound(self, challenge: Challenge) -> bytes | None:
-        """Answers a challenge without binding: that of version 0.1.0 on loopback, or one where nothing is left to
-        prove.
+    def _without_key(self, challenge: Challenge) -> bytes | None:
+        """Answers an acceptor that proves nothing, if the kernel or a certificate has vouched for it, or if there is
+        no secret on this machine's connection.
         """
         binding = self._binding
-        if binding == UNIX and not challenge.proof:
-            return b""
-        if binding.encrypted or not binding.local:
-            return b"" if binding.certified and self._key is None and not challenge.proof else None
-        secret = None if self._key is None else self._key.secret
-        expected = _unbound_mac(secret, b"acceptor", self._role, self._nonce, challenge.nonce)
-        if not hmac.compare_digest(expected, challenge.proof):
-            return None
-        return _unbound_mac(secret, b"connector", self._role, self._nonce, challenge.nonce)
+        is_known = binding.certified if binding.encrypted else binding.local
+        return b"" if not challenge.proof and (binding == UNIX or (is_known and self._key is None)) else None
 
 
 class HandshakeAcceptor:
@@ -262,19 +244,11 @@ class HandshakeAcceptor:
         rights: of the connector, if it has shown a certificate that was checked.
         binding: how it sees the connection.
         now_s: the time, in seconds since 1970.
-        unbound: whether it accepts local connectors of version 0.1.0, which know no binding.
 
     """
 
     def __init__(
-        self,
-        keys: Keys | None,
-        nonce: bytes,
-        binding: Binding,
-        *,
-        rights: Rights | None = None,
-        now_s: float = 0.0,
-        unbound: bool = True,
+        self, keys: Keys | None, nonce: bytes, binding: Binding, *, rights: Rights | None = None, now_s: float = 0.0
     ) -> None:
         assert len(nonce) == NONCE_BYTES
         self._keys = keys
@@ -283,7 +257,6 @@ class HandshakeAcceptor:
         self._now_s = now_s
         self.rights = rights or Rights()
         """What the connector may do, once it is authenticated."""
-        self._takes_unbound = unbound
         self._expected: dict[bytes, Key | None] = {}
         """The valid proofs, each with the key that it proves."""
         self._role: ConnectorRole | None = None
@@ -294,10 +267,6 @@ class HandshakeAcceptor:
         """The secret that the connector has proved, or that its grant derives from; None if no proof is required."""
         self.grant: Grant | None = None
         """The connector's grant, if it has one instead of the secret."""
-        self.is_old = False
-        """Whether the connector is of version 0.1.0, and knows none of the later messages."""
-        self.is_unbound = False
-        """Whether it used the handshake without binding, although the connection has one."""
 
     def step(self, message: object) -> Challenge | BoundChallenge | Rejected | None:
         """One handshake frame; None means that the connector is authenticated: answer with Welcome.
@@ -325,7 +294,6 @@ class HandshakeAcceptor:
             )
             return Rejected("protocol", f"{reason}: install the same dthreading on both")
         binds = hello.nonce.startswith(BINDS)
-        self.is_old = not hello.nonce.startswith((BINDS, NEWER))
         if not self._binding.encrypted and not self._binding.local:
             why = "beyond its own machine this server takes encrypted connections only"
             return Rejected(ENCRYPT, why) if binds else Rejected("protocol", f"{why}: upgrade dthreading on the client")
@@ -337,10 +305,11 @@ class HandshakeAcceptor:
             return Rejected("not_authenticated", "this server knows no secret, and takes its own user alone")
         if not self._keys.all:
             return Rejected("not_authenticated", "this server knows no secret: it asks for a certificate (tls_cert)")
+        if not hello.nonce.startswith((BINDS, NEWER)):
+            return Rejected("protocol", "this server takes no handshake of version 0.1.0: upgrade the client")
         if isinstance(hello, GrantHello):
             return self._challenge_granted(hello, self._keys)
-        candidates = [(key.secret, key) for key in self._keys.all]
-        return self._challenge(hello, candidates) if binds else self._challenge_unbound(hello, self._keys)
+        return self._challenge(hello, [(key.secret, key) for key in self._keys.all])
 
     def _challenge(self, hello: Hello | GrantHello, candidates: list[tuple[bytes, Key]]) -> BoundChallenge:
         """`candidates`: each key that the connector may know, with the secret that it derives from."""
@@ -360,16 +329,6 @@ class HandshakeAcceptor:
         if not derived:
             return Rejected("not_authenticated", f"the grant {grant.id} was made of another secret than this server's")
         return self._challenge(claim, derived)
-
-    def _challenge_unbound(self, hello: Hello, keys: Keys) -> Challenge | Rejected:
-        self.is_unbound = True
-        if self._binding.encrypted or not self._takes_unbound:
-            return Rejected(
-                "protocol", "this server takes no handshake of the first release any more: upgrade the client"
-            )
-        secret, fields = keys.joined, (hello.role, hello.nonce, self._nonce)
-        self._expected = {_unbound_mac(secret, b"connector", *fields): keys.first}
-        return Challenge(PROTOCOL_VERSION, self._nonce, _unbound_mac(secret, b"acceptor", *fields))
 
     def _check(self, role: ConnectorRole, proof: Proof) -> Rejected | None:
         for expected, key in self._expected.items():

@@ -72,11 +72,6 @@ class Keys(NamedTuple):
         """The key that a connector uses."""
         return self.all[0]
 
-    @property
-    def joined(self) -> bytes:
-        """What version 0.1.0 takes for the secret when it reads the same file."""
-        return b"".join(key.secret for key in self.all)
-
 
 class Certificates(NamedTuple):
     """PEM files that an authority has issued. They are read for each connection, so a renewal needs no restart."""

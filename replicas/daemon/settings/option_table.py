@@ -118,7 +118,7 @@ OPTIONS: Final = (
     Option("memory", _F, "", "keep nothing on disk, so a replica that stops loses its data"),
     Option("database", _T, "URL", "keep the log and snapshots in this PostgreSQL database instead of on disk"),
     Option("config", _T, "FILE", "read options from this TOML file", in_file=False),
-    Option("refuse-old-clients", _F, "", "refuse clients that use the weaker handshake of the first release"),
+    Option("refuse-old-clients", _F, "", "has no effect: the handshake of version 0.1.0 is always refused"),
     Option("secret-file", _T, "FILE", "the file with the group's secret, which is created if it is missing"),
     Option("lease", _N, "SECONDS", f"how long unnamed objects outlast their last process (default {LEASE_S:g})"),
     Option("heartbeat-ms", _MS, "MS", "how often the leader tells the others that it is alive (default 200)"),

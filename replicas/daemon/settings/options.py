@@ -87,8 +87,6 @@ class Options:
     """The file that gives the rights of each certificate's owner."""
     secret_file: Path | None
     """None: the default path, which this user's clients read too."""
-    refuse_old: bool
-    """Whether the handshake of version 0.1.0 is refused."""
     embedded: bool
     idle_exit_s: float
     lease_s: float
@@ -194,7 +192,6 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         certificates=_certificates(values),
         names_file=Path(values.get("tls_names") or "").absolute(),
         secret_file=_secret_file(values, environment),
-        refuse_old=bool(values.get("refuse_old_clients")),
         embedded=embedded is not None,
         idle_exit_s=values.get("idle_exit", EMBEDDED_IDLE_S),
         lease_s=values.get("lease", LEASE_S),

@@ -27,13 +27,11 @@ from dthreading.wire.messages import (
     ConnectorRole,
     Keepalive,
     MoveOn,
-    Open,
     Query,
     QueryAnswer,
     Rejected,
     Reply,
     StackReply,
-    StackRequest,
     Status,
     ToClient,
     ToReplica,
@@ -129,7 +127,7 @@ class Clients:
     def send_all(self, messages: list[tuple[int, ToClient]]) -> None:
         for number, message in messages:
             connection = self._clients.get(number)
-            if connection is None or (connection.is_old and type(message) is StackRequest):
+            if connection is None:
                 continue
             if type(message) is QueryAnswer:
                 connection.queries -= 1
@@ -222,11 +220,6 @@ class Clients:
         """Logs why we close a connection."""
         why = why[:WHY_CHARACTERS_MAX]
         self._limiter.warn(self.handler.now_s(), f"ended the connection from {connection.peer_name}: {why}", level)
-
-    def warn_of_old(self, connection: Connection, who: str) -> None:
-        """Logs that a peer uses the handshake of version 0.1.0."""
-        text = f"{connection.peer_name} is {who}, and would not notice a relay: upgrade it (--refuse-old-clients)"
-        self._limiter.warn(self.handler.now_s(), text)
 
     # --- for the connections
 
@@ -334,7 +327,6 @@ class _Accepted(Connection):
                 bound,
                 rights=credentials.rights(self.name),
                 now_s=time.time(),
-                unbound=credentials.takes_old,
             )
         answer = acceptor.step(decode(body))
         if answer is not None:
@@ -351,34 +343,18 @@ class _Accepted(Connection):
         clients = self._clients
         role = self.role = acceptor.role
         self.key, self.grant, self.rights = acceptor.key, acceptor.grant, acceptor.rights
-        self.is_old = acceptor.is_old
         if clients.end_if_outdated(self, time.time()):  # the files have changed during the handshake
             return
         if clients.close_if_surplus(self):
             return
         self.expect_bodies_up_to(limits.FRAME_BYTES_MAX if role is ConnectorRole.REPLICA else limits.COMMAND_BYTES_MAX)
         self.send(encode(clients.handler.welcome()))
-        if role is ConnectorRole.CLIENT:
-            self.on_frame = self._from_old_client if acceptor.is_unbound else self._from_client
-        else:
-            self.on_frame = self._from_operator
-            if acceptor.is_unbound:
-                clients.warn_of_old(
-                    self, f"a {'replica' if role is ConnectorRole.REPLICA else 'command'} of the first release"
-                )
+        self.on_frame = self._from_client if role is ConnectorRole.CLIENT else self._from_operator
         clients.authenticated(self)
         if role is ConnectorRole.CLIENT and acceptor.rights.namespaces:
             clients.handler.set_client_rights(self.number, acceptor.rights)
         if self.grant is not None:
             clients.has_expiring_grants = clients.has_expiring_grants or bool(self.grant.until)
-
-    def _from_old_client(self, body: bytes) -> None:
-        """Its first message names the program, for the operator who has to upgrade it."""
-        self.on_frame = self._from_client
-        message = decode(body)
-        label = message.label if isinstance(message, Open) else "a program that was here before"
-        self._clients.warn_of_old(self, f"{label!a}, which uses the first release")
-        self._from_client(body)
 
     def _from_client(self, body: bytes) -> None:
         message = decode(body)

@@ -42,7 +42,6 @@ class Credentials:
         keys: the group's secrets; None if only a private Unix socket is listened on.
         path: the file that they were read from, if any.
         issued: the files of a certificate from an authority, and the file of names.
-        takes_old: whether the handshake of version 0.1.0 is accepted within this machine.
 
     Raises:
         NotAuthenticated: the issued certificate cannot be used.
@@ -50,15 +49,9 @@ class Credentials:
     """
 
     def __init__(
-        self,
-        keys: Keys | None,
-        path: Path | None = None,
-        *,
-        issued: tuple[Certificates, Path] | None = None,
-        takes_old: bool = True,
+        self, keys: Keys | None, path: Path | None = None, *, issued: tuple[Certificates, Path] | None = None
     ) -> None:
         self.keys = keys
-        self.takes_old = takes_old
         self._path = path
         self._files = issued
         self._issued = None if issued is None else CertificateFiles(*issued, self._choose)
@@ -195,19 +188,18 @@ def credentials(options: Options) -> Credentials:
     if options.listen.path and options.secret_file is None:
         try:
             path = Path(default_secret_path())
-            return Credentials(make_keys(path), path, takes_old=not options.refuse_old)
+            return Credentials(make_keys(path), path)
         except (RuntimeError, OSError, NotAuthenticated) as error:  # a service may have no home
             log.info("only this replica's own user is let in, since there is no secret (--secret-file): %s", error)
             return Credentials(Keys(()))
     issued = None if options.certificates is None else (options.certificates, options.names_file)
-    takes_old = not options.refuse_old
     if issued is not None and options.secret_file is None:
-        return _usable(lambda: Credentials(Keys(()), issued=issued, takes_old=takes_old))
+        return _usable(lambda: Credentials(Keys(()), issued=issued))
     try:
         path = options.secret_file or Path(default_secret_path())
     except RuntimeError:
         raise BadOptions("this user has no home directory: name the secret's place with --secret-file") from None
-    found = _usable(lambda: Credentials(_keys(options, path), path, issued=issued, takes_old=takes_old))
+    found = _usable(lambda: Credentials(_keys(options, path), path, issued=issued))
     if any(not address.is_local for address in (options.address, options.listen, *options.join)):
         try:
             found.prepare()

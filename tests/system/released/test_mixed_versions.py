@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster import Cluster, Node
+from tests.cluster import Cluster, Node, UnixCluster
 from tests.project.test_documents import program_of
 from tests.system.busy_clients import Busy
 from tests.system.programs import Program, Programs, end_embedded, temporary_home, unconfigured_environment
@@ -140,9 +140,9 @@ def start(tmp_path: Path) -> Iterator[Callable[[Cluster, Path], Programs]]:
         each.close()
 
 
-def group(tree: Path, size: int = 1, *, memory: bool = False) -> Cluster:
+def group(tree: Path, size: int = 1, *, memory: bool = False, kind: type[Cluster] = Cluster) -> Cluster:
     """Return a cluster, not yet started, that runs the code of a tree."""
-    cluster = Cluster(size, memory=memory)
+    cluster = kind(size, memory=memory)
     cluster.terms.environment |= revisions.environment(tree)
     return cluster
 
@@ -249,7 +249,7 @@ def test_old_data_directory_is_fully_loaded(released: Path, start: Callable[[Clu
 
     The group has one replica, so there is no other source. The holders and waiters are still there, and continue.
     """
-    cluster = group(released)
+    cluster = group(released, kind=UnixCluster)
     (replica,) = cluster.nodes
     (released / "snapshots_often.py").write_text(SNAPSHOTS_OFTEN)
     replica.program = "snapshots_often"

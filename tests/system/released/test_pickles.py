@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster
+from tests.cluster import Cluster, UnixCluster
 from tests.system.programs import Programs
 from tests.system.released import revisions
 from tests.system.released.revisions import ROOT
@@ -93,7 +93,7 @@ READER = """
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(1, memory=True) as one:
+    with UnixCluster(1, memory=True) as one:
         yield one
 
 

@@ -11,6 +11,7 @@ import pytest
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth.handshake import (
     ENCRYPT,
+    NEWER,
     UNIX,
     UNIX_OF_OTHER_USER,
     Binding,
@@ -32,8 +33,8 @@ def connector(role: ConnectorRole = ConnectorRole.CLIENT, secret: bytes | None =
     return Connector(role, None if secret is None else Key.of(secret), A)
 
 
-def acceptor(*secrets: bytes, nonce: bytes = B, binding: Binding = HERE, unbound: bool = True) -> HandshakeAcceptor:
-    return HandshakeAcceptor(Keys.of(*(secrets or (SECRET,))), nonce, binding, unbound=unbound)
+def acceptor(*secrets: bytes, nonce: bytes = B, binding: Binding = HERE) -> HandshakeAcceptor:
+    return HandshakeAcceptor(Keys.of(*(secrets or (SECRET,))), nonce, binding)
 
 
 def challenge_of(acceptor: HandshakeAcceptor, connector: Connector, binding: Binding = HERE) -> BoundChallenge:
@@ -56,7 +57,6 @@ def test_unix_socket_needs_no_secret() -> None:
     assert isinstance(challenge, Challenge)
     assert other.step(one.challenged(challenge)) is None
     assert other.role is ConnectorRole.CLIENT
-    assert not other.is_old, "it can be asked where its threads stand"
 
 
 def test_unix_socket_between_users_requires_secret() -> None:
@@ -69,7 +69,7 @@ def test_unix_socket_between_users_requires_secret() -> None:
     assert isinstance(challenge, Challenge)
     assert own.step(one.challenged(challenge)) is None
     asked = acceptor(binding=UNIX).step(without_secret.hello(UNIX_OF_OTHER_USER))
-    assert isinstance(asked, Challenge)
+    assert isinstance(asked, BoundChallenge)
     with pytest.raises(NotAuthenticated):
         without_secret.challenged(asked)
 
@@ -138,12 +138,12 @@ def test_handshake_relayed_with_other_certificate_fails() -> None:
         one.challenged(challenge)
 
 
-def test_downgrade_to_old_handshake_fails() -> None:
-    """The connector's nonce announces its handshake version, and each proof covers that nonce."""
+def test_handshake_with_changed_nonce_fails() -> None:
+    """The connector's nonce says whether it has a key, and each proof covers that nonce."""
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     hello = one.hello(HERE)
-    challenge = other.step(hello._replace(nonce=b"x" * 16))
-    assert isinstance(challenge, Challenge)
+    challenge = other.step(hello._replace(nonce=NEWER.ljust(16, b"x")))
+    assert isinstance(challenge, BoundChallenge)
     with pytest.raises(NotAuthenticated):
         one.challenged(challenge)
 
@@ -176,37 +176,21 @@ def released(secret: bytes, side: bytes, role: int, *nonces: bytes) -> bytes:
     return hmac.new(secret, text, hashlib.sha256).digest()
 
 
-def test_old_client_is_accepted_locally_unless_disabled() -> None:
-    hello = Hello("dthreading", 1, ConnectorRole.CLIENT, A)
-    other = acceptor()
-    challenge = other.step(hello)
-    assert challenge == Challenge(1, B, released(SECRET, b"acceptor", 0, A, B))
-    assert other.step(Proof(released(SECRET, b"connector", 0, A, B))) is None
-    assert other.is_unbound
-    for strict in (acceptor(unbound=False), acceptor(binding=SEALED)):
-        told = strict.step(hello)
-        assert isinstance(told, Rejected)
-        assert "upgrade" in told.reason
+@pytest.mark.parametrize("binding", [HERE, SEALED], ids=["plain", "encrypted"])
+def test_old_client_is_told_to_upgrade(binding: Binding) -> None:
+    other = acceptor(binding=binding)
+    told = other.step(Hello("dthreading", 1, ConnectorRole.CLIENT, A))
+    assert isinstance(told, Rejected)
+    assert "upgrade" in told.reason
+    assert isinstance(other.step(Proof(released(SECRET, b"connector", 0, A, B))), Rejected)
 
 
-def test_old_client_reading_two_secrets_as_one_is_accepted() -> None:
-    """During a rotation it reads the same file as newer clients."""
-    other = acceptor(SECRET, OTHER)
-    challenge = other.step(Hello("dthreading", 1, ConnectorRole.CLIENT, A))
-    assert isinstance(challenge, Challenge)
-    assert challenge.proof == released(SECRET + OTHER, b"acceptor", 0, A, B)
-
-
-def test_old_replica_is_trusted_only_locally() -> None:
-    for binding in (HERE, SEALED, Binding.to_address(("10.0.0.1", 7450))):
-        one = connector(ConnectorRole.REPLICA)
-        nonce = one.hello(binding).nonce
-        challenge = Challenge(1, B, released(SECRET, b"acceptor", 1, nonce, B))
-        if binding is HERE:
-            assert one.challenged(challenge) == Proof(released(SECRET, b"connector", 1, nonce, B))
-        else:
-            with pytest.raises(NotAuthenticated):
-                one.challenged(challenge)
+@pytest.mark.parametrize("binding", [HERE, SEALED, Binding.to_address(("10.0.0.1", 7450))])
+def test_old_replica_is_not_trusted(binding: Binding) -> None:
+    one = connector(ConnectorRole.REPLICA)
+    nonce = one.hello(binding).nonce
+    with pytest.raises(NotAuthenticated):
+        one.challenged(Challenge(1, B, released(SECRET, b"acceptor", 1, nonce, B)))
 
 
 # --- two secrets ----------------------------------------------------------------------------------------------------

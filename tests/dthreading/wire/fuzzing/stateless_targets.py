@@ -17,7 +17,7 @@ import msgpack
 from dthreading._system.modules import module_names
 from dthreading.errors import LimitExceeded, NotAuthenticated, ProtocolError
 from dthreading.wire import codec, limits, messages, values
-from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Binding, Connector, HandshakeAcceptor
+from dthreading.wire.auth.handshake import BINDS, UNIX, UNIX_OF_OTHER_USER, Binding, Connector, HandshakeAcceptor
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.framing import FrameDecoder
 from replicas.daemon.sockets.introduction import Introduction, introductions
@@ -156,7 +156,7 @@ def acceptors(rng: random.Random) -> int:
 
 def greeting(rng: random.Random) -> Any:
     """A handshake frame with one wrong field, or none."""
-    hello = messages.Hello(messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, rng.randrange(3), b"n" * 16)
+    hello = messages.Hello(messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, rng.randrange(3), BINDS.ljust(16, b"n"))
     match rng.randrange(5):
         case 0:
             return hello

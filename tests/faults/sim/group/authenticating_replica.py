@@ -56,7 +56,7 @@ class File(Credentials):
     """A secret file that the simulation writes."""
 
     def __init__(self, read: Callable[[], Keys]) -> None:
-        super().__init__(read(), takes_old=False)
+        super().__init__(read())
         self._read = read
 
     def reload(self) -> bool:

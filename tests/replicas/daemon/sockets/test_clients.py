@@ -14,14 +14,13 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ProtocolError, from_wire
 from dthreading.wire import limits
-from dthreading.wire.auth.handshake import Binding, Connector
+from dthreading.wire.auth.handshake import BINDS, Binding, Connector
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import (
     Alive,
     BoundChallenge,
-    Challenge,
     ConnectorRole,
     Hello,
     Keepalive,
@@ -262,11 +261,11 @@ def test_protocol_version_mismatch_is_rejected_with_both_versions() -> None:
 def test_wrong_secret_is_rejected_as_not_authenticated() -> None:
     async def scenario(bench: Bench) -> None:
         peer = await bench.connect()
-        peer.say(Hello("dthreading", 1, 0, b"n" * 16))
+        peer.say(Hello("dthreading", 1, 0, BINDS.ljust(16, b"n")))
         challenge = await peer.hear()
-        assert isinstance(challenge, Challenge)
-        assert SECRET not in challenge.proof
-        peer.say(Proof(challenge.proof))  # the acceptor's own proof, sent back
+        assert isinstance(challenge, BoundChallenge)
+        assert SECRET not in challenge.proofs[0]
+        peer.say(Proof(challenge.proofs[0]))  # the acceptor's own proof, sent back
         answer = await peer.hear()
         assert isinstance(answer, Rejected)
         assert answer.code == "not_authenticated"
