@@ -127,3 +127,10 @@ def test_embedded_group_upgrades_only_if_flags_matter(
     machine = group.replicas[1].machine
     assert machine.limits.machine_version == expected
     assert machine.find("test", "x").attached == (1 if expected == 4 else 2)
+
+
+def test_mismatch_of_kinds_leaves_out_their_arguments(bench: Bench, ann: Client) -> None:
+    go_on_to(bench, FLAGS_SINCE)
+    attach(ann, 0, "Queue", 0, False)
+    with pytest.raises(ObjectMismatch, match=r"is a Queue\(\), not a LifoQueue\(\)$"):
+        attach(ann, 0, "LifoQueue", 0, False).qsize()

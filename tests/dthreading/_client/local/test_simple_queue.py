@@ -116,3 +116,8 @@ def test_simple_queue_interrupted_get_leaves_item_to_others(background):
         assert second.result() in {1, 2}, outcome
         place = outcome[-1]
     assert step > 10
+
+
+def test_error_about_arguments_names_the_public_class():
+    with pytest.raises(TypeError, match=r"^SimpleQueue\.put\(\) got an unexpected keyword argument 'delay'"):
+        dthreading.queue.SimpleQueue().put(1, delay=1)

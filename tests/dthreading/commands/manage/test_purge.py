@@ -37,3 +37,11 @@ def test_container_is_refused(command, shop, verb, message):
     result = command(verb, "prices")
     assert (result.code, len(prices)) == (2, 1)
     assert message in result.err
+
+
+def test_simple_queue_is_purged(command, shop):
+    jobs = dthreading.queue.SimpleQueue(name="jobs")
+    for item in (1, bytes(2_000_000)):
+        jobs.put(item)
+    assert command("purge", "jobs").out == "purged 2 items from SimpleQueue 'jobs' of shop\n"
+    assert (jobs.empty(), shop.machine.registry.objects["shop", "jobs"].stored) == (True, {})

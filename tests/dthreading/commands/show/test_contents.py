@@ -13,7 +13,8 @@ from tests.dthreading.commands.harness import ask, entry
 
 
 def test_queue_is_shown_with_its_failed_items_and_stays_as_it_is(command, jobs):
-    *lines, reason = command("show", "jobs", "--limit", 1).out.splitlines()
+    *lines, reason, title, delayed = command("show", "jobs", "--limit", 1).out.splitlines()
+    assert (title, delayed.partition(" at ")[0]) == ("Delayed:", "  'later' (due")
     head = "Queue 'jobs' of shop has 2 queued, 3 unfinished, 1 failed, 1 delayed"
     assert lines == [head, "  'a'", "  ... and 1 more", "Failed:", "  'bad'"]
     assert reason.startswith("    OSError: no database\\x1b[2J (in this process")
@@ -29,6 +30,16 @@ def test_items_are_shown_in_the_order_of_their_delivery(command, shop, kind):
         jobs.put(item)
     rows = json.loads(command("show", "jobs", "--json").out)["items"]
     assert [row["value"] for row in rows] == [jobs.get() for _ in range(3)]
+
+
+def test_delayed_items_are_shown_in_the_order_of_their_times(command, shop):
+    jobs = dthreading.queue.PriorityQueue(name="jobs")
+    jobs.put_many([1, 2], delay=7200)
+    jobs.put(3, delay=3600)
+    assert jobs.empty()
+    rows = json.loads(command("show", "jobs", "--json", "--limit", 2).out)["delayed"]
+    assert [row["value"] for row in rows] == [3, 1]
+    assert round((rows[1]["due"] - rows[0]["due"]) / 3600) == 1
 
 
 def test_large_item_is_shown_by_its_size(command, shop):

@@ -9,7 +9,9 @@ import pytest
 
 from dthreading.errors import ObjectMismatch, ShutDown
 from dthreading.wire.kinds.batches import joined
+from dthreading.wire.messages import Query
 from replicas.objects.clock import WORK_AT_ONCE, Time
+from replicas.replica.admin.operator_commands import OperatorCommands
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.machine.random_log import check
 from tests.replicas.objects.kinds.test_queue_batches import BLOCK, THREAD, batch, put
@@ -133,6 +135,23 @@ def test_name_of_failed_items_is_refused_to_the_second_object(other: tuple[Any, 
     _, second = [client.attach(*one) for one in (reversed(objects) if is_queue_first else objects)]
     with pytest.raises(ObjectMismatch, match=f"both this {other[0]} and the failed items of 'q'"):
         second.clear()
+
+
+def test_max_deliveries_is_refused_if_the_name_of_failed_items_would_be_too_long() -> None:
+    bench = bench_of(5)
+    name = "q" * bench.machine.limits.name_bytes_max
+    with pytest.raises(ValueError, match=r"with '\.failed' added.*name_bytes_max"):
+        bench.open().attach("Queue", name, 0, False, 1).qsize()
+    assert bench.open().attach("Queue", name, 0, False).qsize() == 0
+
+
+@pytest.mark.parametrize(("most", "deleted"), [((1,), ["q", "q.failed"]), ((), ["q"])])
+def test_delete_takes_along_the_failed_items_but_no_queue_that_only_has_their_name(most: Any, deleted: Any) -> None:
+    bench = bench_of(5)
+    for arguments in (("q", 0, False, *most), ("q.failed", 0, False)):
+        bench.open().attach("Queue", *arguments)
+    query = Query(1, "delete", (bench.object("q").namespace, "q"))
+    assert [command.name for command in OperatorCommands().ask(1, query, bench.machine)] == deleted
 
 
 def test_client_of_previous_release_does_not_wait_for_its_own_block_after_shutdown() -> None:

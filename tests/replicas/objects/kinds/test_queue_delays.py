@@ -187,3 +187,12 @@ def test_invalid_delay_is_refused(delay_us: int) -> None:
 def test_invalid_arguments_are_refused(version: int, options: tuple[Any, ...]) -> None:
     with pytest.raises(TypeError):
         bench_of(version).open().attach("Queue", "q", 0, False, *options).qsize()
+
+
+def test_due_item_that_cannot_be_compared_with_an_earlier_one_goes_to_the_tail() -> None:
+    bench = bench_of(5)
+    jobs = bench.open().attach("PriorityQueue", "q", 0, False)
+    jobs.put_many_later(False, *joined([b"2", b"1", b"a"]), (2, 1, "a"), THREAD, SECOND)
+    advance(bench)
+    advance(bench, SECOND)
+    assert [jobs.get(False) for _ in range(3)] == [b"1", b"2", b"a"]
