@@ -6,9 +6,9 @@ from __future__ import annotations
 import contextlib
 import time
 
-from benchmarks.harness.core import Options, Section, group
+from benchmarks.harness.core import Options, Section
 from benchmarks.harness.worker import Worker, obey
-from benchmarks.load.long_queue import BATCH, RATE_RATIO_MIN, QueueClient, rates
+from benchmarks.load.long_queue import BATCH, QueueClient, compare_rates, two_groups
 
 DAY_S = 24 * 3600
 PAUSE_MS_MAX = 200
@@ -62,27 +62,15 @@ def run(options: Options) -> Section:
 
 def _measure(section: Section, options: Options, kind: str, count: int) -> None:
     with contextlib.ExitStack() as stack:
-        clusters = [stack.enter_context(group(memory=False)) for _ in range(2)]
-        workers = plain, delaying = [stack.enter_context(DelayingWorker(cluster)) for cluster in clusters]
-        for worker in workers:
-            worker.ask("use", kind)
-            worker.ask("batches", 1)
-        late_s = plain.ask("lateness", options.pick(50, 5))
+        clusters, workers = two_groups(stack, DelayingWorker, kind)
+        plain, delaying = workers
+        late_s = plain.ask("lateness", options.pick(30, 5))
         section.add(f"{kind}: the latest item on an idle group", 1000 * late_s, "ms late", LATE_MS_MAX)
         began = time.monotonic()
         delaying.ask("fill_later", count, DAY_S)
         filling_s = time.monotonic() - began
-        for way, size, items in (("batches", 20, 20 * BATCH), ("singles", 100, 100)):
-            empty, full = rates(clusters, workers, way, size, options.pick(50, 2))
-            section.goal(
-                f"{kind}: {way}, beside the delayed items",
-                full / empty,
-                "x the empty queue's rate",
-                measured=f"{full * items:.0f} items/s",
-                floor=f"{empty * items:.0f} items/s",
-                at_least=RATE_RATIO_MIN,
-            )
-        plain.ask("fill_later", count, 1.5 * filling_s)
+        compare_rates(section, f"{kind}: {{}}, beside the delayed items", clusters, workers, 4, options.pick(30, 2))
+        plain.ask("fill_later", count, 1.1 * filling_s)
         pause_ms = 1000 * plain.ask("pause", count)
         section.add(f"{kind}: the slowest call while all fall due", pause_ms, "ms", PAUSE_MS_MAX)
 

@@ -6,7 +6,6 @@ from __future__ import annotations
 import contextlib
 import random
 import time
-from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -80,27 +79,14 @@ def run(options: Options) -> Section:
 
 def _measure(section: Section, options: Options, kind: str, count: int) -> None:
     with contextlib.ExitStack() as stack:
-        clusters = [stack.enter_context(group(memory=False)) for _ in range(2)]
-        workers = [stack.enter_context(QueueWorker(cluster)) for cluster in clusters]
-        for worker in workers:
-            worker.ask("use", kind)
-            worker.ask("batches", 1)
+        clusters, workers = two_groups(stack, QueueWorker, kind)
         long, filler = clusters[-1], workers[-1]
         follower = followers(long, long.leader())[0]
         before = procfs.rss_bytes(pid_of(follower))
         filler.ask("fill", count)
         grown = (procfs.rss_bytes(pid_of(follower)) - before) / count
         section.add(f"{kind}: memory of an item", grown, "bytes", None if options.quick else BYTES_PER_ITEM_MAX)
-        for way, size, items in (("batches", 20, 20 * BATCH), ("singles", 100, 100)):
-            empty, full = rates(clusters, workers, way, size, options.pick(50, 2))
-            section.goal(
-                f"{kind}: {way}, long queue",
-                full / empty,
-                "x the empty queue's rate",
-                measured=f"{full * items:.0f} items/s",
-                floor=f"{empty * items:.0f} items/s",
-                at_least=RATE_RATIO_MIN,
-            )
+        compare_rates(section, f"{kind}: {{}}, long queue", clusters, workers, 20, options.pick(50, 2))
         section.add(f"{kind}: restart after the load", _restart_s(long), "s", note="until it has caught up")
         percent = _idle_percent(long, filler, int(options.span_s(120, 2)))
         section.add(f"{kind}: a nearly idle replica", percent, "% of a core", IDLE_PERCENT_MAX)
@@ -118,7 +104,35 @@ def _restart_s(cluster: Cluster) -> float:
     return time.monotonic() - began
 
 
-def rates(clusters: list[Cluster], workers: Sequence[Worker], way: str, size: int, rounds: int) -> list[float]:
+def two_groups(
+    stack: contextlib.ExitStack, worker_class: type[Worker], kind: str
+) -> tuple[list[Cluster], list[Worker]]:
+    """Two groups, each with a worker that has used a queue of that kind."""
+    clusters = [stack.enter_context(group(memory=False)) for _ in range(2)]
+    workers = [stack.enter_context(worker_class(cluster)) for cluster in clusters]
+    for worker in workers:
+        worker.ask("use", kind)
+        worker.ask("batches", 1)
+    return clusters, workers
+
+
+def compare_rates(
+    section: Section, title: str, clusters: list[Cluster], workers: list[Worker], batches: int, rounds: int
+) -> None:
+    """Adds the rates of the second group's queue, to those of the first. A round has so many `batches`."""
+    for way, size, items in (("batches", batches, batches * BATCH), ("singles", 5 * batches, 5 * batches)):
+        empty, full = _rates(clusters, workers, way, size, rounds)
+        section.goal(
+            title.format(way),
+            full / empty,
+            "x the empty queue's rate",
+            measured=f"{full * items:.0f} items/s",
+            floor=f"{empty * items:.0f} items/s",
+            at_least=RATE_RATIO_MIN,
+        )
+
+
+def _rates(clusters: list[Cluster], workers: list[Worker], way: str, size: int, rounds: int) -> list[float]:
     """The rounds a second of each group."""
     taken: list[list[float]] = [[], []]
 

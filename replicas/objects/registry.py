@@ -257,13 +257,12 @@ def _mismatch(found: Replicated, wanted: Attach) -> str:
         own, other = found.arguments[0], wanted.arguments[0]
         what = f"was made with other arguments of {own}()" if own == other else f"is a {own}, not a {other}"
         return f"{wanted.name!r} in namespace {wanted.namespace!r} {what}"
-    return (
-        f"{wanted.name!r} in namespace {wanted.namespace!r} is a {_describe(found.kind, found.arguments)},"
-        f" not a {_describe(wanted.kind, wanted.arguments)}"
-    )
+    is_brief = found.kind != wanted.kind and found.machine.limits.machine_version >= FLAGS_SINCE
+    own, other = (_describe(one.kind, one.arguments, is_brief=is_brief) for one in (found, wanted))
+    return f"{wanted.name!r} in namespace {wanted.namespace!r} is a {own}, not a {other}"
 
 
-def _describe(kind: str, arguments: tuple[object, ...]) -> str:
+def _describe(kind: str, arguments: tuple[object, ...], *, is_brief: bool) -> str:
     if kind == "Object":  # of a user's class
         kind, arguments = str(arguments[0] if arguments else kind)[:ARGUMENTS_SHOWN], ()
-    return f"{kind}({', '.join(map(repr, arguments))[:ARGUMENTS_SHOWN]})"
+    return f"{kind}({', '.join(map(repr, () if is_brief else arguments))[:ARGUMENTS_SHOWN]})"

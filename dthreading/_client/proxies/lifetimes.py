@@ -67,7 +67,7 @@ _lingering: Final[deque[_Lingering]] = deque()
 
 
 def delete(name: str, *, namespace: str | None = None) -> bool:
-    """Deletes the object of that name, whatever its state; its waiters get `ObjectGone`. For operators.
+    """Deletes the object of that name, whatever its state, and a queue's failed items. Waiters get `ObjectGone`.
 
     Args:
         name: the object's name.

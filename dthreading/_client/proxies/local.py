@@ -19,6 +19,7 @@ import contextlib
 import operator
 import os
 import weakref
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading._client.naming.names import Name, mint, name_at
@@ -101,6 +102,9 @@ class Local(Proxy, metaclass=LocalClass):
             cls._local_methods = operator.attrgetter("__init__", *(name for name in own if not name.startswith("_")))
             cls._local_replaces = cls._local_methods(shared)
             local_class_of[shared] = cls
+            for name in own:  # a TypeError about arguments shows this name
+                if type(method := getattr(cls, name, None)) is FunctionType and "._client.local." in method.__module__:
+                    method.__qualname__ = getattr(getattr(shared, name), "__qualname__", method.__qualname__)
         if hasattr(cls, "_local_shared"):
             for name in ("__module__", "__name__", "__qualname__", "__doc__"):
                 setattr(cls, name, getattr(cls._local_shared, name))

@@ -27,8 +27,8 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     _, entry = find_one(settings, arguments, own=own_place(settings), or_failed=True)
-    if entry["kind"] not in kinds_of(Family.QUEUE) - {"SimpleQueue"} or "class" in entry:
-        raise CommandRefused(f"{described(entry)} cannot be purged: only a Queue, LifoQueue or PriorityQueue can")
+    if entry["kind"] not in kinds_of(Family.QUEUE) or "class" in entry:
+        raise CommandRefused(f"{described(entry)} cannot be purged: only a queue can")
     check_place(settings, arguments, entry, "purge")
     count = call_queue(entry, "clear") if entry["name"] == arguments.name else 0  # else only failed items are left
     entry["name"] = arguments.name

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading show`: a queue's first items and its failed items, or a container's entries."""
+"""`dthreading show`: a queue's waiting, failed and delayed items, or a container's entries."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from dthreading.wire.versions import too_old
 
 __all__ = ["add_parser", "ask_contents"]
 
-ABOUT: Final = "show a queue's first items and its failed items, or a container's entries"
+ABOUT: Final = "show a queue's waiting, failed and delayed items, or a container's entries"
 
 WIDTH_MAX: Final = 200
 """Where a value in a list is cut. KEY and --json show all of it."""
@@ -63,16 +63,17 @@ def _run(arguments: argparse.Namespace) -> int:
         raise CommandRefused(f"{described(entry)} has no keys")
     about = (arguments.limit,) if arguments.key is None else (CONTENTS_MAX, _places(arguments.key))
 
-    def rows_of(known: dict[str, Any] | None) -> list[dict[str, Any]]:
-        rows = ask_contents(settings, status, known, *about)["rows"] if known else ()
+    def rows_of(known: dict[str, Any] | None, part: str = "rows") -> list[dict[str, Any]]:
+        rows = ask_contents(settings, status, known, *about)[part] if known else ()
         return [_row(entry["kind"], arguments.key or str(index), *row) for index, row in enumerate(rows)]
 
     if not is_queue:
         shown = {"entries": rows_of(entry)}
     elif entry["name"] == arguments.name:
         shown = {"items": rows_of(entry), "failed": rows_of(failed_of(settings, status["asked"], entry))}
+        shown["delayed"] = rows_of(entry, "delayed") if "delayed" in entry else []
     else:
-        shown = {"items": [], "failed": rows_of(entry)}
+        shown = {"items": [], "failed": rows_of(entry), "delayed": []}
         entry |= {"name": arguments.name, "size": 0, "unfinished": 0, "failed": entry["size"]}
     if arguments.key is not None and not shown["entries"]:
         raise CommandRefused(f"{described(entry)} has no entry {arguments.key!r}")
@@ -93,12 +94,14 @@ def _places(text: str) -> tuple[bytes | int, ...]:
     return (encode_key(text),)
 
 
-def _row(kind: str, index: str, key: bytes, body: bytes, size: int, failure: Any) -> dict[str, Any]:
+def _row(kind: str, index: str, key: bytes, body: bytes, size: int, note: Any) -> dict[str, Any]:
     if kind == "Set":
         return {"text": key_text(key)}
     row = preview(body, size)
-    if failure:
-        reason, when_us, where = failure
+    if isinstance(note, int):
+        row["due"] = note / 1e6
+    elif note:
+        reason, when_us, where = note
         row |= {"reason": reason, "when": when_us / 1e6 or None, "where": where}
     return {"key": index if kind in _SEQUENCES else key_text(key), **row} if key else row
 
@@ -107,11 +110,12 @@ def _print(entry: dict[str, Any], shown: dict[str, list[dict[str, Any]]]) -> Non
     counts = ", ".join(f"{count} {what}" for what, count in backlog_of(entry).items())
     say(f"{described(entry)} has {counts or counted(entry['entries'], 'entry', 'entries')}")
     for part, rows in shown.items():
-        if part == "failed" and rows:
-            say("Failed:")
+        if part in {"failed", "delayed"} and rows:
+            say(f"{part.capitalize()}:")
         for row in rows:
             line = escaped(f"{row['key']}: {row['text']}" if "key" in row else row["text"])
-            say(f"  {line}" if len(line) <= WIDTH_MAX else f"  {cut(line, WIDTH_MAX)}...")
+            due = f" (due at {moment_of(row['due'])})" if "due" in row else ""
+            say(f"  {line}{due}" if len(line) <= WIDTH_MAX else f"  {cut(line, WIDTH_MAX)}...{due}")
             if "reason" in row:
                 when = f", at {moment_of(row['when'])}" if row["when"] else ""
                 say(escaped(f"    {row['reason']} (in {row['where'] or '?'}{when})"))

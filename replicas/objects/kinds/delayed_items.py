@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 from typing import Any
 
 from dthreading.wire.codec import pack_state, unpack_state
-from dthreading.wire.kinds.batches import SIZE_BYTES, sizes_of
+from dthreading.wire.kinds.batches import SIZE_BYTES, cut, sizes_of
 from replicas.objects.kinds.entries import Entries, Entry, Run, as_batch
 from replicas.objects.kinds.expiry import Expiry
 
@@ -47,6 +48,12 @@ class DelayedItems:
             if not (most := most - len(due[-1])):
                 break
         return due
+
+    def peek(self, most: int) -> list[tuple[int, bytes]]:
+        """The first `most` items to fall due, each after its time."""
+        batches = ((due_us, *self._batches[last][1:3]) for due_us, last in self.times.earliest(most))
+        timed = ((due_us, item) for due_us, sizes, items in batches for item in cut(items, sizes_of(sizes)))
+        return list(islice(timed, most))
 
     def take_out(self, serial: int) -> Entry | None:
         """The entry of a single put, if it is there."""

@@ -13,7 +13,6 @@ from replicas.objects.kinds.blocks import Blocks
 __all__ = ["Expiry"]
 
 _SERIAL_BITS: Final = 64
-_SERIAL_MASK: Final = (1 << _SERIAL_BITS) - 1
 
 
 class Expiry:
@@ -45,13 +44,17 @@ class Expiry:
         """Whether that entry's time is over."""
         return self._due.get(serial, now_us + 1) <= now_us
 
+    def earliest(self, most: int) -> list[tuple[int, int]]:
+        """The time and the serial of the first `most` entries to expire."""
+        return [divmod(both, 1 << _SERIAL_BITS) for both in self._by_time.slice(0, min(most, len(self._due)))]
+
     def count_expired(self, now_us: int) -> int:
         """How many entries have expired and are not yet removed."""
         return self._by_time.count_below((now_us + 1) << _SERIAL_BITS)
 
     def expired(self, now_us: int, most: int) -> list[int]:
         """The first `most` of those."""
-        return [both & _SERIAL_MASK for both in self._by_time.slice(0, min(most, self.count_expired(now_us)))]
+        return [serial for _, serial in self.earliest(min(most, self.count_expired(now_us)))]
 
     @property
     def alarm_us(self) -> int | None:

@@ -17,8 +17,8 @@ from dthreading.wire.messages import Attach
 from replicas.objects.base import Caller, Refused, Replicated, Services, WaitQueue, operation
 from replicas.objects.clock import SOON, WORK_AT_ONCE
 from replicas.objects.kinds.entries import Entry
-from replicas.objects.kinds.queue_delays import SORTED_WEIGHT, DelayingQueue
-from replicas.objects.kinds.queue_delivery import UNKNOWN_PRIORITY
+from replicas.objects.kinds.queue_delays import DelayingQueue
+from replicas.objects.kinds.queue_delivery import UNKNOWN_PRIORITY, Cause
 from replicas.objects.kinds.sorted_store import Sorted
 
 __all__ = ["FailingQueue", "check_failed_name"]
@@ -38,8 +38,6 @@ class FailingQueue(DelayingQueue):
     """How many failed items have yet to move back."""
     retriers: WaitQueue
     """The callers of `retry_failed` who wait for that. The payload is the number of their items."""
-    _cause: tuple[str, int] | None = None
-    """While items come back, why and from which session. Not part of the state."""
 
     def failed_queue(self, *, create: bool = False) -> FailingQueue | None:
         """The queue of its failed items. None if it does not exist, or its name belongs to something else."""
@@ -51,7 +49,7 @@ class FailingQueue(DelayingQueue):
                 found.is_temporary = self.is_temporary
         return found if isinstance(found, FailingQueue) and found.kind == "Queue" and found.fault is None else None
 
-    def _remove_failed(self, entries: list[Entry]) -> list[Entry]:
+    def _remove_failed(self, entries: list[Entry], cause: Cause | None) -> list[Entry]:
         if not self.max_deliveries:
             return entries
         failed = [entry for entry in entries if self._returns_of(entry) >= self.max_deliveries]
@@ -60,7 +58,7 @@ class FailingQueue(DelayingQueue):
         others = [entry for entry in entries if self._returns_of(entry) < self.max_deliveries]
         self.machine.touch(target)
         if self.machine.limits.machine_version >= FAILURES_SINCE:
-            self._record_failures(failed, target)
+            self._record_failures(failed, target, *cause or ("max_deliveries was lowered", 0))
         for _, _, item, putter in failed:
             self.large_items.move(item, target.large_items)
             target._enqueue(None, item, putter)  # even if it is full or shut down: nothing is lost
@@ -68,9 +66,8 @@ class FailingQueue(DelayingQueue):
         self._finish_tasks(len(failed))
         return others
 
-    def _record_failures(self, failed: list[Entry], target: FailingQueue) -> None:
+    def _record_failures(self, failed: list[Entry], target: FailingQueue, reason: str, session: int) -> None:
         """For entries that are about to be put into `target`. Their time is added at the next reading of the clock."""
-        reason, session = self._cause or ("max_deliveries was lowered", 0)
         where = self.machine.label_of(session)
         for serial, (priority, _, _, _) in enumerate(failed, target.serial + 1):
             target.failures[serial] = (reason, 0, where, priority)
@@ -101,7 +98,7 @@ class FailingQueue(DelayingQueue):
     def _retry_some(self, most: int) -> None:
         failed = None if self.is_shutdown else self.failed_queue()
         if failed is not None:
-            count = min(self.retrying, failed.size, most // SORTED_WEIGHT if self.store_class is Sorted else most)
+            count = min(self.retrying, failed.size, self._items_in(most))
             self.retrying -= count
             self._move_back(failed, count)
         if not (self.retrying and failed and failed.size):
@@ -142,12 +139,6 @@ class FailingQueue(DelayingQueue):
         due_us = super().on_time(most)
         return SOON if self.retrying else due_us
 
-    def session_ended(self, session: int) -> None:
-        self._cause = ("the worker's session ended", session)
-        super().session_ended(session)
-        self._cause = None
-        self._turn_getters_away()
-
     def is_initial(self) -> bool:
         return super().is_initial() and not self.retrying
 
@@ -187,7 +178,7 @@ def _origin_of(machine: Services, namespace: str, name: str) -> Replicated | Non
 
 
 def check_failed_name(machine: Services, wanted: Attach, found: Replicated | None) -> None:
-    """Refuses an `Attach` after which the name of a queue's failed items would belong to another kind of object."""
+    """Refuses an `Attach` after which the name of a queue's failed items would be too long, or taken."""
     if machine.limits.machine_version < FAILURES_SINCE:
         return
     name, kind = wanted.name, "Queue"
@@ -195,6 +186,9 @@ def check_failed_name(machine: Services, wanted: Attach, found: Replicated | Non
         kind = wanted.kind
     if kind == "Queue" and wanted.kind.endswith("Queue") and any(wanted.arguments[2:3]):
         name += FAILED_SUFFIX
+        if len(name.encode()) > (limit := machine.limits.name_bytes_max):
+            what = f"the name of a queue with max_deliveries, with {FAILED_SUFFIX!r} added,"
+            raise Refused("limit", f"{what} has more than {limit} bytes (name_bytes_max)")
         if _origin_of(machine, wanted.namespace, name) is None and (other := machine.find(wanted.namespace, name)):
             kind = other.kind
     if kind != "Queue":

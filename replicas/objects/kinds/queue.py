@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue, LifoQueue and PriorityQueue: what they add to SimpleQueue, which is tasks, a shutdown, `peek` and `clear`."""
+"""Queue, LifoQueue and PriorityQueue: what they add to SimpleQueue, which is tasks, a shutdown and `peek`."""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
 import math
-from itertools import chain, islice
 from typing import Any, Final
 
 from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE
@@ -14,11 +13,10 @@ from dthreading.wire.kinds.deliveries import FAILURES_SINCE, REASON_CHARS_MAX
 from dthreading.wire.limits import DELAY_US_MAX, NESTING_MAX
 from dthreading.wire.notes import NOTES_SINCE
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
-from replicas.objects.kinds.delayed_items import DelayedItems
 from replicas.objects.kinds.deliveries import COUNT, KEEP
 from replicas.objects.kinds.failed_items import FailingQueue
 from replicas.objects.kinds.sorted_store import Sorted
-from replicas.objects.kinds.stores import Fifo, Lifo
+from replicas.objects.kinds.stores import Lifo
 from replicas.objects.machine_limits import CLOCK_SINCE
 from replicas.objects.resizable import Resizable
 
@@ -91,9 +89,7 @@ class Queue(FailingQueue, Resizable):
             self._finish_tasks(len(entries))
         else:
             self._count_returns(entries)
-            self._cause = (reason, owner)
-            self._requeue(entries, entries)
-            self._cause = None
+            self._requeue(entries, entries, (reason, owner))
         self._remove_if_done(owner)
         self._turn_getters_away()
 
@@ -166,27 +162,21 @@ class Queue(FailingQueue, Resizable):
     def _serve_waiters(self) -> None:
         self._admit_putters()
 
-    # --- looking and emptying
+    # --- looking
 
     @operation(reads=True, since=FAILURES_SINCE)
-    def peek(self, call: Caller, start: int, most: int) -> tuple[Any, ...]:
-        """See `first_items`."""
-        return self.first_items(start, most)
-
-    def first_items(self, start: int, most: int) -> tuple[tuple[bytes, int, Any], ...]:
+    def peek(self, call: Caller, start: int, most: int) -> tuple[tuple[bytes, int, Any], ...]:
         """The waiting items from position `start` on, as far as they fit into one answer and are among the first
         BATCH_ITEMS_MAX. Each is (item or item reference, size, failure), where a failure is (reason, time, place).
         """
-        end = max(0, min(start + most, BATCH_ITEMS_MAX))
-        entries = list(islice(chain(self.store.peek(end), self.postponed.peek(end)), max(0, start), end))
         rows: list[tuple[bytes, int, Any]] = []
         room = BATCH_BYTES_MAX
-        for _, serial, item, _ in entries:
-            large, failure = self.large_items.find(item), self.failures.get(serial)
+        for _, serial, item, _ in self.first_entries(max(0, min(start + most, BATCH_ITEMS_MAX)))[max(0, start) :]:
+            failure = self.failures.get(serial)
             room -= len(item) + (4 * (len(failure[0]) + len(failure[2])) if failure else 0)
             if rows and room < 0:
                 break
-            rows.append((item, sum(map(len, large.parts)) if large else len(item), failure and failure[:3]))
+            rows.append((item, sum(map(len, self.parts_of(item))), failure and failure[:3]))
         return tuple(rows)
 
     @operation(reads=True, since=FAILURES_SINCE)
@@ -194,32 +184,6 @@ class Queue(FailingQueue, Resizable):
         """One part of a large item; None after the last, or if the item has gone."""
         large = self.large_items.find(item_ref)
         return large.parts[index] if large is not None and 0 <= index < len(large.parts) else None
-
-    @operation(since=FAILURES_SINCE)
-    def clear(self, call: Caller) -> int:
-        """Discards the waiting and the delayed items, and answers how many. Those that workers have are left alone."""
-        n = self._discard_items()
-        self._admit_putters()  # first, so that joiners see no moment without tasks
-        self._finish_tasks(n)
-        self._turn_getters_away()
-        return n
-
-    def _discard_items(self) -> int:
-        n, returns, failures = self.occupied, self.returns, self.failures
-        self.store, self.postponed, self.delayed = self.store_class(), Fifo(), DelayedItems()
-        kept = [serial for entries in self.deliveries.kept() for _, serial, _, _ in entries]
-        self.returns = {serial: returns[serial] for serial in kept if serial in returns}
-        self.failures = {serial: failures[serial] for serial in sorted(kept) if serial in failures}
-        self.machine.discard(returns, failures)
-        self.large_items.drop(*self.large_items.held_by(0))
-        for putter, size in tuple(self.stored.items()):
-            self.add_bytes(putter, -size)
-        self._count_kept()
-        for large in self.large_items.values():
-            self.add_bytes(large.putter, sum(map(len, large.parts)))
-        for waiter in self.putters:
-            self.add_bytes(waiter.session, len(waiter.payload[1]))
-        return n
 
     # --- joiners
 

@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import chain, repeat
+from itertools import chain, islice, repeat
 from typing import Any, ClassVar, Final, cast
 
 from replicas.objects.base import Replicated, Services, Waiter, WaitQueue
 from replicas.objects.kinds.delayed_items import DelayedItems
 from replicas.objects.kinds.deliveries import FORGET, KEEP, Deliveries, Delivery
-from replicas.objects.kinds.entries import RUNS_SINCE, Entries, bytes_by_putter
+from replicas.objects.kinds.entries import RUNS_SINCE, Entries, Entry, bytes_by_putter
 from replicas.objects.kinds.large_items import LargeItems
 from replicas.objects.kinds.stores import Fifo, Store
 from replicas.objects.usage import add_count
@@ -94,6 +94,31 @@ class QueueContents(Replicated):
 
     def _finish_tasks(self, n: int) -> None:
         self.unfinished = max(0, self.unfinished - n)
+
+    def first_entries(self, most: int) -> list[Entry]:
+        """The next entries that getters would get."""
+        return list(islice(chain(self.store.peek(most), self.postponed.peek(most)), most))
+
+    def parts_of(self, item: bytes) -> list[bytes]:
+        """The parts of the large item that it refers to, or else the item itself."""
+        return large.parts if (large := self.large_items.find(item)) else [item]
+
+    def _discard_items(self) -> int:
+        n, returns, failures = self.occupied, self.returns, self.failures
+        self.store, self.postponed, self.delayed = self.store_class(), Fifo(), DelayedItems()
+        kept = [serial for entries in self.deliveries.kept() for _, serial, _, _ in entries]
+        self.returns = {serial: returns[serial] for serial in kept if serial in returns}
+        self.failures = {serial: failures[serial] for serial in sorted(kept) if serial in failures}
+        self.machine.discard(returns, failures)
+        self.large_items.drop(*self.large_items.held_by(0))
+        for putter, size in tuple(self.stored.items()):
+            self.add_bytes(putter, -size)
+        self._count_kept()
+        for large in self.large_items.values():
+            self.add_bytes(large.putter, sum(map(len, large.parts)))
+        for waiter in self.putters:
+            self.add_bytes(waiter.session, len(waiter.payload[1]))
+        return n
 
     # --- stored bytes
 

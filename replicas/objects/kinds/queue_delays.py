@@ -62,14 +62,17 @@ class DelayingQueue(SimpleQueue):
                 self._set_holder(entry[2], 0)
         return [entry for entry in entries if entry[1] not in serials]
 
+    def _items_in(self, work: int) -> int:
+        """How many items may be stored with that share of `WORK_AT_ONCE`."""
+        return work // SORTED_WEIGHT if self.store_class is Sorted else work
+
     def on_time(self, most: int) -> int | None:
-        is_sorted = self.store_class is Sorted
         retries: list[Entry] = []
-        for entries in self.delayed.pop_due(self.machine.clock.now_us, most // SORTED_WEIGHT if is_sorted else most):
+        for entries in self.delayed.pop_due(self.machine.clock.now_us, self._items_in(most)):
             if len(entries) == 1 and self._returns_of(next(iter(entries))):
                 retries += entries
-            elif is_sorted:
-                self._put_back(list(entries))
+            elif isinstance(self.store, Sorted):
+                self.postponed.extend(self.store.reinsert(list(entries)))
             else:
                 self.store.extend(entries)
         self._restore(retries)

@@ -11,13 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import takewhile
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
-from dthreading.wire.kinds.batches import (
-    BATCH_BYTES_MAX,
-    BATCHES_SINCE,
-    count_fitting,
-)
+from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCHES_SINCE, count_fitting
 from dthreading.wire.kinds.deliveries import FAILURES_SINCE, RETURNS_TO_TAIL
 from dthreading.wire.kinds.item_refs import is_item_ref
 from replicas.objects.base import Refused, Waiter
@@ -28,10 +24,13 @@ from replicas.objects.kinds.queue_contents import QueueContents
 from replicas.objects.kinds.sorted_store import Sorted
 from replicas.objects.kinds.stores import Fifo, Store
 
-__all__ = ["UNKNOWN_PRIORITY", "DeliveringQueue", "call_slot_of"]
+__all__ = ["UNKNOWN_PRIORITY", "Cause", "DeliveringQueue", "call_slot_of"]
 
 UNKNOWN_PRIORITY: Final = (None,)
 """That of a failed item whose own was not recorded. No client can give it, and it is never compared."""
+
+Cause: TypeAlias = tuple[str, int]
+"""Why items come back, and from which session."""
 
 _serial: Final = itemgetter(1)
 _item: Final = itemgetter(2)
@@ -138,13 +137,13 @@ class DeliveringQueue(QueueContents):
         if self.large_items:
             self.large_items.drop(*map(_item, entries))
 
-    def _requeue(self, entries: Entries, counted: Entries | tuple[()] = ()) -> None:
+    def _requeue(self, entries: Entries, counted: Entries | tuple[()] = (), cause: Cause | None = None) -> None:
         """Takes delivered items back. `counted`: those whose return was counted just now, which makes them retries."""
         if self.discards:
             self._forget(entries)
             self._finish_tasks(len(entries))
             return
-        entries = self._delay_retries(self._remove_failed([*entries]), map(_serial, counted))
+        entries = self._delay_retries(self._remove_failed([*entries], cause), map(_serial, counted))
         self._add_entries(entries, 1)
         self._restore(entries)
 
@@ -168,12 +167,13 @@ class DeliveringQueue(QueueContents):
     def _put_back(self, entries: list[Entry]) -> None:
         """Returns entries to their places. One whose priority can no longer be compared goes to the tail."""
         if isinstance(self.store, Sorted) and self.machine.limits.machine_version >= BATCHES_SINCE:
-            left = [one for one in reversed(entries) if one[0] == UNKNOWN_PRIORITY or not self.store.reinsert(one)]
-            self.postponed.extend(reversed(left))
+            known = [entry for entry in reversed(entries) if entry[0] != UNKNOWN_PRIORITY]
+            rejected = frozenset(map(_serial, self.store.reinsert(known)))
+            self.postponed.extend(one for one in entries if one[0] == UNKNOWN_PRIORITY or one[1] in rejected)
         else:
             self.store.put_back(entries)
 
-    def _remove_failed(self, entries: list[Entry]) -> list[Entry]:
+    def _remove_failed(self, entries: list[Entry], cause: Cause | None) -> list[Entry]:  # noqa: ARG002
         """Takes the entries that may not be delivered again out of the queue. Returns the others."""
         return entries
 
@@ -209,7 +209,7 @@ class DeliveringQueue(QueueContents):
             delivered_entries = list(delivery.entries)
             self._forget_returns(delivered_entries[:done])
             entries += delivered_entries[done:]
-        self._requeue(entries, counted)
+        self._requeue(entries, counted, ("the worker's session ended", session))
         self.large_items.drop(*self.large_items.held_by(session))
         lost = min(lost, max(0, delivered - outside_blocks))
         if lost:

@@ -10,14 +10,8 @@ from contextlib import suppress
 from itertools import count, repeat
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.kinds.batches import (
-    BATCH_BYTES_MAX,
-    BATCH_ITEMS_MAX,
-    BATCHES_SINCE,
-    SIZE_BYTES,
-    cut,
-    sizes_of,
-)
+from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, SIZE_BYTES, cut, sizes_of
+from dthreading.wire.kinds.deliveries import FAILURES_SINCE
 from dthreading.wire.kinds.item_refs import ITEM_REF_BYTES, is_item_ref
 from replicas.objects.base import Caller, Refused, Waiter, operation
 from replicas.objects.kinds.deliveries import COUNT, FORGET
@@ -135,6 +129,15 @@ class SimpleQueue(DeliveringQueue):
                 self.deliveries.done(session, thread, len(items))
         self._requeue(entries)
         self._remove_if_done(session)
+
+    @operation(since=FAILURES_SINCE)
+    def clear(self, call: Caller) -> int:
+        """Discards the waiting and the delayed items, and answers how many. Those that workers have are left alone."""
+        n = self._discard_items()
+        self._admit_putters()  # first, so that joiners see no moment without tasks
+        self._finish_tasks(n)
+        self._turn_getters_away()
+        return n
 
     @operation(reads=True)
     def qsize(self, call: Caller) -> int:

@@ -12,6 +12,7 @@ benchmark `long_queue`). Which blocks are packed in memory is not part of the re
 
 from __future__ import annotations
 
+import math
 from array import array
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -195,31 +196,45 @@ class Sorted:
         # boundaries decide which comparisons an insertion makes, so they are part of the state.
         self._blocks: list[_Block] = []
         self._greatest: list[_Key] = []  # of each block
+        self._newest: float = 0
+        """No entry has a greater serial. Not part of the state."""
         self._length = 0
 
     def __len__(self) -> int:
         return self._length
 
     def append(self, entry: Entry) -> None:
-        self._insert([entry], are_new=True)
+        self._insert([entry], None)
 
     def extend(self, entries: Iterable[Entry]) -> None:
-        """Inserts entries whose serials ascend, and are greater than all others."""
-        self._insert(list(entries), are_new=True)
+        self._insert(list(entries), None)
 
-    def _insert(self, entries: list[Entry], *, are_new: bool) -> None:
+    def reinsert(self, entries: list[Entry]) -> list[Entry]:
+        """Inserts entries of any age. Returns those that cannot be compared with the others, and are left out."""
+        self._insert(entries, rejected := [])
+        return rejected
+
+    def _insert(self, entries: list[Entry], rejected: list[Entry] | None) -> None:
+        """Without a list for the `rejected` ones, the entries are newer than all others, and TypeError is raised."""
         together = None  # their records, once one of them meets a packed block
         for position, entry in enumerate(entries):
-            index = self._find_block(entry)
-            if isinstance(block := self._blocks[index], _Packed):
-                together = together or _records_of(entries)
-                is_together = together.shape is not None
-                shape, records = together if is_together else _records_of([entry])
-                if shape == block.shape:
-                    self._added(index, block.add(entry, records[position if is_together else 0], is_new=are_new))
-                    continue
-            insort(block := self._unpack(index), entry)
-            self._added(index, len(block))
+            if is_new := rejected is None or entry[1] > self._newest:
+                self._newest = entry[1]
+            try:
+                index = self._find_block(entry)
+                if isinstance(block := self._blocks[index], _Packed):
+                    together = together or _records_of(entries)
+                    is_together = together.shape is not None
+                    shape, records = together if is_together else _records_of([entry])
+                    if shape == block.shape:
+                        self._added(index, block.add(entry, records[position if is_together else 0], is_new=is_new))
+                        continue
+                insort(block := self._unpack(index), entry)
+                self._added(index, len(block))
+            except TypeError:
+                if rejected is None:
+                    raise
+                rejected.append(entry)
 
     def _find_block(self, entry: Entry) -> int:
         """The index of the block into which that entry must now go. One that is the greatest of all becomes the bound
@@ -242,16 +257,14 @@ class Sorted:
         block = self._blocks[index]
         lower: _Block
         upper: _Block
+        # The ends stay lists: the first block is about to be needed, and ascending priorities all go into the last.
+        is_last = index == len(self._blocks) - 1
         if isinstance(block, _Packed):
             lower, greatest, upper = block.halves()
         else:
             lower, greatest, upper = block[: length // 2], _key(block[length // 2 - 1]), block[length // 2 :]
-        # The ends stay lists: the first block is about to be needed, and ascending priorities all go into the last.
-        is_last = index == len(self._blocks) - 1
-        self._blocks[index : index + 1] = (
-            _try_to_pack(lower) if index else lower,
-            _in_order(upper) if is_last else _try_to_pack(upper),
-        )
+            lower, upper = _try_to_pack(lower) if index else lower, upper if is_last else _try_to_pack(upper)
+        self._blocks[index : index + 1] = lower, _in_order(upper) if is_last else upper
         self._greatest.insert(index, greatest)
 
     def pop(self) -> Entry:
@@ -277,18 +290,10 @@ class Sorted:
     def oldest(self) -> int:
         return min(one.first_serial() if isinstance(one, _Packed) else min(map(_serial, one)) for one in self._blocks)
 
-    def reinsert(self, entry: Entry) -> bool:
-        """Returns an entry to its old place. False: it cannot be compared with the entries put meanwhile."""
-        try:
-            self._insert([entry], are_new=False)
-        except TypeError:
-            return False
-        return True
-
     def put_back(self, entries: list[Entry]) -> None:
         """Each to its old place, or else to the head, as machine versions before 4 require."""
         for entry in reversed(entries):
-            if not self.reinsert(entry):
+            if self.reinsert([entry]):
                 self._add_block(0, [entry], _key(entry))
 
     def take_out(self, priority: Any, serial: int) -> Entry | None:
@@ -319,6 +324,8 @@ class Sorted:
         return block
 
     def _add_block(self, index: int, block: _Block, greatest: _Key) -> None:
+        if block:  # else `_insert` fills it
+            self._newest = math.inf
         self._blocks.insert(index, block)
         self._greatest.insert(index, greatest)
         self._length += len(block)
@@ -357,5 +364,6 @@ class Sorted:
         if begins_block:
             self._add_block(len(self._blocks), [], _key(entries[-1]))
         self._unpack(-1).extend(entries)
+        self._newest = math.inf
         self._greatest[-1] = _key(entries[-1])
         self._length += len(entries)

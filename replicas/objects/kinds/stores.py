@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a queue needs of its storage, and the stores for FIFO and LIFO order.
+"""The stores for FIFO and LIFO order.
 
 Whether a store holds entries as objects or packed is not part of the replicated state: its rows depend only on them.
 """
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, Final, Protocol
+from typing import Any, Final, TypeAlias
 
 from dthreading.wire.kinds.batches import count_fitting
 from replicas.objects.kinds.entries import (
@@ -25,6 +25,7 @@ from replicas.objects.kinds.entries import (
     item_sizes,
     split,
 )
+from replicas.objects.kinds.sorted_store import Sorted
 
 __all__ = ["Fifo", "Lifo", "Store"]
 
@@ -40,27 +41,6 @@ RUN_ENTRIES: Final = 512
 """So many single items are packed into a run, once as many again follow. So the top of a stack is not packed and
 unpacked in turn.
 """
-
-
-class Store(Protocol):
-    """What a queue needs of its storage. `append` may raise TypeError, and then has changed nothing; `extend` keeps
-    the entries before the one that raised.
-    """
-
-    def __len__(self) -> int: ...
-    def append(self, entry: Entry) -> None: ...
-    def extend(self, entries: Iterable[Entry]) -> None: ...
-    def pop(self) -> Entry: ...
-    def pop_many(self, n: int) -> Entries: ...
-    def peek(self, n: int) -> Iterable[Entry]: ...
-    def peek_sizes(self, n: int) -> Sequence[int]: ...
-    def oldest(self) -> int: ...
-    def put_back(self, entries: list[Entry]) -> None: ...
-    def take_out(self, priority: Any, serial: int) -> Entry | None: ...
-    def dump_rows(self) -> Iterable[Any]: ...
-    def load_row(self, row: Any) -> Entry: ...
-    def dump_runs(self) -> Iterable[Any]: ...
-    def load_run(self, row: Any) -> int: ...
 
 
 class Fifo:
@@ -217,3 +197,7 @@ class Lifo(Fifo):
     def put_back(self, entries: list[Entry]) -> None:
         """To the top, the first of them topmost."""
         self.extend(reversed(entries))
+
+
+Store: TypeAlias = Fifo | Sorted
+"""`append` may raise TypeError, and then has changed nothing; `extend` keeps the entries before the one that raised."""

@@ -13,12 +13,14 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.limits import LABEL_BYTES_MAX
 from dthreading.wire.messages import Call, Close, Query, QueryAnswer
 from dthreading.wire.notes import Note
 from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Delete, Forced, Logged
 from replicas.objects.base import Release, Replicated
+from replicas.objects.kinds.queue import Queue
 
 __all__ = ["QUERIES", "OperatorCommands", "log_line"]
 
@@ -44,11 +46,9 @@ class OperatorCommands:
         commands: list[Logged]
         match query.name, query.arguments:
             case "delete", (str(namespace), str(name)):
-                self._wait((namespace, name), connection, query)
-                return [Delete(namespace, name)]
+                return self._delete(namespace, name, connection, query, machine)
             case "delete", (str(namespace), str(name), str(by)) if _fits(1, namespace, name, by):
-                self._wait((namespace, name), connection, query)
-                return [Delete(namespace, name), Forced(0, namespace, name, 0, by)]
+                return [*self._delete(namespace, name, connection, query, machine), Forced(0, namespace, name, 0, by)]
             case "release", (str(namespace), str(name), int(fence), str(by)) if _fits(fence, namespace, name, by):
                 known = machine.registry.find(namespace, name)
                 releases = [] if known is None else known.releases(fence)
@@ -63,6 +63,15 @@ class OperatorCommands:
                 raise ProtocolError(f"{query.name} does not take these arguments")
         self._wait(commands[-1], connection, query)
         return commands
+
+    def _delete(self, namespace: str, name: str, connection: int, query: Query, machine: Machine) -> list[Logged]:
+        """A queue's failed items go with it, also if it was dropped, being empty and unused."""
+        names, found = [name], machine.registry.find(namespace, name)
+        failed = machine.registry.find(namespace, name + FAILED_SUFFIX)
+        if isinstance(failed, Queue) and (failed.origin if found is None else "failed" in found.summary()):
+            names.append(failed.name)
+        self._wait((namespace, names[-1] if found is None else name), connection, query)
+        return [Delete(namespace, one) for one in names]
 
     def _wait(self, key: Any, connection: int, query: Query) -> None:
         self._waiting.setdefault(key, []).append((connection, query.number))

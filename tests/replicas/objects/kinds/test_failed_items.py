@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.errors import ObjectMismatch, ShutDown
+from dthreading.errors import LimitExceeded, ObjectMismatch, ShutDown
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.messages import Query
 from replicas.objects.clock import WORK_AT_ONCE, Time
@@ -34,9 +34,9 @@ def fail_many(bench: Bench, count: int) -> Handle:
 def test_failure_gets_its_time_from_the_next_reading_of_the_clock() -> None:
     bench = bench_of(5)
     fail_many(bench, 1)
-    assert bench.object("q.failed").first_items(0, 9) == ((b"0", 1, ("why", 0, "worker")),)
+    assert bench.object("q.failed").peek(None, 0, 9) == ((b"0", 1, ("why", 0, "worker")),)
     read_clock(bench)
-    assert bench.object("q.failed").first_items(0, 9) == ((b"0", 1, ("why", WALL_US, "worker")),)
+    assert bench.object("q.failed").peek(None, 0, 9) == ((b"0", 1, ("why", WALL_US, "worker")),)
 
 
 def test_rows_restore_failures_and_a_retry_in_progress() -> None:
@@ -140,7 +140,7 @@ def test_name_of_failed_items_is_refused_to_the_second_object(other: tuple[Any, 
 def test_max_deliveries_is_refused_if_the_name_of_failed_items_would_be_too_long() -> None:
     bench = bench_of(5)
     name = "q" * bench.machine.limits.name_bytes_max
-    with pytest.raises(ValueError, match=r"with '\.failed' added.*name_bytes_max"):
+    with pytest.raises(LimitExceeded, match=r"with '\.failed' added.*name_bytes_max"):
         bench.open().attach("Queue", name, 0, False, 1).qsize()
     assert bench.open().attach("Queue", name, 0, False).qsize() == 0
 
