@@ -177,12 +177,10 @@ def replicas_with_overview(settings: Settings) -> list[dict[str, Any]]:
     answers = most_current_first(statuses)
     if not answers:
         raise CommandFailed("; ".join(dict.fromkeys(failures_in(statuses))))
-    able = [answer for answer in answers if answer.get("shows") and answer["cluster"]]
-    if able:
-        return able
-    raise CommandFailed(
-        "the replicas that answer are in no group yet, or have an older dthreading: see `dthreading status`"
-    )
+    able = [answer for answer in answers if answer["cluster"]]
+    if not able:
+        raise CommandFailed("the replicas that answer are in no group yet: see `dthreading status`")
+    return able
 
 
 def warn_if_stale(answer: dict[str, Any]) -> None:

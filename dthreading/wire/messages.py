@@ -305,9 +305,7 @@ class Alive(NamedTuple):
 
 
 class StackRequest(NamedTuple):
-    """An operator asks for the stacks of these threads, by the client's own numbers for them. Not sent to clients of
-    version 0.1.0, which do not know this message.
-    """
+    """An operator asks for the stacks of these threads, by the client's own numbers for them."""
 
     number: int
     threads: tuple[int, ...]

@@ -104,7 +104,7 @@ class HealthCheck:
             "incarnation": storage.identity.incarnation,
             "zone": options.zone,
             "version": __version__,
-            "shows": True,  # it answers the queries that the page needs
+            "shows": True,  # release 0.3.0 asks only such replicas for the overview
             "serves_page": options.page is not None,
             "durable": bool(options.database) or not options.memory,
             "disk_bytes": 0 if options.memory else disk_bytes(options.data_dir),

@@ -95,7 +95,7 @@ def upgrade_warning(answers: list[dict[str, Any]]) -> str:
 
 
 def ids_of(answers: list[dict[str, Any]]) -> dict[str, int]:
-    """The members' ids by address, from the member with the latest configuration; empty before 0.2.0."""
+    """The members' ids by address, from the member with the latest configuration."""
     members = [answer for answer in answers if answer.get("member") and "epoch" in answer]
     latest = max(members, key=lambda answer: answer["epoch"], default={})
     return dict(zip(latest.get("servers", ()), latest.get("ids", ()), strict=False))

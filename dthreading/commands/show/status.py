@@ -56,12 +56,8 @@ def _run(arguments: argparse.Namespace) -> int:
 def _optional_columns(answers: list[dict[str, Any]]) -> tuple[str, ...]:
     """Optional columns: zones if any are named, and versions if they differ, as in an upgrade."""
     zones = ("zone",) if any(answer.get("zone") for answer in answers) else ()
-    versions = {_version(answer) for answer in answers if "error" not in answer}
+    versions = {answer["version"] for answer in answers if "error" not in answer}
     return zones + (("version",) if len(versions) > 1 else ())
-
-
-def _version(answer: dict[str, Any]) -> str:
-    return str(answer.get("version", "0.1.0"))  # which reports no version
 
 
 def _with_lag(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -88,7 +84,6 @@ def _status_row(answer: dict[str, Any], columns: tuple[str, ...], ids: dict[str,
         "disk": "database" if "database" in answer else disk,
         "free": "-" if answer.get("disk_free") is None else _size(answer["disk_free"]),
         "zone": answer.get("zone") or "-",
-        "version": _version(answer),
     }
     return tuple(str(shown.get(column, "-")) for column in columns)
 

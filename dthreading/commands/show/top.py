@@ -198,8 +198,8 @@ def _stuck(entry: dict[str, Any]) -> Iterator[Line]:
 
 
 def _queue_rows(objects: list[dict[str, Any]]) -> list[tuple[str, ...]]:
-    """The queues that have any items or tasks, the fullest first. Replicas of release 0.2.0 report none."""
-    queues = [entry for entry in objects if any(entry.get("backlog", {}).values())]
+    """The queues that have any items or tasks, the fullest first."""
+    queues = [entry for entry in objects if any(entry["backlog"].values())]
     return [
         (
             *(str(entry["backlog"].get(what, "-")) for what in _COUNTS),

@@ -37,8 +37,6 @@ _PROCESS: Final = {"pid": 1}
 def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], arguments: argparse.Namespace) -> None:
     """Records that object and writes the file, even if the replica is lost midway."""
     seconds, server = RECORDED_S if arguments.seconds is None else arguments.seconds, replica["asked"]
-    if not replica.get("shows"):
-        raise CommandRefused(f"{server} has an older dthreading, which records nothing")
     trace: _Trace | None = None
     failure: NoAnswer | None = None
 

@@ -157,6 +157,6 @@ def _stack_lines(party: dict[str, Any]) -> Iterator[str]:
         shown = places[:PLACES_SHOWN]
         yield f"  at {', called from '.join(shown)}" + ("" if own_line(places) in shown else f", in {own_line(places)}")
     elif places is not None:
-        yield "  where it stands it does not say: it is stopped, hangs, or has an older dthreading"
+        yield "  where it stands it does not say: it is stopped or hangs"
     if "lease_left_s" in party:
         yield f"  nothing is heard of it: in {party['lease_left_s']:.0f} s its lease ends, and its holds go"

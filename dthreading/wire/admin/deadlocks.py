@@ -16,7 +16,7 @@ class ShownWait(TypedDict):
     label: str
     thread: int
     who: NotRequired[str]
-    """The thread or task by its name, such as "thread 'payer'". Clients and replicas of 0.2.0 do not report it."""
+    """The thread or task by its name, such as "thread 'payer'"."""
     operation: str
     kind: str
     namespace: str
@@ -37,7 +37,7 @@ class ShownDeadlock(TypedDict):
 
 
 def with_name(places: tuple[str, ...], who: str) -> tuple[str, ...]:
-    """The `places` of a `Wait`: the first frames, and then the name. A replica of 0.2.0 shows it as their caller."""
+    """The `places` of a `Wait`: the first frames, and then the name."""
     return places[:PLACES_SHOWN] + ((who,) if who else ())
 
 

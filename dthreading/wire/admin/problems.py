@@ -27,7 +27,7 @@ SNAPSHOTS: Final = 3
 """The free space needed, in multiples of the newest snapshot: the log may grow by one, and the next may be two."""
 
 UNKNOWN_ID: Final = "ID"
-"""Stands for a member's id where replicas do not report it; `dthreading members list` shows it."""
+"""Stands for a member's id where no replica has reported it; `dthreading members list` shows it."""
 
 
 class ProblemKind(StrEnum):
@@ -139,8 +139,6 @@ def _of_group(status: dict[str, Any]) -> Iterator[Problem]:
 def _why_leaderless(status: dict[str, Any]) -> str:
     if "database" in status:
         return "after a failover of the database the last one is awaited for some seconds, since it knows most"
-    if "in_reach" not in status:
-        return "without a majority of the members nothing is decided"
     there, members = status["in_reach"], len(status["servers"])
     count = f"{there} of the {members} members {'is' if there == 1 else 'are'} in reach"
     if there > members // 2:

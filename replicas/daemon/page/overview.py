@@ -143,8 +143,8 @@ class Overview:
         """The answer of the first replica that gives one. The leader comes first: it has applied most, and alone knows
         leases.
         """
-        for address, status in statuses.items():
-            if status.get("shows") and (listed := await self._ask(address, *query)) is not None:
+        for address in statuses:
+            if (listed := await self._ask(address, *query)) is not None:
                 return listed
         raise ConnectionError("no replica answers")
 
@@ -156,9 +156,7 @@ class Overview:
         endangered = await self._listed(statuses, "endangered", LISTED_MAX, view.namespaces)
         deadlocks = list(_deadlocks(best.get("deadlocks", ()), may))
         objects = _objects(by_urgency(found), busiest, deadlocks, view)
-        await self._locate(
-            objects, [at for at, status in statuses.items() if status["cluster"] and "version" in status]
-        )
+        await self._locate(objects, [at for at, status in statuses.items() if status["cluster"]])
         now_s = time.time()
         document = {
             "at": now_s,

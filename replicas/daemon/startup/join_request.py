@@ -12,11 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
-from dthreading.wire.admin.problems import UNKNOWN_ID
 from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.messages import Welcome
 from replicas.daemon.process.exits import ExitCode
@@ -215,7 +213,7 @@ class JoinRequest:
     def _check_status(self, about: Any, server: Address) -> None:
         """Checks a replica's status: a durable replica may join only a durable group, and likewise for `--memory`."""
         about = about if isinstance(about, dict) else {}
-        ids = dict(zip(about.get("servers", ()), about.get("ids") or itertools.repeat(UNKNOWN_ID), strict=False))
+        ids = dict(zip(about.get("servers", ()), about.get("ids", ()), strict=False))
         self.disk_lost = "" if self._replica else str(ids.get(self._address, ""))
         durable = about.get("durable", True)
         if durable is not self._memory:

@@ -29,7 +29,7 @@ def status(address: str, **fields: object) -> dict[str, Any]:
     return {
         "address": address, "replica": int(address[-1]), "role": "leader" if address == LEADER else "follower",
         "cluster": "g1", "leader": 2, "epoch": 1, "servers": [FIRST, LEADER, THIRD], "ids": [1, 2, 3],
-        "applied": 9, "chosen": 9, "shows": True, "serves_page": False, "forced": "", **fields,
+        "applied": 9, "chosen": 9, "version": "0.4.0", "serves_page": False, "forced": "", **fields,
     }  # fmt: skip
 
 

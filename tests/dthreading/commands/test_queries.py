@@ -62,11 +62,11 @@ def test_best_answer_fails_with_each_reason_if_nobody_answers(fake_group, capsys
     assert capsys.readouterr().err.count("Connection refused") == 3
 
 
-def test_replicas_with_overview_leaves_out_older_ones(fake_group):
-    del fake_group.statuses[FIRST]["shows"], fake_group.statuses[LEADER]["shows"]
+def test_replicas_with_overview_leaves_out_those_in_no_group(fake_group):
+    fake_group.statuses[FIRST]["cluster"] = fake_group.statuses[LEADER]["cluster"] = ""
     assert [answer["address"] for answer in replicas_with_overview(config.current())] == [THIRD]
-    del fake_group.statuses[THIRD]["shows"]
-    with pytest.raises(CommandFailed, match="older dthreading"):
+    fake_group.statuses[THIRD]["cluster"] = ""
+    with pytest.raises(CommandFailed, match="in no group yet"):
         replicas_with_overview(config.current())
 
 

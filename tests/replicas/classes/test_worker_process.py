@@ -29,12 +29,12 @@ class Outcome(NamedTuple):
     board: tuple[int, ...]
 
 
-def serve(folder: Path, method: str, module: str = "worker_process") -> Outcome:
+def serve(folder: Path, method: str) -> Outcome:
     """Runs a worker whose input is one object and one call, and then ends."""
     messages = (Tag.LOAD, 5, 0, stored_object(PROBE, folder)), call_message(5, 8, method)
     (folder / "board").write_bytes(bytes(BOARD.size))
     with (folder / "board").open("r+b") as board:
-        code = f"from replicas.classes.{module} import main; main(0, 1, {board.fileno()}, ['/program'])"
+        code = f"from replicas.classes.worker_process import main; main(0, 1, {board.fileno()}, ['/program'])"
         done = subprocess.run(
             [sys.executable, "-c", code],
             input=b"".join(map(frame, messages)),
@@ -57,7 +57,3 @@ def test_board_names_call_that_ended_process(tmp_path: Path) -> None:
     outcome = serve(tmp_path, "crash")
     _, run, *key = outcome.board
     assert (outcome.code, run, key) == (3, 5, [1, 0, 8])
-
-
-def test_module_name_used_by_running_0_2_0_replica_starts_worker(tmp_path: Path) -> None:
-    assert 8 in serve(tmp_path, "probe", module="host_process").answers

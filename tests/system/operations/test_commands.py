@@ -284,14 +284,12 @@ def test_zone_warning_for_each_member_distribution() -> None:
 def test_versions_are_shown_only_while_they_differ(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A replica of version 0.1.0 does not report its id."""
-    leader = {"address": "one:7450", "cluster": "g", "role": "leader", "applied": 5, "chosen": 5, "version": "0.1.0"}
+    leader = {"address": "one:7450", "cluster": "g", "role": "leader", "applied": 5, "chosen": 5, "version": "0.3.0"}
     monkeypatch.setattr(status, "problems", lambda *_: ())
     monkeypatch.setattr(status, "settings_of", lambda _: config.current())
-    silent = {name: value for name, value in leader.items() if name != "version"}
-    for answers, last in (([leader, silent], "FREE"), ([{**leader, "version": "0.2.0"}, silent], "VERSION")):
+    for answers, last in (([leader, leader], "FREE"), ([{**leader, "version": "0.4.0"}, leader], "VERSION")):
         monkeypatch.setattr(status, "ask_all", lambda _, answers=answers: answers)
         assert status._run(argparse.Namespace(json=False)) == 0
         heads, *rows = capsys.readouterr().out.splitlines()
         assert heads.split()[-1] == last
-    assert [row.split()[-1] for row in rows] == ["0.2.0", "0.1.0"]
+    assert [row.split()[-1] for row in rows] == ["0.4.0", "0.3.0"]

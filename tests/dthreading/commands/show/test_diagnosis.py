@@ -13,7 +13,7 @@ NOW_S = 1_800_000_000.0
 def member(address: str, **more: object) -> dict[str, Any]:
     """The status of a healthy member."""
     healthy = {"address": address, "asked": address, "member": True, "cluster": "g1", "leader": 1, "role": "follower"}
-    healthy |= {"servers": ["a:1", "b:1", "c:1"], "directory": "/data"}
+    healthy |= {"servers": ["a:1", "b:1", "c:1"], "directory": "/data", "in_reach": 1}
     return {**healthy, "snapshot_bytes": 0, "disk_free": 10**10, "directory_gone": False, **more}
 
 
@@ -51,7 +51,7 @@ def test_one_leaderless_replica_is_not_reported_as_lost_majority() -> None:
     assert line.startswith("c:1 does not hear the leader, a:1: ")
     other = member("c:1", member=False, role="leader", cluster="g2")
     line, _ = reported(member("a:1", leader=None), other)
-    assert line == "a:1 hears no leader: without a majority of the members nothing is decided"
+    assert line.startswith("a:1 hears no leader: the majority is lost. 1 of the 3 members is in reach")
 
 
 def test_error_common_to_all_replicas_is_reported_once() -> None:

@@ -88,7 +88,7 @@ def test_status_shows_lag_and_disk_use(command, fake_group) -> None:
     assert column(result, "DISK") == ["999 B", "1.5 MB", "none"]
 
 
-@pytest.mark.parametrize(("key", "cells"), [("zone", ["x", "-", "-"]), ("version", ["x", "0.1.0", "0.1.0"])])
+@pytest.mark.parametrize(("key", "cells"), [("zone", ["x", "-", "-"]), ("version", ["x", "0.4.0", "0.4.0"])])
 def test_status_has_optional_column_only_if_needed(command, fake_group, key: str, cells: list[str]) -> None:
     assert key.upper() not in command("status").out
     fake_group.statuses[FIRST][key] = "x"

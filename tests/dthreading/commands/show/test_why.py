@@ -15,7 +15,7 @@ from tests.dthreading.commands.harness import entry, party
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 PATIENCE_S = "600"
-SILENT = "  where it stands it does not say: it is stopped, hangs, or has an older dthreading"
+SILENT = "  where it stands it does not say: it is stopped or hangs"
 
 HOLDER = """
     other = threading.Lock(name=sys.argv[2])
