@@ -44,7 +44,6 @@ class _Contents(NamedTuple):
 
     replica: int
     genesis: Configuration
-    incarnation: bytes
     durable: Durable
     snapshot: SnapshotHeader | None
     machine: Machine
@@ -271,5 +270,4 @@ def _replay(path: Path, storage: Storage, *, unchosen: bool) -> _Contents:
         if entry.kind == EntryKind.CONFIGURATION:
             changed = decode_configuration(entry.value)
             configuration = changed if changed.epoch == configuration.epoch + 1 else configuration
-    known = (admission.replica, admission.genesis, identity.incarnation)
-    return _Contents(*known, durable, storage.snapshot, machine, configuration, mark)
+    return _Contents(admission.replica, admission.genesis, durable, storage.snapshot, machine, configuration, mark)

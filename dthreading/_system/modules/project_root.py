@@ -18,7 +18,6 @@ __all__ = [
     "REPOSITORIES",
     "above_packages",
     "deployed",
-    "is_deployed_project",
     "is_former_project",
     "is_installed",
     "marked",
@@ -65,15 +64,6 @@ def deployed(folder: str, *, everybodys: bool) -> str | None:
     if found is None or (above := above_packages(found)) == found:
         return found
     return deployed(above, everybodys=everybodys) or above  # a package's own requirements do not split its project
-
-
-def is_deployed_project(namespace: str) -> bool:
-    """Whether the namespace is a folder that only `deployed` makes a project."""
-    return (
-        os.path.isabs(namespace)
-        and deployed(namespace, everybodys=False) == namespace
-        and marked(namespace, everybodys=False) is None
-    )
 
 
 def is_former_project(namespace: str, project: str) -> bool:

@@ -77,7 +77,6 @@ class MemberRequests:
         submit: Callable[[log_commands.Logged], None],
     ) -> None:
         self._paxos = paxos
-        self._machine = machine
         self._roster = machine.roster
         self._reconfiguration = changing
         self._genesis = genesis
