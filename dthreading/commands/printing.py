@@ -98,8 +98,8 @@ def counted(count: int, one: str, many: str = "") -> str:
 
 
 def moment_of(seconds: float) -> str:
-    """Seconds since 1970 as a local date and time. A `Claim` may have been taken for ever."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds)) if seconds < 2**34 else "further notice"
+    """Seconds since 1970 as a local date and time, with the zone. A `Claim` may have been taken for ever."""
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(seconds)) if seconds < 2**34 else "further notice"
 
 
 def duration_of(party: dict[str, Any]) -> str:

@@ -102,6 +102,8 @@ def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[S
         yield f"{described(entry)} has {', '.join(f'{count} {what}' for what, count in backlog.items())}"
     elif claimed(entry):
         yield f"{described(entry)} is {claimed(entry)}"
+    elif "entries" in entry and not entry["holders"]:
+        yield f"{described(entry)} has {counted(entry['entries'], 'entry', 'entries')}: see `dthreading show`"
     elif not entry["holders"]:
         yield f"{described(entry)} is held by nobody"
     if entry.get("shut_down") or entry.get("phase") == "broken":

@@ -231,6 +231,11 @@ def test_why_gives_command_that_shows_failed_items(command, fake_group) -> None:
     assert "  `dthreading show 'my jobs'` says why items have failed" in command("why", "my jobs").out.splitlines()
 
 
+def test_why_counts_entries_of_container(command, fake_group) -> None:
+    fake_group.objects = [entry("prices", "Dict", entries=2)]
+    assert command("why", "prices").out.endswith(" has 2 entries: see `dthreading show`\n")
+
+
 def test_why_shows_command_of_dthreading_lock_and_no_stack(command, fake_group) -> None:
     fake_group.objects = [entry("deploy", holders=[party(2, label="lock -- sh deploy.sh one:77")])]
     assert command("why", "deploy").out.splitlines()[1:] == ["  it is `dthreading lock`, for the command sh deploy.sh"]
