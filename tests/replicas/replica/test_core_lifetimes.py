@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.notes import NOTES_SINCE, Note
@@ -107,6 +108,18 @@ def test_embedded_group_upgrades_ahead_of_tasks_that_a_join_may_miss(is_closed: 
     machine, is_kept = group.replicas[1].machine, not (is_closed and is_alone)
     assert machine.registry.objects["test", "x"].lost_tasks == is_kept
     assert machine.limits.machine_version == (NOTES_SINCE if is_kept else 3)
+
+
+def test_embedded_group_does_not_upgrade_for_exit_that_is_seen_before_the_close_is_applied() -> None:
+    group = Group(1, version=3, on_demand=True)
+    session, replica = group.open(group.leader(), 1), group.replicas[1]
+    group.attach(1, 1, session, "Queue", 0, False)
+    for number, (operation, *arguments) in enumerate([("put", False, b"item"), ("get", False)], 1):
+        group.send(1, 1, wire.Call(session, 0, number, 1, operation, tuple(arguments), False))
+    replica.on_client_message(1, wire.Close(session), codec.encode(wire.Close(session)))
+    replica.expire(session)
+    group.pass_ms(100)
+    assert (session in replica.machine.sessions, replica.machine.limits.machine_version) == (False, 3)
 
 
 def test_note_of_ended_session_leaves_the_connection_open() -> None:

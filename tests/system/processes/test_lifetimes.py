@@ -77,3 +77,48 @@ def test_list_that_a_worker_makes_lasts_as_long_as_the_manager(group: Group, sta
     program.tell()
     program.ends(says=("[1]",))
     group.until(lambda: not group.rows())
+
+
+def test_forked_child_finds_object_that_its_parent_has_dropped(start: Programs) -> None:
+    program = start("""
+        from dthreading._client.proxies import lifetimes
+        lifetimes.LINGER_S = 0
+
+        def main():
+            results, (reader, writer) = threading.List(private=True), os.pipe()
+            results.append(1)
+            if not os.fork():
+                os.read(reader, 1)
+                say(list(results))
+                os._exit(0)
+            del results
+            threading.Lock(name="sends the detachment").locked()
+            os.write(writer, b"!")
+            os.wait()
+        main()
+    """)
+    program.ends(says=("[1]",))
+
+
+def test_forked_child_is_told_that_a_used_object_has_ended(start: Programs) -> None:
+    """An object that nobody has used, and a semaphore's free permits, are no data, and are made anew."""
+    program = start("""
+        def main():
+            results, done = threading.List(private=True), threading.Event(private=True)
+            unused, permits = threading.Event(private=True), threading.Semaphore(private=True)
+            results.append(1), done.set(), permits.acquire()
+            reader, writer = os.pipe()
+            if not os.fork():
+                os.read(reader, 1)
+                for use in results.copy, done.is_set, unused.is_set, permits.acquire:
+                    try:
+                        say(use())
+                    except threading.ObjectGone:
+                        say("gone")
+                os._exit(0)
+            assert all(threading.delete(one.name) for one in (results, done, unused, permits))
+            os.write(writer, b"!")
+            os.wait()
+        main()
+    """)
+    program.ends(says=("gone", "gone", "False", "True"))

@@ -327,8 +327,9 @@ def test_private_object_is_not_recreated_after_users_exit(group: Group, start: P
         """
         import pickle
         from dthreading.errors import ObjectGone
+        with open("items.pickle", "rb") as file: items = pickle.load(file)
         try:
-            with open("items.pickle", "rb") as file: items = pickle.load(file)
+            items.qsize()
         except ObjectGone as error:
             say(error)
     """,

@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a program finds in its unnamed and private objects after a lost session."""
 
+import pickle
+
 import pytest
 
 import dthreading
+import dthreading.asyncio
+import dthreading.queue
 from dthreading._client.naming.names import Name
-from dthreading.errors import ObjectGone
+from dthreading.errors import GroupUnreachable, ObjectGone, WrongGroup
 from dthreading.wire.messages import Lifetime
 from replicas.machine import lifetimes, log_commands
 
@@ -44,3 +48,45 @@ def test_reset_is_raised_once_and_repr_does_not_hide_it(group):
     assert pages.copy() == {"b": 2}
     group.lose(group.own)
     assert pages.copy() == {"b": 2}
+
+
+@pytest.mark.parametrize(
+    ("make", "use"),
+    [
+        (lambda: dthreading.Manager().list([1]), len),
+        (lambda: dthreading.Value("i", 1), lambda number: number.value),
+        (dthreading.Event, dthreading.Event.is_set),
+        (dthreading.queue.Queue, dthreading.queue.Queue.qsize),
+        (dthreading.asyncio.Event, lambda event: event.is_set()),
+    ],
+    ids=["List", "Value", "Event", "Queue", "asyncio.Event"],
+)
+def test_ended_object_raises_when_it_is_used_and_not_when_it_is_unpickled(group, make, use):
+    """A pool whose thread fails to unpickle a result never returns."""
+    with group.client("a worker") as worker:
+        result = pickle.dumps(make())
+    worker.close()
+    received = pickle.loads(result)
+    for proxy in received, received, pickle.loads(pickle.dumps(received)):
+        with pytest.raises(ObjectGone, match="has ended"):
+            use(proxy)
+
+
+@pytest.mark.parametrize("is_same_group", [True, False])
+def test_pickle_is_checked_at_first_use_if_the_group_was_unreachable(group, monkeypatch, is_same_group):
+    def unreachable(_):
+        raise GroupUnreachable("down")
+
+    permits = dthreading.Semaphore(2, name="permits")
+    permits.acquire()
+    pickled = pickle.dumps(permits)
+    with monkeypatch.context() as patch:
+        patch.setattr(type(group.own), "cluster", property(unreachable), raising=False)
+        received = pickle.loads(pickled)
+    if is_same_group:
+        assert [received.acquire(blocking=False) for _ in range(2)] == [True, False]
+    else:
+        monkeypatch.setattr(group.own, "cluster", "another")
+        for _ in range(2):
+            with pytest.raises(WrongGroup):
+                received.acquire()
