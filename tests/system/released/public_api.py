@@ -48,8 +48,11 @@ def thing(name: str, value: Any) -> Iterator[Said]:
             if of_ours and (part in SPECIAL or not part.startswith("_")):
                 yield from thing(f"{name}.{part}", getattr(value, part))
     elif callable(value):
-        is_exit = name.endswith(".__exit__")  # `with` passes its arguments by position, and it may be a descriptor
-        yield name, {"is": "function", "takes": None if is_exit else signature(value)}
+        takes = signature(value)
+        if takes and name.endswith(".__exit__"):  # `with` passes its arguments by position
+            for at, parameter in enumerate(takes):
+                parameter[:2] = f"argument {at}", str(parameter[1]).replace("OR_KEYWORD", "ONLY")
+        yield name, {"is": "function", "takes": takes}
     else:
         yield name, {"is": "value", "value": value if isinstance(value, int | float | str) else None}
 
