@@ -71,6 +71,8 @@ class VersionUpgrade:
         """By session and handle, each `Attach` that may not be applied yet."""
         self._making: dict[tuple[str, str], Attach] = {}
         """By namespace and name, the first of those that makes a semaphore or queue."""
+        self._closing: set[int] = set()
+        """The sessions whose `Close` may not be applied yet. The `Expire` for their process's exit changes nothing."""
         self._say_ms = self._now_ms = 0
         self._offered = 0
         """The slot in which this leader's state is to be adopted; -1: it is too large."""
@@ -100,7 +102,9 @@ class VersionUpgrade:
 
     def note_end(self, ended: int, machine: Machine, output: ReplicaOutput, *, is_closed: bool) -> None:
         """Upgrades the group ahead of a session's end, if it loses tasks that a later `join` may have to report."""
-        session = machine.sessions.get(ended)
+        session = None if ended in self._closing else machine.sessions.get(ended)
+        if is_closed:
+            self._closing.add(ended)
         for queue in () if session is None else session.holdings.values():
             has_tasks = isinstance(queue, Queue) and not queue.redelivers and ended in queue.deliveries
             if has_tasks and not (is_closed and machine.is_alone(ended, queue)):
@@ -151,6 +155,7 @@ class VersionUpgrade:
         for session, handle in tuple(self._attaching):
             if session not in machine.sessions or handle <= machine.sessions[session].handle_top:
                 del self._attaching[session, handle]
+        self._closing = {session for session in self._closing if session in machine.sessions}
         self._making = {key: one for key, one in self._making.items() if (one.session, one.handle) in self._attaching}
         if leader is not None and leader != self._paxos.replica and now_ms >= self._say_ms:
             self._say_ms = now_ms + SAY_MS
