@@ -8,7 +8,7 @@ count from the moment of an upgrade.
 
 from typing import Final
 
-__all__ = ["EDITS", "FLAGS_SINCE", "TEMPORARY", "flags_of", "has_flags", "left_out", "next_handle"]
+__all__ = ["EDITS", "EXISTS", "FLAGS_SINCE", "TEMPORARY", "flags_of", "has_flags", "left_out", "next_handle"]
 
 FLAGS_SINCE: Final = 5
 
@@ -16,6 +16,8 @@ TEMPORARY: Final = 1
 """The object is AUTOMATIC, and its name was given."""
 EDITS: Final = 2
 """Each argument was given on purpose, unless it is flagged as `left_out`. Release 0.3.0 cannot tell."""
+EXISTS: Final = 1 << 11
+"""The private object was used before a fork, and is not made again. An older group does not keep it for the child."""
 
 _STEP: Final = 1 << 12
 _FIRST: Final = 1 << 40
@@ -23,7 +25,7 @@ _FIRST: Final = 1 << 40
 
 
 def left_out(position: int) -> int:
-    """The flag of the argument at that position, from 0 to 9."""
+    """The flag of the argument at that position, from 0 to 8."""
     return 4 << position
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dthreading.wire.handles import TEMPORARY, flags_of
+from dthreading.wire.handles import EXISTS, TEMPORARY, flags_of
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import NOTES_SINCE, Note, note_in
 from replicas.machine.log_commands import Finish, Reset
@@ -95,11 +95,13 @@ def before_attach(state: MachineState, session: Session, attach: Attach) -> None
     """Has the session join the object's run, as a process that has just begun unless a note has said otherwise.
 
     Raises:
-        Refused: its process has yet to learn that the object's data is lost.
+        Refused: its process has yet to learn that the object's data is lost, or has inherited one that has ended.
 
     """
     if state.limits.machine_version < NOTES_SINCE:
         return
+    if flags_of(attach.handle) & EXISTS and (attach.namespace, attach.name) not in state.registry.objects:
+        raise Refused("gone", f"{attach.kind} {attach.name!r} has ended, and its data is lost")
     for run in runs_of(state, attach):
         _enter(state, session, run, _JUST_BEGUN)
         if flags_of(attach.handle) & TEMPORARY:

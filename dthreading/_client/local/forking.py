@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects across a fork: the parent creates them in the group, and the child may create them again.
+"""Private objects across a fork: the parent creates them in the group, and keeps them for the child.
 
 A private object lives while some process uses it. One that the parent has never used would be created by the child and
 end with it: after `Process(target=work, args=(results,))` and `join`, `results` would be empty. So before a fork the
 parent attaches to all its private objects. A daemon's parent, on the other hand, ends before the child has used
-anything; so the parent tells the group that it is outlived (see `lineage`). An older group does not heed that, so the
-child may create anew what ended with the parent.
+anything; so the parent tells the group that it is outlived (see `lineage`). If an object ends all the same, the
+child creates it anew only if it was unused at the fork, or the group is too old to keep it.
 
 Locks are exempt: their state ends with the sessions that hold or wait for them, so a free lock can be created by its
 first user. A process that has only free locks needs neither a group nor a thread to fork.
@@ -13,8 +13,8 @@ first user. A process that has only free locks needs neither a group nor a threa
 Local objects (see `local`) are shared before the fork, except queues (see `on_demand`). If that fails, because the
 group is unreachable, the object stays with the parent and the child gets its own.
 
-The parent must not detach at once either: `Process(target=work, args=(Queue(),)).start()` leaves it no proxy, and the
-child may not have run yet. So the objects are marked as `travelling`, like pickled ones.
+The parent must not detach either: `Process(target=work, args=(Event(),)).start()` leaves it no proxy, and the child may
+not have used its own yet. So the objects are kept while the child runs, and are `travelling`, like pickled ones.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -34,9 +34,11 @@ from dthreading._client.process import lineage
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import local
 from dthreading._client.proxies.lifetimes import Pin, travelling
+from dthreading._client.proxies.process_records import is_made_anew
 from dthreading._client.proxies.proxy import Proxy, private
 from dthreading._client.session.calls import WAIT_EVENT, Target
 from dthreading._client.settings import config
+from dthreading.wire.handles import EXISTS
 from dthreading.wire.messages import Lifetime
 
 __all__ = ["install"]
@@ -57,6 +59,12 @@ def _before_fork() -> None:
         if not proxy._proxy_target.known and proxy._proxy_kind not in _LOCKS and _try_resolve(proxy)
     ]
     with_data = [proxy for proxy in alive if proxy._proxy_kind not in _LOCKS]
+    for proxy in with_data:
+        target = proxy._proxy_target
+        if target.known and not is_made_anew(target.kind, target.arguments):
+            target.flags |= EXISTS
+    if with_data:
+        on_demand.keep_for_child(*(proxy._proxy_pin for proxy in with_data))
     if (with_data or _lent()) and lineage.before_fork() and with_data and not unused:
         _repeat_note(with_data[0])
     if not unused:

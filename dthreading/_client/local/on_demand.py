@@ -33,9 +33,10 @@ from dthreading._client.proxies import local
 from dthreading._client.proxies.lifetimes import travelling
 from dthreading._system.platforms import IS_LINUX
 from dthreading.errors import GroupUnreachable, ObjectGone
+from dthreading.wire.handles import EXISTS
 from dthreading.wire.messages import Lifetime
 
-__all__ = ["SharedOnDemand", "after_fork_in_child", "after_fork_in_parent"]
+__all__ = ["SharedOnDemand", "after_fork_in_child", "after_fork_in_parent", "keep_for_child"]
 
 COPY_SUFFIX: Final = "-copy"
 """Ends the name of a queue that a descendant has moved. The parent may have left a half-filled one under its own."""
@@ -77,8 +78,8 @@ class _Lender:
         self.offers: weakref.WeakKeyDictionary[SharedOnDemand, _Offer] = weakref.WeakKeyDictionary()
         self._states, self._states_used = mmap.mmap(-1, mmap.PAGESIZE), 0
         self._queues: weakref.WeakValueDictionary[bytes, SharedOnDemand] = weakref.WeakValueDictionary()
-        self._kept: dict[int, list[SharedOnDemand]] = {}
-        """The queues of each fork, by the read end of its pipe."""
+        self._kept: dict[int, list[object]] = {}
+        """What is kept for each fork, by the read end of its pipe."""
         self._is_serving = False
         self.socket = ParentSocket(self._answer)
 
@@ -90,9 +91,9 @@ class _Lender:
             self._states_used += 1
             self.offers[queue], self._queues[offer.key] = offer, queue
 
-    def keep(self, pipe: int, queues: list["SharedOnDemand"]) -> None:
-        """Keeps the queues until the pipe has no writer, and answers from now on."""
-        self._kept[pipe] = queues
+    def keep(self, pipe: int, objects: list[object]) -> None:
+        """Keeps the objects until the pipe has no writer, and answers from now on."""
+        self._kept[pipe] = objects
         self.socket.poller.register(pipe, select.EPOLLHUP)
         with local.sharing:
             if not self._is_serving:
@@ -140,14 +141,26 @@ class _Fork(threading.local):
 
     def __init__(self) -> None:
         self.pipe: tuple[int, int] | None = None
-        self.queues: list[SharedOnDemand] = []
+        self.kept: list[object] = []
 
 
 _fork: Final = _Fork()
 _lenders: Final[list[_Lender]] = []
-"""This process's, once it has forked with a private queue."""
+"""This process's, once it has forked with private objects."""
 _inherited: Final[weakref.WeakKeyDictionary["SharedOnDemand", _Offer]] = weakref.WeakKeyDictionary()
 """The queues that an ancestor has, and that this process has not used yet."""
+
+
+def keep_for_child(*objects: object) -> bool:
+    """Keeps the objects alive while the child that is about to be forked runs, or its descendants. False: it cannot."""
+    if IS_LINUX and hasattr(select, "epoll"):
+        with contextlib.suppress(OSError):  # no descriptor is left, or a sandbox forbids it
+            if not _lenders:
+                _lenders.append(_Lender())
+            _fork.pipe = _fork.pipe or os.pipe()
+            _fork.kept += objects
+            return True
+    return False
 
 
 class SharedOnDemand(Monitored):
@@ -166,14 +179,10 @@ class SharedOnDemand(Monitored):
     def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:
         if self in _inherited:
             return True
-        if IS_LINUX and hasattr(select, "epoll"):
-            with contextlib.suppress(OSError):  # no descriptor is left, or a sandbox forbids it
-                if not _lenders:
-                    _lenders.append(_Lender())
-                _fork.pipe = _fork.pipe or os.pipe()
+        if keep_for_child(self):
+            with contextlib.suppress(OSError):  # no memory can be mapped
                 self._local_make_target()  # so that the children agree on a name if the parent ends
                 _lenders[0].offer(self)
-                _fork.queues.append(self)
                 return True
         return super()._local_before_fork(reference, seed)
 
@@ -208,7 +217,9 @@ class SharedOnDemand(Monitored):
         with offer.parent.turn():
             if offer.state is _State.MOVED and self._local_is_in_group():
                 offer.note(_State.USED)
-            if offer.state is not _State.USED:
+            if offer.state is _State.USED:
+                self._proxy_target.flags |= EXISTS
+            else:
                 named = self._local_name()
                 self._local_rename(named._replace(text=named.text.removesuffix(COPY_SUFFIX) + COPY_SUFFIX))
                 self._local_make_target()
@@ -250,16 +261,16 @@ def _stayed(why: object) -> TypeError:
 
 def after_fork_in_parent() -> None:
     """Begins to answer the child."""
-    pipe, queues, _fork.pipe, _fork.queues = _fork.pipe, _fork.queues, None, []
+    pipe, kept, _fork.pipe, _fork.kept = _fork.pipe, _fork.kept, None, []
     if pipe is not None:
         reader, writer = pipe
         os.close(writer)
-        _lenders[0].keep(reader, queues)
+        _lenders[0].keep(reader, kept)
 
 
 def after_fork_in_child() -> None:
     """Leaves the socket to the parent. The pipe's write end stays open until this process ends."""
-    pipe, _fork.pipe, _fork.queues = _fork.pipe, None, []
+    pipe, _fork.pipe, _fork.kept = _fork.pipe, None, []
     if pipe is not None:
         os.close(pipe[0])
     while _lenders:

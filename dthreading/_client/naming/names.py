@@ -72,6 +72,8 @@ class Name(NamedTuple):
     """The token of another process with which a private object lasts, such as that of its manager."""
     flags: int = 0
     """For its handles: see `wire.handles`."""
+    origin: tuple[str, Any] | None = None
+    """The id and servers of the group that a pickle names, until they have been checked."""
 
     def of_lock(self) -> Self:
         """The name of the lock of a condition that has this one."""
@@ -142,7 +144,7 @@ def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = Fa
         if isinstance(given, TemporaryName):
             return Name(_checked(given), Lifetime.AUTOMATIC, None, place, flags=TEMPORARY)
         given = _checked(given)
-    return _new_tuple(Name, (given, _NAMED, None, place, "", False, "", 0))
+    return _new_tuple(Name, (given, _NAMED, None, place, "", False, "", 0, None))
 
 
 def _checked(name: object) -> str:

@@ -28,6 +28,7 @@ __all__ = [
     "all_records",
     "excludes",
     "forget_all",
+    "is_made_anew",
     "is_own",
     "keeping",
     "outliving",
@@ -166,6 +167,11 @@ def record_of(kind: type[R], target: Target) -> R:
 def excludes(kind: str, arguments: tuple[Any, ...]) -> bool:
     """Whether an object of that kind, made with these arguments, is a lock or a semaphore that begins with permits."""
     return bool(arguments[0]) if kind.endswith("Semaphore") else kind.endswith("Lock")
+
+
+def is_made_anew(kind: str, arguments: tuple[Any, ...]) -> bool:
+    """Whether a private object loses nothing if it ends: its state is holds and waits, which end with their users."""
+    return excludes(kind, arguments) or kind == "Condition"
 
 
 def _takers(namespace: str, name: str, session: int) -> dict[int, int]:

@@ -159,7 +159,7 @@ SCENES = {
 def prepare_fork(_):
     """Runs the hook that precedes a fork, and closes the pipe that it opens for the child."""
     forking._before_fork()
-    pipe, on_demand._fork.pipe, on_demand._fork.queues = on_demand._fork.pipe, None, []
+    pipe, on_demand._fork.pipe, on_demand._fork.kept = on_demand._fork.pipe, None, []
     for end in pipe or ():
         os.close(end)
 

@@ -81,7 +81,11 @@ def test_pickled_private_lock_is_usable_after_its_maker(group, background, make)
         assert not background(lambda: pickle.loads(pickled).acquire(False)).result()
 
 
-@pytest.mark.parametrize("make", [dthreading.Event, queue.Queue, lambda: dthreading.Semaphore(0)])
-def test_pickled_private_object_with_state_is_gone_after_its_maker(group, make):
+@pytest.mark.parametrize(
+    ("make", "method"),
+    [(dthreading.Event, "set"), (queue.Queue, "qsize"), (lambda: dthreading.Semaphore(0), "release")],
+)
+def test_pickled_private_object_with_state_is_gone_after_its_maker(group, make, method):
+    received = pickle.loads(pickled_by_ended_process(group, make))
     with pytest.raises(ObjectGone):
-        pickle.loads(pickled_by_ended_process(group, make))
+        getattr(received, method)()
