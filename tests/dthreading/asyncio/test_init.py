@@ -3,6 +3,7 @@
 
 import asyncio as plain
 
+import dthreading
 from dthreading import asyncio
 
 
@@ -15,3 +16,8 @@ def test_other_names_come_from_stdlib_asyncio(monkeypatch):
     assert asyncio.subprocess is plain.subprocess
     monkeypatch.setattr(plain, "run", len)
     assert asyncio.run is len
+
+
+def test_temporary_name_is_that_of_threads():
+    assert asyncio.TemporaryName is dthreading.TemporaryName
+    assert "TemporaryName" in asyncio.__all__

@@ -163,7 +163,7 @@ def test_second_run_resets_unnamed_and_keeps_named_objects(group: Group, start: 
     stays.ends()
     first = start(SECOND_RUN, script="job", DTHREADING_LEASE="600")
     first.ends(says=("0 False True",))
-    group.until(lambda: group.row("job.items").get("finished"))
+    group.until(lambda: group.row("job.items").get("run") == "finished")
     second = start(SECOND_RUN, script="job")
     second.ends(says=("0 False True",))
     start("say(queue.Queue(name='stays').get_nowait())", script="stays").ends(says=("here",))
@@ -174,7 +174,7 @@ def test_run_after_killed_one_starts_afresh(group: Group, start: Programs) -> No
     first.hears("0 False True")
     group.until(lambda: group.row("job.items").get("size") == 1)
     first.kill()
-    group.until(lambda: group.row("job.items").get("finished"))
+    group.until(lambda: group.row("job.items").get("run") == "finished")
     start(SECOND_RUN, script="job").ends(says=("0 False True",))
 
 
