@@ -22,7 +22,7 @@ _OURS = frozenset({
 
 _CONTAINERS = frozenset({"Array", "Dict", "List", "Namespace", "Set", "Value"})
 
-_ALL = [*_asyncio.__all__, "ReadWriteLock", *sorted(_CONTAINERS)]
+_ALL = [*_asyncio.__all__, "ReadWriteLock", "TemporaryName", *sorted(_CONTAINERS)]
 
 
 def __getattr__(name: str) -> object:
@@ -33,6 +33,8 @@ def __getattr__(name: str) -> object:
         module = "classes" if name in _OURS else "_containers"
         value = globals()[name] = getattr(_importlib.import_module(f"{__name__}.{module}"), name)
         return value
+    if name == "TemporaryName":
+        return _importlib.import_module("dthreading._client.naming.names").TemporaryName
     if name.startswith("__"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(_asyncio, name)

@@ -49,6 +49,7 @@ from asyncio.timeouts import *
 from asyncio.transports import *
 from asyncio.unix_events import *
 
+from dthreading._client.naming.names import TemporaryName as TemporaryName
 from dthreading.asyncio._containers import Array as Array
 from dthreading.asyncio._containers import Dict as Dict
 from dthreading.asyncio._containers import List as List

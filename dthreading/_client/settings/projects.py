@@ -71,7 +71,7 @@ class Place:
             if original is not None:
                 self._is_own = True
                 self._project = project_of(original)
-        elif not is_installed(file) and not is_installed(self.file):
+        elif _is_users(file) and _is_users(self.file):
             self._is_own = True
             self._project = project_of(self.file)
         folder, name = os.path.split(os.path.splitext(path)[0])
@@ -88,6 +88,11 @@ class Place:
         if named:
             return _within_limit(project)
         return _within_limit(self.file if self._is_own and not run else f"{project}: {self.file}")
+
+
+def _is_users(file: str) -> bool:
+    """Whether the file is neither installed nor ours, which may run from a clone."""
+    return not is_installed(file) and not file.startswith(_OURS)
 
 
 _places: Final[dict[tuple[str | None, Any], Place]] = {}
@@ -157,7 +162,7 @@ def _own_files(main: str) -> Iterator[str]:
     """The real paths of the program's files that are the user's own."""
     for path in _running(main):
         file = os.path.join(STARTED_IN, path)
-        if not is_installed(file) and not file.startswith(_OURS) and workers.copied_as(file) is None:
+        if _is_users(file) and workers.copied_as(file) is None:
             yield os.path.realpath(file)
 
 

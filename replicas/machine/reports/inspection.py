@@ -91,7 +91,7 @@ def _object(state: MachineState, obj: Replicated) -> dict[str, Any]:
         "name": obj.name,
         "lifetime": Lifetime(obj.lifetime).name.lower(),
         "attached": obj.attached,
-        **({"finished": True} if obj.run in state.registry.owners.finished else {}),
+        **({"run": "finished"} if obj.run in state.registry.owners.finished else {}),
         "holders": [holder_of(state, holder) for holder in islice(obj.shown_holders(), WAITERS_MAX)],
         "waiting": sum(map(len, obj.queues)),
         "waiters": [waiter_of(state, waiter) for waiter in islice(obj.all_waiters(), WAITERS_MAX)],
