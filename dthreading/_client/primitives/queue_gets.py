@@ -44,7 +44,7 @@ async def take(calls: Calls, most: int, timer: Timer, block: Block | None) -> li
     Its callers return the result without calling anything else, so no interrupt can come in between.
     """
     answers: list[Answer] = []
-    policy = (GET if timer.waits else GET_NOWAIT)._replace(receiver=answers.append)
+    policy = (GET if timer.waits else GET_NOWAIT).received_by(answers.append)
     token, within = (0, 0) if block is None else (block.token, block.session)
     wanted = (min(most, BATCH_ITEMS_MAX), token) if most > 1 or token else ()
     operation, arguments = "get_many" if wanted else "get", (timer.waits, calls.token, *wanted)

@@ -455,7 +455,7 @@ class Queue(Taking, standard_types.Queue[T]):
     def _put(self, item: T) -> None:
         call = self._current_call()
         body, priority = encode_item(item, self._serializer), self._proxy_priority(item)
-        queue_items.run(queue_items.put, Calls(self), body, priority, Timer(call.seconds), call.delay_us)
+        queue_items.put_blocking(self, body, priority, call.seconds, call.delay_us)
 
     def _get(self) -> T:
         call = self._current_call()

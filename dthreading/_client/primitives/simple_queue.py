@@ -85,9 +85,7 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
                 outbox.sending = False
 
     def _proxy_send(self, item: T) -> None:
-        queue_items.run(
-            queue_items.put, Calls(self), encode_item(item, self._serializer), None, Timer(0), 0, PUT_SIMPLE
-        )
+        queue_items.put_blocking(self, encode_item(item, self._serializer), None, 0, nowait=PUT_SIMPLE)
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
         """Take the next item out. `block`, `timeout` and the errors are as for `Queue.get`."""

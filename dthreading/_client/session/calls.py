@@ -57,6 +57,10 @@ class CallPolicy(NamedTuple):
     receiver: Callable[[Any], object] | None = None
     """A C function that gets the answer before its item is acknowledged. From then on an interrupt undoes nothing."""
 
+    def received_by(self, receiver: Callable[[Any], object]) -> "CallPolicy":
+        """A copy with that `receiver`, for each get. `_replace` takes several times as long."""
+        return tuple.__new__(CallPolicy, (*self[:-1], receiver))
+
 
 ACQUIRE: Final = CallPolicy(parks=True, hands_out=True, patience=True, gives_way=True, on_lost=TAKES)
 TRY_ACQUIRE: Final = CallPolicy(parks=False, hands_out=True, on_lost=TAKES)
