@@ -108,7 +108,11 @@ class Link:
         self.written = 0
         """Counts writes, so that a waiting thread can detect progress."""
         self.socket, self._descriptor = _open(endpoint.family)
+        self._cookie = b""
         try:
+            if SO_COOKIE:
+                with contextlib.suppress(OSError):  # the kernel has none
+                    self._cookie = self.socket.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8)
             self.socket.setblocking(False)
             if endpoint.family != AF_UNIX:
                 self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -147,9 +151,7 @@ class Link:
     def _write(self, flags: int = NO_SIGNAL) -> None:
         self.written += 1
         data = self.unsent or self._take_outbox()
-        if not data:
-            return
-        if not self._is_ours():
+        if not data or not self._is_ours():
             return
         try:
             sent = self.socket.send(data, flags)
@@ -162,7 +164,15 @@ class Link:
         self.unsent = data[sent:]
 
     def _is_ours(self) -> bool:
-        if self._descriptor.is_ours():
+        """Whether the descriptor is still this socket. The check runs before each write, so it uses SO_COOKIE where it
+        can: `fstat` costs more and releases the GIL, so a busy program would switch threads there.
+        """
+        try:
+            if self._cookie and self.socket.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8) == self._cookie:
+                return True
+        except OSError as error:
+            _pass_on_interrupt(error)
+        if not self._cookie and self._descriptor.is_ours():
             return True
         self.broken = self.broken or f"this program has closed the connection to {self.name}"
         return False
@@ -385,30 +395,6 @@ class _Handle:
         return True
 
 
-class _Cookie(Descriptor):
-    """Identifies a socket by SO_COOKIE, since the check runs before each write. `fstat` costs more and releases the
-    GIL, so a busy program would switch threads there.
-
-    Raises:
-        OSError: the kernel has no SO_COOKIE.
-
-    """
-
-    __slots__ = ("_cookie", "_socket")
-
-    def __init__(self, made: socket.socket) -> None:
-        super().__init__(made.fileno())
-        self._socket = made
-        self._cookie = made.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8)
-
-    def is_ours(self) -> bool:
-        try:
-            return self._socket.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8) == self._cookie
-        except OSError as error:
-            _pass_on_interrupt(error)
-            return False
-
-
 def _pass_on_interrupt(error: OSError) -> None:
     """Raises a signal handler's TimeoutError again. One of a non-blocking socket has an `errno`."""
     if isinstance(error, TimeoutError) and error.errno is None:
@@ -421,7 +407,4 @@ def _open(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
     if not IS_POSIX:
         return made, _Handle(made)
     made = socket.socket(family, socket.SOCK_STREAM, fileno=raised(made.detach()))
-    if SO_COOKIE:
-        with contextlib.suppress(OSError):
-            return made, _Cookie(made)
     return made, Descriptor(made.fileno())

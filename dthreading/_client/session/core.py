@@ -137,13 +137,14 @@ class ClientSession:
             if any(other not in self.handles for other in call.others):
                 return False
             arguments = tuple([self.handles[value] if type(value) is Target else value for value in arguments])
-        early = call.policy.early and not call.unwaited
-        if (early or call.unwaited) and not call.sequence:
-            call.sequence = next(sequence_numbers)
+        tell = call.tell
+        if call.unwaited or call.policy.early:
+            call.sequence = call.sequence or next(sequence_numbers)
+            tell = tell or not call.unwaited
         call_slot = self._call_slots.borrow()
         number = call_slot.number + 1
         try:
-            fields = (CALL_TAG, self.id, call_slot.index, number, handle, call.operation, arguments, call.tell or early)
+            fields = (CALL_TAG, self.id, call_slot.index, number, handle, call.operation, arguments, tell)
             call.frame = checked_frame(fields, shallow=True)
         except BaseException:  # KeyboardInterrupt too: the call slot is not published yet
             self._call_slots.free.append(call_slot)
@@ -169,28 +170,32 @@ class ClientSession:
         """Handles a reply that the thread of `call` has read itself, if the reply is for that call, or is the success
         of an unwaited one. False: the reply has to go to `step`.
         """
-        call_slot = self._call_slots.get(reply.call_slot)
+        index, number, status, value = reply
+        call_slot = self._call_slots.get(index)
         if call_slot is None:
             self._note_forced(reply)
             return False
         addressee = call_slot.pending
-        if addressee is None or addressee.number != reply.number:
+        if addressee is None or addressee.number != number:
             return False
-        if addressee is not call and not (addressee.unwaited and reply.status == _OK):
+        if addressee is not call and not (addressee.unwaited and status == _OK):
             return False
         if self._attaching and not self._attaching.keys().isdisjoint((addressee.target, *addressee.others)):
             return False
-        if self.over or not self._lease.runs(now) or not is_valid(reply):
+        if self.over or not self._lease.runs(now) or not (status == _OK or is_valid(reply)):
             return False
-        self._record_reply(addressee, reply, now)
+        if status == _PARKED:
+            self._record_parked(addressee, value, now)
+        else:
+            addressee.record(status, value, now)
         if addressee is not call:
             self._complete(addressee)
         return True
 
-    def _record_reply(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
-        _, _, status, value = reply
-        if status != _PARKED or value is None or not call.policy.early or call.unwaited or self.is_leaving:
-            call.record(status, value, now)
+    def _record_parked(self, call: PendingCall, value: Any, now: float) -> None:
+        """Records the notice that a call is parked. With a value, that is an early answer."""
+        if value is None or not call.policy.early or call.unwaited or self.is_leaving:
+            call.record(_PARKED, value, now)
             return
         copy = call.copy()
         if not call.completed and call.unconfirmed is None:  # else the serving thread has handled it meanwhile
@@ -226,11 +231,13 @@ class ClientSession:
         """Acknowledges the item that the caller is about to return. Returns whether more answers are expected."""
         if (ready := self._ready) is not None and call.call_slot is not None:
             ready.append(acknowledge_frame(self.id, call.call_slot.index, call.number))
-        return self.expects_answers()
+        return self.expects_answers(answered=1)
 
-    def expects_answers(self) -> bool:
-        """Whether the group may still send something on this connection in reply."""
-        return self._has_resent or self._lease.unanswered or self._call_slots.is_waiting()
+    def expects_answers(self, answered: int = 0) -> bool:
+        """Whether the group may still send something on this connection in reply. `answered`: how many call slots the
+        caller knows to be lent to calls that have their answer.
+        """
+        return self._has_resent or self._lease.unanswered or (self.lent() > answered and self._call_slots.is_waiting())
 
     def reclaim(self, call: PendingCall) -> None:
         """Reverts `finish`, for a caller that was interrupted before it could return the answer and will abandon it."""
@@ -518,7 +525,8 @@ class ClientSession:
         self.is_flowing = True
 
     def _on_reply(self, reply: wire.Reply, now: float) -> None:
-        call_slot = self._call_slots.get(reply.call_slot)
+        index, number, status, value = reply
+        call_slot = self._call_slots.get(index)
         if call_slot is None:
             self._note_forced(reply)
             return
@@ -528,22 +536,25 @@ class ClientSession:
                 self._call_slots.free.append(call_slot)
             return
         call = call_slot.pending
-        if call is None or call.number != reply.number:
+        if call is None or call.number != number:
             return
-        if reply.status != _OK:
+        if status != _OK:
             check_reply(reply)
-        if reply.status == _ERROR and (handle := lost_handle(reply)):
+        if status == _ERROR and (handle := lost_handle(reply)):
             self._on_data_lost(call, handle)
         elif self._attaching and not is_forbidden(reply):
             for target in (call.target, *call.others):
                 self._attaching.pop(target, None)
             if self.handles.get(call.target) == refused_handle(reply):
                 del self.handles[call.target]  # the next call attaches it again, when there may be room
-        was_parked = call.parked_at is not None
-        self._record_reply(call, reply, now)
+        parked_at = call.parked_at
+        if status == _PARKED:
+            self._record_parked(call, value, now)
+        else:
+            call.record(status, value, now)
         if call.completed:
             self._complete(call)
-        elif call.tell and not was_parked:
+        elif call.tell and parked_at is None:
             self.news.append(call)
 
     def _on_data_lost(self, call: PendingCall, handle: int) -> None:

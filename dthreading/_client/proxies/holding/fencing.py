@@ -117,7 +117,7 @@ class _Own(threading.local):
 
 _own: Final = _Own()
 
-_moved: Final[weakref.WeakKeyDictionary[Holdable, list[tuple[int, int]]]] = weakref.WeakKeyDictionary()
+_moved: Final[dict[weakref.ref[Holdable], list[tuple[int, int]]]] = {}
 """(thread, session) of the holds that another thread has recorded, when it moved a private lock to the group."""
 
 sources: Final[list[Callable[[], Held | None]]] = []
@@ -158,7 +158,8 @@ def _held_in_lines(thread: int) -> Held | None:
 
 def note_moved(record: Holdable, thread: int, session: int) -> None:
     """Notes any thread's hold of a private lock that the caller has moved to the group."""
-    _moved.setdefault(record, []).append((thread, session))
+    pop = _moved.pop  # globals may be gone when the interpreter shuts down
+    _moved.setdefault(weakref.ref(record, lambda gone: pop(gone, None)), []).append((thread, session))
 
 
 def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
@@ -173,7 +174,7 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
     """
     if policy.gives_back or not (policy.on_lost is CHANGES or policy.uses_up):
         return 0
-    held = _oldest_of_thread()
+    held = _oldest_of_thread() if _moved or _own.lines or _own.index.records else None
     for source in sources:
         if (other := source()) is not None and (held is None or other < held):
             held = other
@@ -189,16 +190,15 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
 
 def _oldest_of_thread() -> Held | None:
     index, thread = _own.index, thread_token()
-    if _moved:
-        for reference in _moved.keyrefs():
-            if (record := reference()) is None:
-                continue
-            holds = [hold for hold in _moved.get(record, ()) if record.fences(*hold)]
-            if not holds:
-                _moved.pop(record, None)
-            for holder, session in holds:
-                if holder == thread:
-                    index.note(record, thread, session)
+    for reference, noted in _moved.copy().items():
+        if (record := reference()) is None:
+            continue
+        holds = [hold for hold in noted if record.fences(*hold)]
+        if not holds:
+            _moved.pop(reference, None)
+        for holder, session in holds:
+            if holder == thread:
+                index.note(record, thread, session)
     kept = _held_in_lines(thread) if _own.lines else None
     held = index.oldest(thread) if index.records else None
     return min(held, kept) if held and kept else held or kept
