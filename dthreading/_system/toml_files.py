@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Collection
 from io import open
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.text import absolute, text_of
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
 
 __all__ = ["folder_of", "read_settings", "warn_once"]
 

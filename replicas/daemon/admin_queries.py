@@ -3,18 +3,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon.disk.backup_sender import Backups
+from replicas.daemon.health_check import HealthCheck
+from replicas.daemon.page.page_service import PageService
+from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address, BadOptions
-
-if TYPE_CHECKING:
-    from replicas.daemon.health_check import HealthCheck
-    from replicas.daemon.page.page_service import PageService
-    from replicas.daemon.server import Daemon
 
 __all__ = ["AdminQueries", "validate_address"]
 

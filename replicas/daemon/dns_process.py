@@ -6,6 +6,7 @@ This binds the sockets, starts the process, sends it the members as the log has 
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import logging
@@ -13,19 +14,15 @@ import os
 import socket
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replicas.daemon.process.log_output import log
+from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.domain import DomainOptions
 from replicas.daemon.sockets.listener import bind
 from replicas.dns.view import ReachableMember, View
 from replicas.paxos.consensus import Role
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from replicas.daemon.server import Daemon
 
 __all__ = ["DnsProcess"]
 

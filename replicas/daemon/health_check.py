@@ -5,10 +5,11 @@ page, feeds systemd's watchdog, and triggers the garbage collector.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections import defaultdict, deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading.wire.admin.problems import ProblemKind, problems_of
 from replicas import __version__
@@ -16,14 +17,10 @@ from replicas.daemon.disk.data_directory import disk_bytes, disk_free, is_gone
 from replicas.daemon.problem_log import ProblemLog
 from replicas.daemon.process.garbage_collector import GarbageCollector
 from replicas.daemon.process.log_output import log, notify_supervisor
+from replicas.daemon.server import Daemon
+from replicas.machine.core import Machine
 from replicas.paxos.consensus import Role
 from replicas.replica.admin.queries import role_of
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from replicas.daemon.server import Daemon
-    from replicas.machine.core import Machine
 
 __all__ = ["HealthCheck"]
 

@@ -11,8 +11,10 @@ import asyncio
 import contextlib
 import os
 import signal
+import socket
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.disk.data_directory import exit_on_storage_error, open_storage
@@ -27,16 +29,11 @@ from replicas.daemon.process.loop import Loop
 from replicas.daemon.readiness import Readiness
 from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address
+from replicas.daemon.settings.options import Options
 from replicas.daemon.sockets import listener
 from replicas.daemon.sockets.credentials import credentials
 from replicas.daemon.sockets.revocation import Revocation
 from replicas.daemon.startup.start_mode import placed
-
-if TYPE_CHECKING:
-    import socket
-    from collections.abc import Iterator
-
-    from replicas.daemon.settings.options import Options
 
 __all__ = ["run"]
 

@@ -8,14 +8,12 @@ the others reports its start too, and says that calls wait. /readyz makes no suc
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replicas.daemon.process.log_output import log, notify_supervisor, say
+from replicas.daemon.server import Daemon
 from replicas.paxos.consensus import Role
-
-if TYPE_CHECKING:
-    from replicas.daemon.server import Daemon
-    from replicas.replica.core import Replica
+from replicas.replica.core import Replica
 
 __all__ = ["Readiness", "unready"]
 

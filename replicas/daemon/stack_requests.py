@@ -5,15 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading.wire.messages import ToClient
+from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest, ToClient
 
 __all__ = ["StackRequests"]
 

@@ -6,13 +6,9 @@ A module's `stopping = Event()` is shared, so one worker's shutdown stops all th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from dthreading._system.nonces import is_no_younger
-
-if TYPE_CHECKING:
-    from dthreading.wire.messages import Attach
-    from replicas.machine.core import Machine
+from dthreading.wire.messages import Attach
+from replicas.machine.core import Machine
 
 __all__ = ["warning_for"]
 

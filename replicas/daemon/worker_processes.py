@@ -11,15 +11,13 @@ import select
 import signal
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from replicas.classes.worker_messages import BOARD, MAKING, READ_BYTES, Done, WorkerFailed, frame, frames
 from replicas.daemon.process.log_output import LogLimiter, log
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.process.memory_files import memory_file
-
-if TYPE_CHECKING:
-    from replicas.daemon.process.loop import Loop
-    from replicas.replica.core import Replica
+from replicas.replica.core import Replica
 
 __all__ = ["METHOD_S_MAX", "Workers"]
 

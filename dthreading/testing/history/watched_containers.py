@@ -9,11 +9,10 @@ from __future__ import annotations
 import copy
 import operator
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
-if TYPE_CHECKING:
-    from dthreading.testing.history.recorded import Call
-    from dthreading.testing.history.recording import Recording
+from dthreading.testing.history.recorded import Call
+from dthreading.testing.history.recording import Recording
 
 __all__ = ["WRAPPERS", "content_of"]
 

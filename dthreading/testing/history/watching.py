@@ -10,24 +10,20 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from queue import Full
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from types import TracebackType
+from typing import Any, ClassVar, Final
 
 from dthreading._client.calls import runtime
+from dthreading._client.proxies.holding.holds import Hold
 from dthreading._client.proxies.local import Local
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown, ShutDown
-from dthreading.objects.class_proxy import Shared
+from dthreading.objects.class_proxy import Method, Shared
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
+from dthreading.testing.history.recorded import Call
+from dthreading.testing.history.recording import Recording
 from dthreading.testing.history.watched_containers import WRAPPERS, content_of
-
-if TYPE_CHECKING:
-    from types import TracebackType
-
-    from dthreading._client.proxies.holding.holds import Hold
-    from dthreading.objects.class_proxy import Method
-    from dthreading.testing.history.recorded import Call
-    from dthreading.testing.history.recording import Recording
 
 __all__ = ["Watched", "Watcher"]
 

@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from dthreading._client.calls.life_cycle import BaseClient
 from dthreading._client.connection.session_events import on_session_lost
@@ -17,9 +18,6 @@ from dthreading.testing.local.current_client import Entered
 from dthreading.testing.local.service import Group, LocalService
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 __all__ = ["CLUSTER", "LocalClient"]
 

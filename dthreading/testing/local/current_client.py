@@ -6,12 +6,10 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from dthreading._client.calls import runtime
-
-if TYPE_CHECKING:
-    from dthreading._client.session.calls import Target
+from dthreading._client.session.calls import Target
 
 __all__ = ["CurrentClient", "Entered", "known_as"]
 

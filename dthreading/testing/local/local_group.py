@@ -20,7 +20,8 @@ import gc
 import queue
 import threading
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
@@ -33,9 +34,6 @@ from dthreading.testing.local.current_client import CurrentClient
 from dthreading.testing.local.service import LEASE_MS
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
 
 __all__ = ["LocalGroup", "group"]
 

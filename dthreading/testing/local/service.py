@@ -7,21 +7,18 @@ import contextlib
 import functools
 import os
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import Callable
+from typing import Any, Final, Protocol
 
 from dthreading._client.connection.unused_objects import UnusedObjects
+from dthreading._client.session.calls import CallSession, PendingCall, Target
 from dthreading._client.session.core import ClientSession
+from dthreading.testing.local.clocks import Clock
+from dthreading.testing.local.current_client import CurrentClient
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.notes import Note
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import CallSession, PendingCall, Target
-    from dthreading.testing.local.clocks import Clock
-    from dthreading.testing.local.current_client import CurrentClient
 
 __all__ = ["LEASE_MS", "Group", "LocalService"]
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import psycopg
 
@@ -15,18 +15,15 @@ from replicas.daemon.database.tables import SILENCE_S, Tables, reason
 from replicas.daemon.disk.snapshot_thread import restored
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.server import HAND_OVER_POLL_S, HAND_OVER_S, Daemon, now_ms
+from replicas.daemon.settings.options import Options
+from replicas.daemon.sockets.credentials import Credentials
 from replicas.database.database_log import DatabaseLog
 from replicas.database.requests import Answer, Append, ConnectionLost, Doubt, Found, Save, SnapshotTask, are_related
+from replicas.machine.core import Machine
 from replicas.replica.members.admission import Admission
-from replicas.storage import MemoryStorage
-
-if TYPE_CHECKING:
-    from replicas.daemon.process.loop import Loop
-    from replicas.daemon.settings.options import Options
-    from replicas.daemon.sockets.credentials import Credentials
-    from replicas.machine.core import Machine
-    from replicas.storage import SnapshotHeader
+from replicas.storage import MemoryStorage, SnapshotHeader
 
 __all__ = ["DatabaseDaemon"]
 

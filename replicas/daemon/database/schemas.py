@@ -7,15 +7,12 @@ later can hide a group's tables.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from psycopg import sql
+from psycopg import Connection, sql
 
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
-
-if TYPE_CHECKING:
-    from psycopg import Connection
 
 __all__ = ["choose_schema"]
 

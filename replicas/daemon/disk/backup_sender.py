@@ -8,21 +8,16 @@ a newer snapshot replaces it meanwhile.
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.backup_format import sealed
-from dthreading.wire.messages import Query, QueryAnswer
+from dthreading.wire.auth.rights import Rights
+from dthreading.wire.messages import Query, QueryAnswer, ToClient
+from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.snapshot import without_secrets
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from dthreading.wire.auth.rights import Rights
-    from dthreading.wire.messages import ToClient
-    from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
-    from replicas.replica.core import Replica
-    from replicas.storage import MemoryStorage, Storage
+from replicas.replica.core import Replica
+from replicas.storage import MemoryStorage, Storage
 
 __all__ = ["Backups"]
 

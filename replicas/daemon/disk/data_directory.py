@@ -6,18 +6,14 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from pathlib import Path
 
 from replicas.daemon.process.exits import ExitCode, FatalError
+from replicas.daemon.settings.options import Options
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import MemoryStorage, Storage, StorageFailed, StorageLocked, StorageRefused
 from replicas.storage.disk import LOCK_NAME, Directory
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-    from replicas.daemon.settings.options import Options
 
 __all__ = ["disk_bytes", "disk_free", "exit_on_storage_error", "is_gone", "open_storage"]
 

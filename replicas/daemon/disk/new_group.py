@@ -6,21 +6,18 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from dthreading.wire.group_ids import descendant
 from replicas.daemon.disk.data_directory import exit_on_storage_error
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.machine import log_commands
+from replicas.machine.core import Machine
 from replicas.paxos.values import NO_BALLOT, Ballot, Configuration, Entry, EntryKind, Member, encode_configuration
 from replicas.replica.members.admission import Admission
 from replicas.storage import SnapshotHeader, Storage
 from replicas.storage.disk import Directory
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from replicas.machine.core import Machine
 
 __all__ = ["check_new", "end_sessions", "fence_floor", "make_group", "move_to_new_group"]
 

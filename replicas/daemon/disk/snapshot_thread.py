@@ -7,8 +7,10 @@ waits for a snapshot.
 
 from __future__ import annotations
 
+import asyncio
 import gc
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from replicas.daemon.disk.worker import JobThread
 from replicas.daemon.process.log_output import log
@@ -22,14 +24,8 @@ from replicas.replica.output import (
     SnapshotWork,
 )
 from replicas.replica.peer_messages import SnapshotPart
-from replicas.storage import SnapshotDamaged, SnapshotHeader, StorageFailed
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable, Iterator
-
-    from replicas.storage import MemoryStorage, SnapshotFileWriter, Storage
-    from replicas.storage.memory import MemorySnapshotWriter
+from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotFileWriter, SnapshotHeader, Storage, StorageFailed
+from replicas.storage.memory import MemorySnapshotWriter
 
 __all__ = ["SnapshotKeeper", "restored"]
 

@@ -3,13 +3,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import queue
 import threading
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
+from collections.abc import Callable
+from typing import Final
 
 __all__ = ["JobThread"]
 

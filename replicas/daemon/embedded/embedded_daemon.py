@@ -11,7 +11,7 @@ import contextlib
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgpack
 
@@ -27,10 +27,8 @@ from replicas.daemon.server import Daemon
 from replicas.daemon.sockets import listener
 from replicas.machine import lifetimes
 from replicas.machine.log_commands import Reset
-
-if TYPE_CHECKING:
-    from replicas.replica.core import Replica
-    from replicas.replica.output import ReplicaOutput
+from replicas.replica.core import Replica
+from replicas.replica.output import ReplicaOutput
 
 __all__ = ["EmbeddedDaemon"]
 

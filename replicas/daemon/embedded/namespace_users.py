@@ -9,14 +9,11 @@ again finds them as new.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Container
 
 from dthreading._system.modules.module_names import run_in
 from dthreading._system.processes import find, forks_of, is_alive, program_of
 from replicas.machine.lifetimes import is_process
-
-if TYPE_CHECKING:
-    from collections.abc import Container
 
 __all__ = ["NamespaceUsers"]
 

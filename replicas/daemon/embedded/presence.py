@@ -5,14 +5,11 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from pathlib import Path
 
 from dthreading._system.nonces import presence_of, process_in, program_in
 from dthreading._system.processes import PRESENT, find, nonce_of, pid_space
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from pathlib import Path
 
 __all__ = ["Presence"]
 

@@ -8,16 +8,13 @@ folder.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator
+from typing import Final
 
 from dthreading._system.modules.module_names import is_in_run
 from dthreading._system.modules.project_root import is_former_project
 from dthreading.wire.messages import Attach, Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from replicas.machine.core import Machine
+from replicas.machine.core import Machine
 
 __all__ = ["Projects", "is_in_project"]
 

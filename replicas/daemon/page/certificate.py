@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import ssl
-from typing import TYPE_CHECKING
 
 from dthreading.wire.auth.certificates import BEGINS, ENDS
+from dthreading.wire.auth.keys import Certificates
 from replicas.daemon.process.memory_files import as_file
-
-if TYPE_CHECKING:
-    from dthreading.wire.auth.keys import Certificates
 
 __all__ = ["Certificate"]
 

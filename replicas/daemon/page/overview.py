@@ -13,9 +13,11 @@ import json
 import shlex
 import time
 from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from dthreading.wire.admin.deadlocks import ShownDeadlock
 from dthreading.wire.admin.listing import (
     backlog_of,
     by_urgency,
@@ -30,14 +32,9 @@ from dthreading.wire.admin.problems import ProblemKind, partial_revocations, pro
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
+from replicas.daemon.health_check import HealthCheck
+from replicas.daemon.server import Daemon
 from replicas.daemon.sockets.admin_client import MemberClient
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator, Sequence
-
-    from dthreading.wire.admin.deadlocks import ShownDeadlock
-    from replicas.daemon.health_check import HealthCheck
-    from replicas.daemon.server import Daemon
 
 __all__ = ["Overview", "PageQuery"]
 

@@ -11,16 +11,13 @@ from __future__ import annotations
 import base64
 import hmac
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgpack
 
-from dthreading.wire.auth.grants import moment_of
-
-if TYPE_CHECKING:
-    from dthreading.wire.auth.grants import Grant
-    from dthreading.wire.auth.keys import Key
-    from replicas.daemon.sockets.credentials import Credentials
+from dthreading.wire.auth.grants import Grant, moment_of
+from dthreading.wire.auth.keys import Key
+from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["PageKeys"]
 

@@ -8,16 +8,14 @@ with parent links, are found here, in slices, once there may be as many of them 
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
 from collections import Counter, deque
+from collections.abc import Iterator
 from itertools import chain
 from sys import getrefcount
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Iterator
+from typing import Any, Final
 
 __all__ = ["GarbageCollector", "search"]
 

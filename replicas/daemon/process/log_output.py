@@ -22,10 +22,7 @@ import threading
 import time
 from collections import Counter
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from typing import TextIO
+from typing import Final, TextIO
 
 __all__ = ["LogLimiter", "configure_logging", "log", "notify_supervisor", "say"]
 

@@ -11,14 +11,11 @@ from __future__ import annotations
 
 import os
 import select
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping
+from typing import Final
 
 from dthreading._system.processes import stack_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from replicas.daemon.process.loop import Loop
+from replicas.daemon.process.loop import Loop
 
 __all__ = ["ProcessWatch"]
 

@@ -3,13 +3,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    import asyncio
-
-    from replicas.replica.core import Replica
+from replicas.replica.core import Replica
 
 __all__ = ["BOUNDS_S", "Durations", "Stopwatch"]
 

@@ -14,9 +14,10 @@ from __future__ import annotations
 import importlib.util
 import os
 import re
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._system.spellings import NOT_A_PATH, is_secret
 from dthreading.wire import limits
@@ -29,9 +30,6 @@ from replicas.daemon.settings.placement import Placement, explicit_place, for_re
 from replicas.paxos.consensus import Timing
 from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 from replicas.storage.identity_file import IDENTITY_NAME
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
 
 __all__ = ["PASSWORD", "Address", "BadOptions", "Options", "parse"]
 

@@ -7,22 +7,20 @@ import asyncio
 import itertools
 import os
 import socket
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import limits
 from dthreading.wire.auth.handshake import Connector, Relayed, refusal
+from dthreading.wire.auth.keys import Identity
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import ConnectorRole, Query, QueryAnswer, Rejected, Welcome
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.streams import Stream
 from replicas.daemon.sockets.tls_streams import binding, dial
-
-if TYPE_CHECKING:
-    from dthreading.wire.auth.keys import Identity
-    from replicas.daemon.process.loop import Loop
 
 __all__ = ["AdminConnection", "MemberClient"]
 

@@ -3,14 +3,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading.wire import limits
 from dthreading.wire.codec import Codec
+from replicas.replica.core import Replica
 from replicas.replica.members.known_peers import GIVEN_UP, LATER, PeerRefusal, given_up
-
-if TYPE_CHECKING:
-    from replicas.replica.core import Replica
 
 __all__ = ["Introduction", "admit_peer", "introductions"]
 

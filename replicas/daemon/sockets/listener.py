@@ -11,22 +11,19 @@ import resource
 import socket
 import stat
 import time
+from asyncio import BufferedProtocol
+from collections.abc import Callable
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._system.private_files import make_folders
 from dthreading.wire.sockets.unix_sockets import PATH_BYTES_MAX, bindable_path, connect
 from replicas.daemon.process.log_output import log
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.options import Options
 from replicas.daemon.sockets.streams import Server
-
-if TYPE_CHECKING:
-    from asyncio import BufferedProtocol
-    from collections.abc import Callable
-
-    from replicas.daemon.process.loop import Loop
-    from replicas.daemon.settings.options import Options
 
 __all__ = ["Listener", "bind", "inode", "known_address", "listen", "raise_descriptor_limit", "spare_descriptors"]
 

@@ -7,17 +7,14 @@ call fails.
 
 from __future__ import annotations
 
+import asyncio
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading.wire.admin.problems import ENDS_SOON_S
 from replicas.daemon.process.log_output import log
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from replicas.daemon.sockets.clients import Clients
-    from replicas.daemon.sockets.credentials import Credentials
+from replicas.daemon.sockets.clients import Clients
+from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["Revocation"]
 

@@ -3,18 +3,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+import asyncio
+from typing import Protocol
 
 from replicas.daemon.process.log_output import log
-from replicas.storage import StorageFailed
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from replicas.daemon.sockets.peers import Peers
-    from replicas.paxos.values import Configuration
-    from replicas.replica.formation import Formation, FormationStatus
-    from replicas.storage import MemoryStorage, Storage
+from replicas.daemon.sockets.peers import Peers
+from replicas.paxos.values import Configuration
+from replicas.replica.formation import Formation, FormationStatus
+from replicas.storage import MemoryStorage, Storage, StorageFailed
 
 __all__ = ["Bootstrap"]
 

@@ -12,24 +12,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.messages import Welcome
 from replicas.daemon.process.exits import ExitCode
 from replicas.daemon.process.log_output import log
+from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.options import Options
 from replicas.daemon.sockets.admin_client import AdminConnection
 from replicas.daemon.sockets.connections import Outgoing
+from replicas.daemon.sockets.credentials import Credentials
 from replicas.daemon.sockets.streams import failure_text
 from replicas.daemon.sockets.tls_streams import dial
 from replicas.replica.members.admission import Admission
-
-if TYPE_CHECKING:
-    from replicas.daemon.process.loop import Loop
-    from replicas.daemon.settings.options import Options
-    from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["JoinRequest"]
 

@@ -9,20 +9,16 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.options import Options
 from replicas.daemon.settings.placement import is_wildcard, listening_for
 from replicas.daemon.sockets.peers import dialable
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
-from replicas.paxos.values import EntryKind, decode_configuration
+from replicas.paxos.values import Configuration, EntryKind, decode_configuration
 from replicas.replica.formation import Formation, formed_of
 from replicas.replica.members.admission import Admission
-
-if TYPE_CHECKING:
-    from replicas.daemon.settings.options import Options
-    from replicas.paxos.values import Configuration
-    from replicas.storage import MemoryStorage, Storage
+from replicas.storage import MemoryStorage, Storage
 
 __all__ = ["beginning", "placed"]
 

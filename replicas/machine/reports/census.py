@@ -11,15 +11,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from heapq import nlargest
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from replicas.machine.state import MachineState
+from replicas.objects.base import Replicated, Waiter, WaitQueue
 from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.objects.registry import GONE
-
-if TYPE_CHECKING:
-    from replicas.machine.state import MachineState
-    from replicas.objects.base import Replicated, Waiter, WaitQueue
 
 __all__ = ["SLICE", "Backlog", "Census", "WaitQueueReport"]
 

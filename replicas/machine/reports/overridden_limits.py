@@ -3,16 +3,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from dthreading.wire.handles import flags_of, left_out
 from dthreading.wire.messages import Attach, Lifetime
+from replicas.machine.state import MachineState
 from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.rate_limits import rate_in_arguments
 from replicas.objects.resizable import Resizable
-
-if TYPE_CHECKING:
-    from replicas.machine.state import MachineState
 
 __all__ = ["warning_for"]
 

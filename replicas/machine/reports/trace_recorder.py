@@ -4,13 +4,11 @@
 from __future__ import annotations
 
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from replicas.machine.reports.inspection import holder_of, waiter_of
+from replicas.machine.state import MachineState
 from replicas.objects.base import Waiter
-
-if TYPE_CHECKING:
-    from replicas.machine.state import MachineState
 
 __all__ = ["Recording"]
 
