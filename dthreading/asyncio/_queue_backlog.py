@@ -8,20 +8,16 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._client.local.queue_backlog import LocalBacklog
 from dthreading._client.primitives.queue_delays import as_retry_delays
-from dthreading._client.primitives.queue_tasks import taking_block
+from dthreading._client.primitives.queue_tasks import Block, taking_block
 from dthreading.asyncio.task_holds import task_token
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
-
-    from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["AsyncBacklog", "backlog_of"]
 

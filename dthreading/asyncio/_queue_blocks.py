@@ -12,22 +12,19 @@ import asyncio
 import contextlib
 import functools
 import sys
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from types import FrameType
+from typing import Any
 
 from dthreading._client.calls import event_loops
 from dthreading._client.primitives import queue_batches, queue_tasks
 from dthreading._client.primitives.queue_delays import Delay, as_delay_us
 from dthreading._client.primitives.queue_items import Timer
+from dthreading._client.primitives.queue_tasks import Block
 from dthreading.asyncio._blocks import CancelledByLoss
 from dthreading.asyncio._queue_backlog import backlog_of
 from dthreading.asyncio.task_holds import task_token
 from dthreading.errors import DThreadingError, ShutDown
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterable
-    from types import FrameType
-
-    from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["AsyncTaskBlock", "backlog_of", "get_many", "put_each", "put_many"]
 

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
 SEEDS = 4
 CALLS = 60
+HOUR = 3600
 KINDS = ["Queue", "LifoQueue", "PriorityQueue"]
 SHARINGS = ["private", "shared", "moved"]
 
@@ -51,6 +52,9 @@ class Player:
         size = jobs.qsize()
         self.was_done_early |= unfinished < size
         return size, jobs.empty(), jobs.full(), jobs.maxsize, unfinished
+
+    def put_later(self, items, hours):
+        return self.jobs.put_many(items, False, delay=hours * HOUR)
 
     async def enter(self, most):
         manager = self.jobs.tasks(most, False)
@@ -167,6 +171,27 @@ def test_blocks_agree_with_those_of_shared_queue(module, kind, sharing):
                 fails = rng.random() < 0.8 and (moves_at is None or step >= moves_at)  # a move restarts the counts
                 return "leave", rng.randrange(9), KeyError if fails else None
             return "enter", rng.randrange(1, 3)
+
+        asyncio.run(compare(reference, Player(make(module, kind, sharing, maxsize, seed)), choose, moves_at))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("module", "sharing"), [(queue, "private"), (asyncio, "private"), (asyncio, "moved")])
+def test_delays_agree_with_those_of_shared_queue(module, kind, sharing, advance_clocks):
+    for seed in range(SEEDS):
+        rng = random.Random(seed)
+        maxsize, moves_at = rng.choice([0, 6]), rng.randrange(CALLS) if sharing == "moved" else None
+        reference = Player(make(queue, kind, "shared", maxsize, seed))
+
+        def choose(step, rng=rng, reference=reference, moves_at=moves_at):
+            if reference.blocks:  # before the clock moves, which ends the session
+                return "leave", 0, KeyError if rng.random() < 0.6 and step > (moves_at or 0) else None
+            if rng.random() < 0.3:
+                advance_clocks(HOUR)
+                return "peek", 9
+            items = [(rng.randrange(4), step, number) for number in range(rng.randrange(1, 4))]
+            calls = [("put_later", items, rng.choice([0, 0.5, 1.6])), ("enter", 1)] * 8
+            return rng.choice([*calls, ("clear",), *[("shutdown", rng.random() < 0.5)] * (step > CALLS / 2)])
 
         asyncio.run(compare(reference, Player(make(module, kind, sharing, maxsize, seed)), choose, moves_at))
 

@@ -8,19 +8,15 @@ no interrupt can come between a call that `map` makes and the body of its `for` 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from heapq import heappop, heappush
 from itertools import count, zip_longest
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from dthreading._client.primitives.queue_tasks import entered_blocks, refuse_task_done
+from dthreading._client.primitives.queue_tasks import Block, entered_blocks, refuse_task_done
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL, retry_delay_us
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["LocalBacklog", "serials"]
 

@@ -10,24 +10,21 @@ from __future__ import annotations
 import operator
 from bisect import bisect
 from collections import deque
+from collections.abc import Callable, Iterator
 from heapq import heappush
 from itertools import chain, islice
 from queue import Empty, Full
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor
 from dthreading._client.local.queue_backlog import LocalBacklog
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize
+from dthreading._client.primitives.queue_batches import Progress
 from dthreading._client.primitives.queue_items import Timer
+from dthreading._client.primitives.queue_tasks import Block
 from dthreading.errors import ShutDown
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from dthreading._client.primitives.queue_batches import Progress
-    from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["LocalContents"]
 

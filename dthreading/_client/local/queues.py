@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import _thread
 import copy
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from dthreading._client.connection.unused_objects import is_collecting
 from dthreading._client.local import queue_move
@@ -20,13 +21,9 @@ from dthreading._client.primitives import queue_batches, queue_gets
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.queue_delays import as_delay_us
 from dthreading._client.primitives.queue_items import Calls, Timer
+from dthreading._client.primitives.queue_tasks import Block
 from dthreading._client.primitives.queues import LifoQueue, PriorityQueue, Queue
 from dthreading.wire.values import encode_items
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["MonitoredQueue"]
 

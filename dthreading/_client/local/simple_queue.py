@@ -12,9 +12,10 @@ import _thread
 import contextlib
 import operator
 from collections import deque
+from collections.abc import Callable
 from itertools import repeat
 from queue import Empty
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Moved, moved_to
@@ -27,9 +28,6 @@ from dthreading._client.proxies.local import moving_counterpart, sharing
 from dthreading._client.session.calls import PUT_SIMPLE
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.values import encode_item
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 __all__ = ["LineQueue"]
 

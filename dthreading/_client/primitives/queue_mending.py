@@ -4,17 +4,15 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dthreading._client.primitives.queue_batches import as_item_count
 from dthreading._client.primitives.queue_gets import decode
+from dthreading._client.primitives.queue_items import Calls
 from dthreading._client.session.calls import CALL_GUARDED, READ
 from dthreading.errors import ItemUnreadable
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 from dthreading.wire.kinds.item_refs import is_item_ref
-
-if TYPE_CHECKING:
-    from dthreading._client.primitives.queue_items import Calls
 
 __all__ = ["FailedItem", "as_most", "peek", "peek_failed", "retry_failed"]
 

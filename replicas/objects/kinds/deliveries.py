@@ -99,10 +99,6 @@ class _Taker:
         """How many items the session has."""
         return self.count + sum(len(delivery.entries) for delivery in self.items.values())
 
-    @property
-    def is_empty(self) -> bool:
-        return not self.count and not self.items
-
 
 class Deliveries:
     """All sessions' deliveries of one queue.
@@ -146,17 +142,31 @@ class Deliveries:
         if delivery.is_block:
             self.in_blocks += sign * len(delivery.entries)
 
+    def _unacknowledged(self, session: int, call_slot: int) -> int:
+        """The ticket of the answer of that call slot; 0 if it has arrived."""
+        return self.takers[session].call_slots.get(call_slot, 0) if session in self.takers else 0
+
+    def _tickets(self, session: int, thread: int, *, is_block: bool) -> list[int]:
+        """Those of a thread's gets or of a block, the oldest first."""
+        taker = self.takers.get(session) or _Taker()
+        return [ticket for ticket in taker.threads.get(thread, ()) if taker.items[ticket].is_block == is_block]
+
+    def _remove(self, session: int, ticket: int) -> Delivery:
+        delivery = self.takers[session].remove(ticket)
+        self._count_block(delivery, -1)
+        self._drop_if_empty(session)
+        return delivery
+
     def in_transit(self, session: int, call_slot: int) -> Delivery | None:
         """The answer of that call slot, if it is not acknowledged."""
-        taker = self.takers.get(session)
-        return None if taker is None or call_slot not in taker.call_slots else taker.items[taker.call_slots[call_slot]]
+        ticket = self._unacknowledged(session, call_slot)
+        return self.takers[session].items[ticket] if ticket else None
 
     def acknowledged(self, session: int, call_slot: int) -> None:
         """The answer of that call slot has arrived."""
-        taker = self.takers.get(session)
-        if taker is not None and call_slot in taker.call_slots:
-            self._received(taker, taker.call_slots[call_slot])
-            self._drop_if_empty(session, taker)
+        if ticket := self._unacknowledged(session, call_slot):
+            self._received(self.takers[session], ticket)
+            self._drop_if_empty(session)
 
     def _received(self, taker: _Taker, ticket: int) -> None:
         delivery = taker.items[ticket]
@@ -185,46 +195,29 @@ class Deliveries:
         if self.mode == KEEP:
             kept = taker.remove_oldest(thread, n)
         else:
-            for ticket in list(taker.threads.get(thread, ())):
-                if not taker.items[ticket].is_block:
-                    self._received(taker, ticket)
+            for ticket in self._tickets(session, thread, is_block=False) if taker.items else ():
+                self._received(taker, ticket)
             counted = min(n, taker.count)
             taker.count -= counted
             if counted < n:
                 taker.remove_oldest(thread, n - counted)
-        self._drop_if_empty(session, taker)
+        self._drop_if_empty(session)
         return kept
 
     def end_block(self, session: int, block: int) -> Entries:
         """Removes and returns the entries of the `with task()` block that has this token."""
-        taker = self.takers.get(session)
-        if taker is None:
-            return []
-        tickets = [ticket for ticket in taker.threads.get(block, ()) if taker.items[ticket].is_block]
-        entries = concatenate([taker.remove(ticket).entries for ticket in tickets])
-        self.in_blocks -= len(entries)
-        self._drop_if_empty(session, taker)
-        return entries
+        tickets = self._tickets(session, block, is_block=True)
+        return concatenate([self._remove(session, ticket).entries for ticket in tickets])
 
     def taken_back(self, session: int, call_slot: int) -> Delivery | None:
         """Undoes the get of that call slot. Returns its delivery, unless that has arrived."""
-        taker = self.takers.get(session)
-        if taker is None or call_slot not in taker.call_slots:
-            return None
-        delivery = taker.remove(taker.call_slots[call_slot])
-        self._count_block(delivery, -1)
-        self._drop_if_empty(session, taker)
-        return delivery
+        ticket = self._unacknowledged(session, call_slot)
+        return self._remove(session, ticket) if ticket else None
 
     def take_back_latest(self, session: int, thread: int) -> Entries:
         """Removes and returns the entries of the thread's latest get outside a block."""
-        taker = self.takers[session]
-        for ticket in reversed(taker.threads.get(thread, OrderedDict())):
-            if not taker.items[ticket].is_block:
-                entries = taker.remove(ticket).entries
-                self._drop_if_empty(session, taker)
-                return entries
-        return []
+        tickets = self._tickets(session, thread, is_block=False)
+        return self._remove(session, tickets[-1]).entries if tickets else []
 
     def ended(self, session: int) -> tuple[list[Delivery], int]:
         """Removes a session. Returns its deliveries in their order, and the number of lost tasks."""
@@ -235,8 +228,8 @@ class Deliveries:
             self._count_block(delivery, -1)
         return list(taker.items.values()), taker.count
 
-    def _drop_if_empty(self, session: int, taker: _Taker) -> None:
-        if taker.is_empty:
+    def _drop_if_empty(self, session: int) -> None:
+        if not (self.takers[session].count or self.takers[session].items):
             del self.takers[session]
 
     def dump_rows(self) -> list[tuple[Any, ...]]:

@@ -211,7 +211,8 @@ class Sorted:
 
     def reinsert(self, entries: list[Entry]) -> list[Entry]:
         """Inserts entries of any age. Returns those that cannot be compared with the others, and are left out."""
-        self._insert(entries, rejected := [])
+        rejected: list[Entry] = []
+        self._insert(entries, rejected)
         return rejected
 
     def _insert(self, entries: list[Entry], rejected: list[Entry] | None) -> None:
