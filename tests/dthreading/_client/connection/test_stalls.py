@@ -77,6 +77,47 @@ while caller.is_alive():
 
 
 @posix_only
+def test_first_call_is_answered_after_first_stall_longer_than_lease(run: Any) -> None:
+    """The service thread releases the GIL several times while it dials, and reads the clock only afterwards."""
+    program = run(
+        BUSY
+        + """
+from dthreading._client.connection import dialer
+
+def connect_beside_c_calls(*arguments, connect=dialer._connect):
+    for _ in range(5):
+        keep_gil(300_000)
+        time.sleep(0.001)
+    return connect(*arguments)
+
+dialer._connect = connect_beside_c_calls
+dthreading.configure(lease=1)
+say(call(target(), "echo", (7,), READ).value)
+"""
+    )
+    output, errors = program.communicate(timeout=60)
+    assert output == "(7,)\n", errors
+
+
+def test_call_raises_if_service_thread_is_stuck(run: Any) -> None:
+    program = run(
+        """
+        import dthreading
+        from dthreading._client.connection import dialer
+
+        dialer._connect = lambda *_: threading.Event().wait()
+        dthreading.configure(lease=1)
+        try:
+            call(target(), "echo", (7,), READ)
+        except GroupUnreachable:
+            say("unreachable")
+            os._exit(0)
+        """
+    )
+    assert program.communicate(timeout=60)[0] == "unreachable\n"
+
+
+@posix_only
 def test_starved_process_learns_of_loss_when_group_is_silent(fake: Fake, run: Any) -> None:
     fake.mute_keepalives = True
     program = run(
