@@ -258,11 +258,24 @@ class Client(BaseClient):
                 self._sleep(call, -1)
             elif (left := deadline.left(call, self._clock(), self._service.stalls.connect_s)) > 0:
                 self._sleep(call, min(left, TIMEOUT_MAX))
-            elif not call.policy.parks and self._service.stalls.is_overdue(self._clock(), self.settings.lease):
-                self._sleep(call, RECONNECT_S)  # until the service thread has measured its stall
-            else:
+            elif call.policy.parks or not self._outlasts_stall(call, deadline):
                 return self._outcome(call, deadline)
         return True
+
+    def _outlasts_stall(self, call: PendingCall, deadline: Deadline) -> bool:
+        """Waits until the service thread has measured its stall. False: the call is late all the same.
+
+        After one lease the thread counts as stuck. That lease is counted in the caller's own sleeps, since a stall may
+        span many C calls of another thread, during which neither can run.
+        """
+        stalls = self._service.stalls
+        for _ in range(int(self.settings.lease / RECONNECT_S)):
+            if call.completed:
+                return True
+            if not stalls.is_overdue(self._clock()):
+                return stalls.connect_s > 0 and deadline.left(call, self._clock(), stalls.connect_s) > 0
+            self._sleep(call, RECONNECT_S)
+        return call.completed
 
     def _outcome(self, call: PendingCall, deadline: Deadline) -> bool:
         """The end of `_wait` for a call that has timed out."""

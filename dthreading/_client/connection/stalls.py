@@ -51,9 +51,9 @@ class Stalls:
         """How much longer than usual a read or write may take."""
         return IO_STALLS_MAX * self.longest_s
 
-    def is_overdue(self, now: float, most_s: float) -> bool:
-        """Whether the thread is in a stall right now. After `most_s` it counts as stuck instead."""
-        return STALL_S <= now - self.expected_at < most_s
+    def is_overdue(self, now: float) -> bool:
+        """Whether the thread is in a stall right now."""
+        return now - self.expected_at >= STALL_S
 
     def stalled(self, now: float) -> float:
         """Notes that the thread runs only now, later than expected. Returns the delay."""
