@@ -48,6 +48,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.timeout(CALLS_SECONDS_MAX))
 
 
+def pytest_collection_finish() -> None:
+    """Freezes the collected tests, since the suites collect garbage after each test."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(scope="session", autouse=True)
 def _group(request: pytest.FixtureRequest) -> Iterator[None]:
     """All tests share a group and a client. Its service thread is there before the first test, since the suites count
