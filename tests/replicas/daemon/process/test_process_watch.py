@@ -30,7 +30,7 @@ def test_process_exit_is_reported_once(
 ) -> None:
     """A zombie counts as exited. Interpreters without `os.pidfd_open` behave the same."""
     if not built_in:
-        monkeypatch.delattr(os, "pidfd_open")
+        monkeypatch.delattr(os, "pidfd_open", raising=False)
     died: asyncio.Queue[int] = asyncio.Queue()
 
     async def watch() -> None:
@@ -58,7 +58,7 @@ def test_pidfd_open_failure_reports_no_exit(monkeypatch: pytest.MonkeyPatch) -> 
     def refuses(process: int) -> int:
         raise PermissionError(process)
 
-    monkeypatch.setattr(os, "pidfd_open", refuses)
+    monkeypatch.setattr(os, "pidfd_open", refuses, raising=False)
 
     async def watch() -> None:
         ProcessWatch(asyncio.get_running_loop(), 3, lambda _: pytest.fail("nobody knows")).watch({1: 1})  # type: ignore[arg-type]

@@ -2,6 +2,7 @@
 """Fake `systemctl --user`, `loginctl` and `journalctl` for a test host. Real systemd would take over the cgroups."""
 
 import configparser
+import ctypes
 import os
 import select
 import shlex
@@ -11,13 +12,15 @@ import sys
 from pathlib import Path
 
 UNIT, PID, LINGER, JOURNAL = (Path.home() / name for name in ("enabled", "main", "linger", "journal"))
+PIDFD_OPEN = 434
+"""The number of the system call. Portable builds of Python lack `os.pidfd_open`."""
 
 
 def ended(timeout_s: float | None) -> bool:
-    try:
-        return bool(select.select([os.pidfd_open(int(PID.read_text()))], [], [], timeout_s)[0])
-    except (FileNotFoundError, ProcessLookupError):
+    if not PID.exists():
         return True
+    process = ctypes.CDLL(None).syscall(PIDFD_OPEN, int(PID.read_text()), 0)
+    return process < 0 or bool(select.select([process], [], [], timeout_s)[0])
 
 
 match sys.argv[1:]:
