@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A pytest plugin for long runs: prints progress every few seconds, and at the end where the time went.
 
-    python -m pytest -p tests.progress -n 3 tests
+    python -m pytest -p tests.progress -n 4 tests
 
 With -n the tests of a file stay in one process, since they share what they have started; tests that share nothing
 go to any free process.
@@ -25,7 +25,10 @@ INTERVAL_S: Final = 10.0
 INDEPENDENT: Final = ("tests/faults/mutants/", "tests/faults/model_check/", "tests/faults/sim/")
 """Folders whose tests share no state, and so can be scheduled individually."""
 
-SLOWEST_FILES: Final = 8
+TABLE: Final = "tests/system/situations/test_table.py"
+"""The file that takes longest by far. Its tests share state only within one situation."""
+
+SLOWEST_FILES: Final = 12
 """How many of the most expensive files the summary lists."""
 
 
@@ -38,10 +41,22 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 class ByFile(LoadScopeScheduling):
-    """Schedules whole files, except for independent tests, which are scheduled individually."""
+    """Schedules whole files, except for independent tests and the situations of the table."""
 
     def _split_scope(self, nodeid: str) -> str:
-        return nodeid if nodeid.startswith(INDEPENDENT) else nodeid.partition("::")[0]
+        if nodeid.startswith(INDEPENDENT):
+            return nodeid
+        return nodeid.partition("-" if nodeid.startswith(TABLE) else "::")[0]
+
+    def _assign_work_unit(self, node: Any) -> None:
+        """Let every other worker take its work from the end of the queue.
+
+        The queue is sorted by the number of tests, which keeps the tests that compute apart from those that wait for
+        other processes. Taken from both ends, the two kinds run side by side, and no core idles.
+        """
+        if self.nodes.index(node) % 2:
+            self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
+        super()._assign_work_unit(node)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFile:
