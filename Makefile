@@ -3,7 +3,9 @@
 
 VENV   := .venv
 PYTHON := $(VENV)/bin/python
-PIP    := $(PYTHON) -m pip install --quiet --disable-pip-version-check
+# Tests import few of the installed modules, and those are compiled on first use.
+INSTALL := -m pip install --quiet --disable-pip-version-check --no-compile
+PIP    := $(PYTHON) $(INSTALL)
 READY  := $(VENV)/.ready
 PINNED := --constraint constraints.txt
 # Other interpreters that CPython's own suites run on, if they are installed. "t" is the build without the GIL.
@@ -23,6 +25,7 @@ OF_INTERPRETERS := \
     tests/dthreading/asyncio/test_migration.py \
     tests/replicas/classes/test_idioms.py \
     tests/replicas/classes/test_tables.py \
+    tests/replicas/daemon/process/test_process_watch.py \
     tests/system/objects/test_class_versions.py \
     $(patsubst %,'tests/system/situations/test_table.py::test_pair[interrupt-%]',Lock-shared Semaphore-private)
 # What `make test` runs: the API, and real processes on real replicas. `make test-deep` runs all the rest.
@@ -32,9 +35,13 @@ QUICK := \
     $(addprefix tests/system/,failures primitives processes)
 # The tests that `make check` runs.
 RULES := tests/project/test_architecture.py tests/project/test_code_style.py
+# What `make test-deep` makes, one after another.
+STAGES := tools static unit deep compat
 # How many processes run CPU-bound tests, and how many run tests that mostly wait for other processes.
 JOBS    := 2
-TESTERS := 3
+TESTERS := 4
+# How many interpreters run CPython's suites at once. Those assume that a thread gets its turn soon.
+SUITES := 3
 # How long `make sim` and each part of `make nemesis` run, and how many simulations `make mutants` tries for a mutant.
 MINUTES := 5
 SEEDS   := 200
@@ -43,15 +50,20 @@ STATES := 1000000
 # The tests that `make coverage` runs.
 TESTS := tests/dthreading tests/replicas
 
+# Tests start thousands of interpreters, which must not each compile the same modules again.
+unexport PYTHONDONTWRITEBYTECODE
+
 # The plugin prints a line of progress every few seconds.
 PYTEST := $(PYTHON) -m pytest -p tests.progress
 
-.PHONY: demo test test-deep check format lint types unit deep docs coverage sim nemesis mutants crashes compat compat-running bench clean help
+.PHONY: demo test test-deep test-all tools static check format lint types unit deep docs coverage sim nemesis mutants \
+    crashes compat compat-running bench clean help
 
 help:
 	@echo "make demo       run one program with threads, on three replicas while processes are killed, and unconfigured"
 	@echo "make test       check that dthreading works on this machine"
 	@echo "make test-deep  run all other tests: situations, simulations, mutants, crashes, CPython's suites, other interpreters"
+	@echo "make test-all   run both, and print how long each stage takes"
 	@echo "make check      check format, lint, types and import rules"
 	@echo "make docs       build the manual as a site in build/site"
 	@echo "make coverage   measure what the tests of the source folders cover: make coverage TESTS=tests/replicas/paxos"
@@ -90,9 +102,16 @@ demo: $(VENV)/.product
 test: $(VENV)/.with-test
 	@$(PYTEST) -n $(TESTERS) -m "not deep" $(QUICK)
 
-test-deep: $(READY) $(VENV)/.with-docs
+test-deep:
+	@.ci/stages $(STAGES)
+
+test-all:
+	@.ci/stages test $(STAGES)
+
+tools: $(READY) $(VENV)/.with-docs
+
+static: tools
 	@$(MAKE) --no-print-directory --jobs $(JOBS) --output-sync check docs
-	@$(MAKE) --no-print-directory unit deep compat
 
 check: format lint types
 	$(PYTHON) -m pytest -q $(RULES)
@@ -140,10 +159,13 @@ crashes: $(READY)
 # The running interpreter's suites use durable replicas. Some suites of other interpreters start hundreds of threads, so
 # those use a group in their own process, and only the lock suites use replicas.
 compat: $(READY)
-	@$(MAKE) --no-print-directory --jobs $(TESTERS) --output-sync compat-running $(OTHERS:%=compat-on-%)
+	@$(MAKE) --no-print-directory --jobs $(SUITES) --output-sync compat-running $(OTHERS:%=compat-on-%)
+
+# conda-forge's builds lack CPython's suites, and borrow those of the default interpreter.
+BORROW = --borrow-suites=$$(.ci/find-python)
 
 compat-running: $(READY)
-	$(PYTHON) -m pytest compat
+	$(PYTHON) -m pytest compat/stdlib $(BORROW)
 
 compat-on-%: $(READY)
 	@if [ $* = $$($(PYTHON) -c "import sys; print('%d.%d%s' % (*sys.version_info[:2], sys.abiflags))") ]; then \
@@ -151,8 +173,8 @@ compat-on-%: $(READY)
 	elif found=$$(.ci/find-python $*); then \
 	    $(MAKE) --no-print-directory .venv-$*/.ready FOUND=$$found && \
 	    echo "compat on CPython $*" && \
-	    .venv-$*/bin/python -m pytest -q compat/stdlib --group local --borrow-suites=$(PYTHON) && \
-	    .venv-$*/bin/python -m pytest -q compat/stdlib/test_locks.py -k Shared --group memory --borrow-suites=$(PYTHON) && \
+	    .venv-$*/bin/python -m pytest -q compat/stdlib --group local $(BORROW) && \
+	    .venv-$*/bin/python -m pytest -q compat/stdlib/test_locks.py -k Shared --group memory $(BORROW) && \
 	    .venv-$*/bin/python -m pytest -q -m "not deep" $(OF_INTERPRETERS); \
 	else \
 	    echo "compat: CPython $* is not on this machine, so it was not tried"; \
@@ -160,7 +182,7 @@ compat-on-%: $(READY)
 
 .venv-%/.ready: pyproject.toml constraints.txt
 	[ -x .venv-$*/bin/python ] || $(FOUND) -m venv .venv-$*
-	.venv-$*/bin/python -m pip install --quiet --disable-pip-version-check $(PINNED) --editable . ipython pytest pytest-timeout
+	.venv-$*/bin/python $(INSTALL) $(PINNED) --editable . ipython pytest pytest-timeout
 	@touch $@
 
 bench: $(READY)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -39,8 +40,20 @@ def test_workflow_makes_the_same_targets_as_ci_script() -> None:
             program, _, target = step.get("run", "").partition(" ")
             if program in {"make", ".ci/run"}:
                 made.update(job["strategy"]["matrix"]["target"] if target == "${{ matrix.target }}" else [target])
-    recipe = read("Makefile").partition("\ntest-deep:")[2].partition("\n\n")[0]
-    assert made == {"test", *TARGETS.intersection(recipe.split())}
+    (stages,) = re.findall(r"^STAGES := (.*)", read("Makefile"), re.MULTILINE)
+    (static,) = re.findall(r"^static: tools\n(.*)", read("Makefile"), re.MULTILINE)
+    assert made == {"test", *TARGETS.intersection(f"{stages} {static}".split())} - {"tools", "static"}
+
+
+def test_stages_go_on_after_failure_and_report_it(tmp_path: Path) -> None:
+    (tmp_path / "Makefile").write_text("bad:\n\t@echo why >&2; false\ngood:\n\t@touch good\n", encoding="utf-8")
+    command = [ROOT / ".ci/stages", "bad", "good"]
+    ran = subprocess.run(command, cwd=tmp_path, check=False, capture_output=True, text=True)
+    assert ran.returncode == 1
+    assert (tmp_path / "good").exists()
+    assert re.findall(r"^(\w+) +[\d.]+ +[\d.]+$", ran.stdout, re.MULTILINE) == ["bad", "good", "total"]
+    assert "why\n" in ran.stderr
+    assert ran.stderr.endswith("Failed: bad\n")
 
 
 @pytest.mark.parametrize("name", [".ci/client-tests.txt", ".ci/client-tests-unix.txt"])
