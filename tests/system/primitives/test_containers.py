@@ -110,3 +110,26 @@ def test_backup_restores_containers_with_large_values_and_times_to_live(tmp_path
         start(names + 'say(*jobs, jobs["b"] == large, log)').ends(says=("b a True [2, 1]",))
         expire = "import time\nwhile 'short' in cache: time.sleep(0.05)\nsay(seen, *cache)"
         start(names + expire).ends(says=("{7} long",))
+
+
+def test_job_of_a_pool_writes_its_inserted_objects_before_its_result(start: Programs) -> None:
+    program = """
+        import multiprocessing
+        from concurrent.futures import ProcessPoolExecutor
+
+        def work(jobs, line):
+            logs = [[] for _ in jobs]
+            for number, log in enumerate(logs):
+                jobs[number]["log"] = log
+            for log in logs:
+                log.append(line)
+
+        jobs, context = threading.Dict({n: {} for n in range(40)}), multiprocessing.get_context("fork")
+        with context.Pool(1) as pool:
+            pool.apply(work, (jobs, "pool"))
+        say({str(job) for job in jobs.values()})
+        with ProcessPoolExecutor(1, context) as executor:
+            executor.submit(work, jobs, "executor").result()
+            say({str(job) for job in jobs.values()})
+    """
+    start(program, options=QUIET).ends(says=("""{"{'log': ['pool']}"}""", """{"{'log': ['executor']}"}"""))

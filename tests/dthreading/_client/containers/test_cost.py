@@ -6,7 +6,7 @@ import functools
 
 import pytest
 
-from dthreading import Array, Dict, List
+from dthreading import Array, Dict, Event, List
 from replicas.objects.kinds import container
 from tests.tracing import step_ratio
 
@@ -41,3 +41,25 @@ def test_loop_over_inserted_objects_is_linear():
         return lambda: [row is inserted[0] for row in rows]
 
     assert step_ratio(prepare, 50, 500) <= 12
+
+
+@pytest.mark.parametrize("call", [lambda: Event(name="x").set(), lambda: Dict(name="x").copy()])
+@pytest.mark.parametrize("entries", [lambda size: size, lambda _: 1])
+def test_unrelated_call_does_not_depend_on_inserted_objects(call, entries):
+    def prepare(size):
+        shared, rows = Dict({n: [] for n in range(entries(size))}), [{} for _ in range(size)]
+        for number, log in enumerate(shared.values()):
+            log.extend(rows[number :: entries(size)])
+        call()
+        return lambda: (call(), rows)
+
+    assert step_ratio(prepare, 40, 200) < 1.2
+
+
+def test_loop_over_inserted_objects_by_index_is_linear():
+    def prepare(size):
+        rows, inserted = Dict(rows=[])["rows"], [{} for _ in range(size)]
+        rows.extend(inserted)
+        return lambda: [rows[index] is row for index, row in enumerate(inserted)]
+
+    assert step_ratio(prepare, 20, 200) <= 12
