@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, NoReturn, SupportsIndex, TypeVar, overload
 
 from dthreading._client.calls import event_loops
-from dthreading._client.containers import copies, sources, steps
+from dthreading._client.containers import copies, steps
 from dthreading._client.containers.base import MISSING, Container
 from dthreading._client.containers.mappings import DictBase, Keyed, NamespaceBase
 from dthreading._client.containers.sequences import Indexed, ListBase
@@ -64,7 +64,7 @@ class _Awaited(Container):
     async def _proxy_await(self, work: Steps[T]) -> T:
         """As `_proxy_run`."""
         if pending_writes.sources:
-            sources.flush()
+            pending_writes.write()
         try:
             step = next(work)
             while True:

@@ -112,7 +112,7 @@ class Container(Proxy):
     def _proxy_run(self, work: Steps[T]) -> T:
         """Makes the calls of an operation, and returns its result. It blocks the thread."""
         if pending_writes.sources:
-            sources.flush()
+            pending_writes.write()
         return self._proxy_drive(work)
 
     def _proxy_write_pending(self) -> None:
@@ -139,7 +139,8 @@ class Container(Proxy):
 
     def _proxy_rows(self, where: slice = WHOLE) -> Steps[list[Row]]:
         """The entries in a slice without a step, at one moment."""
-        pending_writes.write()
+        if where == WHOLE:  # the values of a shorter slice are loaded, and so show those changes
+            nested.write_inserted(self)
         return (yield from steps.snapshot(where)).rows
 
     def _proxy_clear(self) -> Steps[None]:
@@ -155,6 +156,8 @@ class Container(Proxy):
         try:
             sources.reads[key] = written
             row = yield from steps.fetch(place)
+            if row is not None and pending_writes.held and nested.write_inserted(self, row):
+                row = yield from steps.fetch(place)
             return MISSING if row is None else nested.load(self, row)
         finally:
             sources.reads.pop(key, None)
@@ -190,6 +193,8 @@ class Container(Proxy):
                 )
             return self._proxy_encode_value(result)
 
+        if pending_writes.held and nested.has_values(self) and (found := (yield from steps.fetch(place))):
+            nested.write_inserted(self, found)
         row = yield from turns.modify(place, changed, self._proxy_target.name)
         if follow is not None:
             follow(row, result)

@@ -20,9 +20,10 @@ from dthreading._client.containers import parts
 from dthreading._client.containers.nodes import Node
 from dthreading._client.containers.sources import HeldEntry, Source, SourceContainer, watch
 from dthreading._client.containers.steps import Row
+from dthreading._client.process import pending_writes
 from dthreading.wire.kinds.containers import identity_of
 
-__all__ = ["follow_change", "has_values", "load", "move", "popped", "release", "stored"]
+__all__ = ["follow_change", "has_values", "load", "move", "popped", "release", "stored", "write_inserted"]
 
 _Entries: TypeAlias = WeakValueDictionary[bytes, HeldEntry]
 
@@ -73,6 +74,17 @@ def has_values(owner: SourceContainer) -> bool:
     return bool(_entries(owner))
 
 
+def write_inserted(owner: SourceContainer, row: Row | None = None) -> bool:
+    """Writes the changes of the objects that were put into that entry, or into any. Returns whether there were some."""
+    if not pending_writes.held or not (entries := _entries(owner)):
+        return False
+    if row is None:
+        latest = [entry.latest() for reference in entries.valuerefs() if (entry := reference())]
+    elif (latest := [_latest(owner, row)])[0] in pending_writes.held:
+        pending_writes.note_use(latest[0])
+    return any([source.flush() for source in latest if source and source in pending_writes.held])  # noqa: C419
+
+
 def load(owner: SourceContainer, row: Row) -> Any:
     """The value of an entry, for the program."""
     former = _latest(owner, row) if _containers else None
@@ -99,6 +111,7 @@ def release(owner: SourceContainer, keys: Iterable[bytes] | None = None) -> None
         for key in list(entries) if keys is None else map(identity_of, keys):
             if (entry := entries.pop(key, None)) is not None:
                 entry.is_released = True
+                pending_writes.forget(entry.latest())
 
 
 def popped(owner: SourceContainer, row: Row) -> Any:

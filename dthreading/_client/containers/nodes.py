@@ -26,7 +26,7 @@ class _Source(Protocol):
     @property
     def title(self) -> str: ...
     def change(self, node: Node, name: str, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any: ...
-    def before_read(self) -> None: ...
+    def before_read(self, number: int) -> None: ...
 
 
 class Node:
@@ -82,8 +82,11 @@ def _overrides(changing: str, reading: str = "") -> Callable[[type[T]], type[T]]
 
     def read(_: str, inherited: Any) -> Callable[..., Any]:
         def method(self: Node, /, *arguments: Any) -> Any:
-            if (source := self._node_source) is not None and source.loose:
-                source.before_read()
+            value, source = inherited(self, *arguments), self._node_source
+            if source is None or not source.loose or type(value) in parts.SCALARS or isinstance(value, Node):
+                return value
+            value = id(value)  # a reference here would count as the program's
+            source.before_read(value)
             return inherited(self, *arguments)
 
         return method

@@ -15,7 +15,6 @@ from dthreading._client.containers import copies, nested, steps, turns
 from dthreading._client.containers.base import MISSING, Container, holds
 from dthreading._client.containers.steps import WHOLE, Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
-from dthreading._client.process import pending_writes
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.values import Serializer, decode_items
 
@@ -248,7 +247,7 @@ class ListBase(Indexed, Generic[T]):
         return self._proxy_popped(row)
 
     def _proxy_remove(self, value: object) -> Steps[None]:
-        pending_writes.write()
+        nested.write_inserted(self)
         nested.release(self, [(yield from turns.remove_first(lambda row: self._proxy_decode(row.value) == value))])
 
     def _proxy_sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:

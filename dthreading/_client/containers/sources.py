@@ -23,7 +23,6 @@ import sys
 import weakref
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
-from contextlib import suppress
 from enum import Enum
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
@@ -37,25 +36,17 @@ from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import Target
 from dthreading.errors import DThreadingError
 
-__all__ = ["COMPARED_MAX", "HeldEntry", "Source", "SourceContainer", "flush", "reads", "watch"]
+__all__ = ["HeldEntry", "Source", "SourceContainer", "reads", "watch"]
 
 T = TypeVar("T")
 
 Pairs: TypeAlias = dict[int, tuple[Any, Any]]
 """By id, parts of another copy of the value, each with its counterpart in the source."""
 
-COMPARED_MAX: Final = 32
-"""How many entries with loose parts a call of a container compares in turn, besides those that were just read.
-A read of a whole container compares all, and so does `pending_writes`.
-"""
-
 _LIST_CHANGED: Final = "the list has changed since"
 
 reads: Final[dict[int, set[Source]]] = {}
 """For each read in progress, the sources that have written meanwhile. They stay alive, as its answer may be older."""
-
-_just_read: Final[dict[Source, None]] = {}
-"""The sources whose nodes may have returned a loose part: all since the last call, and the latest before it."""
 
 
 class _Own(_thread._local):
@@ -98,13 +89,14 @@ class Source:
         self.owner, self.entry, self.row, self.root = owner, entry, row, root
         self.loose: Survey = {}
         """The loose parts, with the content that was last written."""
+        self.loose_elements = 0
         self.is_current = True
         """Whether its nodes show the value of `row`, so that another read may return them."""
         self.is_writing = False
         self._nodes: dict[int, weakref.ref[Node]] = {}
         """By the id of their part."""
-        self._references = 0
-        """Those to the loose parts, when they were last counted."""
+        self._references: dict[int, int] = {}
+        """Those to each loose part, when they were last counted."""
         self._sent: tuple[bytes, dict[int, Any]] = b"", {}
         """The value of a write whose outcome is not known, and the contents of the loose parts in it."""
         self._locks: dict[int, Any] = {}
@@ -195,7 +187,12 @@ class Source:
                 pending += parts.children(content)
         for part in bound:
             parts.fill(part, parts.mapped(part, self._part_of))
-        self.root, self.loose, self._references = self._part_of(self.root), loose, 0
+        self.root = self._part_of(self.root)
+        self._set_loose(loose)
+
+    def _set_loose(self, loose: Survey) -> None:
+        self.loose, self._references = loose, {}
+        self.loose_elements = sum(len(content) for _, content in loose.values())
 
     def _drop_nodes(self, found: Survey, conflict: str) -> None:
         """Ends the nodes whose parts have left the value. They become local, unless there is a `conflict`."""
@@ -222,8 +219,9 @@ class Source:
             result = node._node_part if result is content else parts.replaced(result, self._part_of)
             return content
 
-        if pending_writes.sources:
-            flush()
+        if self in pending_writes.held:
+            pending_writes.note_use(self)
+        pending_writes.write()
         with self.lock:
             if node._node_source is not self or self.is_released:  # another thread has just removed it
                 return getattr(node, name)(*arguments, **named)
@@ -269,7 +267,7 @@ class Source:
             written.add(self)
         watch(self.owner, row, found)
         if self.loose:
-            pending_writes.sources[self] = None
+            pending_writes.note_use(self)
         return found
 
     # --- changes that did not come through the nodes
@@ -357,11 +355,15 @@ class Source:
     def _unwritten(self) -> set[int]:
         return {number for number, (part, content) in self.loose.items() if not parts.has_content(part, content)}
 
-    def flush(self) -> None:
-        """Writes the changes of the loose parts. A failure only warns, since the caller's own call has not failed."""
+    def flush(self) -> bool:
+        """Writes the changes of the loose parts, and returns whether there were any.
+
+        A failure only warns, since the caller's own call has not failed.
+        """
         if self.is_writing and (_own.is_writing or not runtime.client().may_wait()):
-            return
+            return True
         with self.lock:
+            row = self.row
             try:
                 if not self.is_released and not self.is_writing:
                     if self._unwritten():
@@ -369,28 +371,28 @@ class Source:
                     self._replace_dropped()
             except (DThreadingError, RuntimeError, TypeError) as error:
                 self.is_current = False
-                self._stop_comparing()
+                pending_writes.forget(self)
                 copies.warn(f"a change of an object that was put into {self.title} was not written: {error}")
             if self.is_released or not self.loose:
-                self._stop_comparing()
+                pending_writes.forget(self)
+            return self.row is not row
 
-    def _stop_comparing(self) -> None:
-        pending_writes.sources.pop(self, None)
-        _just_read.pop(self, None)
-
-    def before_read(self) -> None:
-        """Called before a node returns what may be a loose part."""
+    def before_read(self, number: int) -> None:
+        """Called before a node returns the object with that id, which is a loose part or may contain some."""
         if not self.is_released:
             with self.lock:
-                self._replace_dropped()
+                if number not in self.loose or self._have_lost_references({number: self.loose[number]}):
+                    self._replace_dropped()
                 if self.loose:
-                    _just_read.pop(self, None)
-                    pending_writes.sources[self] = _just_read[self] = None
+                    pending_writes.note_use(self)
+
+    def _have_lost_references(self, loose: Survey) -> bool:
+        return any(count < self._references.get(number, count + 1) for number, count in _references(loose).items())
 
     def _replace_dropped(self) -> None:
         """Replaces by nodes the loose parts that the program no longer has, the outermost first."""
-        while self.loose and self._references != (references := sum(_references(self.loose).values())):
-            self._references = references
+        while self._have_lost_references(self.loose):
+            self._references = _references(self.loose)
             if dropped := self._dropped():
                 self._replace(dropped)
 
@@ -419,26 +421,13 @@ class Source:
 
         found = self._survey()
         own = [one for number, (one, content) in found.items() if content and number not in self.loose]
-        self.loose = {number: each for number, each in self.loose.items() if number not in new}
+        self._set_loose({number: each for number, each in self.loose.items() if number not in new})
         for part in *own, *new.values():
             parts.fill(part, parts.mapped(part, stored))
-        self.root, self._references = parts.replaced(self.root, stored), 0
+        self.root = parts.replaced(self.root, stored)
         for node in self._live_nodes():
             if not dropped.isdisjoint(map(id, parts.children(content := parts.shallow(node)))):
                 node._node_show(self._shown_content(parts.mapped(content, stored)))
-
-
-def flush() -> None:
-    """Before a call of a container: writes the changes of the sources that were just read, and of the next in turn."""
-    read, in_turn = list(_just_read.copy()), list(pending_writes.sources.copy())[:COMPARED_MAX]
-    for source in dict.fromkeys(read + in_turn):
-        source.flush()
-    for source in read[:-COMPARED_MAX]:
-        _just_read.pop(source, None)
-    for source in in_turn if len(pending_writes.sources) > COMPARED_MAX else ():
-        with suppress(KeyError):  # moves it to the end, without a call at which another thread could miss it
-            del pending_writes.sources[source]
-            pending_writes.sources[source] = None
 
 
 def _counts(found: Survey) -> dict[int, int]:
@@ -476,8 +465,8 @@ def watch(owner: SourceContainer, row: Row, found: Survey) -> None:
             copies.remember(others[index], original, str(owner._proxy_target))
 
 
-runtime.exit_hooks.insert(0, pending_writes.write)
+runtime.exit_hooks.insert(0, pending_writes.write_all)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=pending_writes.write, after_in_child=pending_writes.sources.clear)
-    os.register_at_fork(after_in_child=_just_read.clear)
+    os.register_at_fork(before=pending_writes.write_all, after_in_child=pending_writes.sources.clear)
+    os.register_at_fork(after_in_child=pending_writes.held.clear)
     os.register_at_fork(after_in_child=reads.clear)

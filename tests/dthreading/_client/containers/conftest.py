@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading._client.containers import base, copies, sources
+from dthreading._client.containers import base, copies
 from dthreading._client.process import pending_writes
 
 
@@ -12,7 +12,7 @@ def _on_a_group(_quiet_names, group):
     yield
     copies.watched.clear()
     pending_writes.sources.clear()
-    sources._just_read.clear()
+    pending_writes.held.clear()
 
 
 @pytest.fixture

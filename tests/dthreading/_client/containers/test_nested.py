@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dthreading import Dict, List, Value
-from dthreading._client.containers import sources, steps, values
+from dthreading._client.containers import steps, values
 from dthreading._client.process import pending_writes
 from dthreading.wire.classes.data import Data
 
@@ -207,12 +207,12 @@ def test_inserted_object_is_written_by_next_call_and_forgotten_when_dropped(call
     del log
     calls.clear()
     len(shared), len(shared)
-    assert (calls, pending_writes.sources) == (["entry", "store", "size", "size"], {})
+    assert (calls, pending_writes.held) == (["entry", "store", "size", "size"], {})
     assert shared["job"] == {"log": [1, 2]}
 
 
 def test_copy_has_changes_of_more_inserted_objects_than_one_call_compares(monkeypatch):
-    monkeypatch.setattr(sources, "COMPARED_MAX", 2)
+    monkeypatch.setattr(pending_writes, "OBJECTS_MAX", 2)
     shared, logs = Dict({n: {} for n in range(5)}), [[] for _ in range(5)]
     for number, log in enumerate(logs):
         shared[number]["log"] = log

@@ -132,12 +132,14 @@ class Pair:
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize("kind", [dict, list])
-def test_lone_process_gets_what_plain_container_gives(kind, seed):
+def test_lone_process_gets_what_plain_container_gives(monkeypatch, kind, seed):
+    if seed % 2:
+        monkeypatch.setattr(pending_writes, "ELEMENTS_MAX", -1)
     values = [{"a": [{"n": 0}, []], "b": {"c": {1}}}, [[], {}], []]
     pair = Pair(dict(zip("abc", values, strict=True)) if kind is dict else values, seed)
     for number in range(150):
         pair.step(number)
         pair.check()
     pair.kept.clear()
-    len(pair.shared)
-    assert not pending_writes.sources
+    pair.shared.copy()
+    assert not pending_writes.held

@@ -11,7 +11,7 @@ import dthreading
 import dthreading.asyncio
 from dthreading import Dict, queue
 from dthreading._client.calls.client import Client
-from dthreading._client.containers import sources, steps
+from dthreading._client.containers import steps
 from dthreading._client.primitives.kept_locks import Keepable
 from dthreading._client.process import pending_writes
 from dthreading._client.settings import config
@@ -136,7 +136,7 @@ def test_release_waits_for_write_of_another_thread(shared, between):
 
 @pytest.mark.parametrize("signal", [lambda: dthreading.Event(name="x").set(), lambda: Dict(name="x").update(done=1)])
 def test_changes_of_more_entries_than_one_call_compares_are_written(monkeypatch, signal):
-    monkeypatch.setattr(sources, "COMPARED_MAX", 2)
+    monkeypatch.setattr(pending_writes, "OBJECTS_MAX", 2)
     shared, logs = Dict({n: {} for n in range(9)}), [[] for _ in range(9)]
     for number, log in enumerate(logs):
         shared[number]["log"] = log
@@ -144,3 +144,44 @@ def test_changes_of_more_entries_than_one_call_compares_are_written(monkeypatch,
         job["log"].append(1)
     signal()
     assert [written(shared, number) for number in range(9)] == [[1]] * 9
+
+
+def test_small_object_stays_compared_beside_a_large_one(shared):
+    log, tables = shared["job"]["log"], Dict(all={})
+    tables["all"]["large"] = large = [0] * (pending_writes.ELEMENTS_MAX + 1)
+    for number in range(3):
+        dthreading.Event(name="x").set()
+        assert written(shared) == log
+        log.append(number)
+    assert (len(pending_writes.sources), tables["all"]["large"]) == (1, large)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "x[0]", "x.change(0, dict)", "x.copy()", "{'log': [1]} in x", "x.sort(key=len)", "job.update(n=1)",
+        "x.remove({})", "pending_writes.write_all()",
+    ],
+)  # fmt: skip
+def test_object_beyond_the_limit_is_written_at_next_use_of_its_entry(monkeypatch, use):
+    monkeypatch.setattr(pending_writes, "OBJECTS_MAX", 0)
+    monkeypatch.setattr(pending_writes, "_still_held", 9)
+    shared = dthreading.List([{}, {}])
+    job = shared[0]
+    log = job["log"] = []
+    len(shared)
+    log.append(1)
+    assert not pending_writes.sources
+    exec(use, {"x": shared, "job": job, "pending_writes": pending_writes})
+    assert [1] in [shared._proxy_decode(row.value).get("log") for row in shared._proxy_drive(steps.snapshot()).rows]
+
+
+def test_objects_that_were_dropped_beyond_the_limit_are_written_and_freed(monkeypatch):
+    monkeypatch.setattr(pending_writes, "OBJECTS_MAX", 0)
+    monkeypatch.setattr(pending_writes, "_still_held", 0)
+    shared = Dict({n: {} for n in range(30)})
+    for number in range(30):
+        log = shared[number]["log"] = []
+        len(shared)
+        log.append(1)
+    assert (len(pending_writes.held) < 5, written(shared, 0)) == (True, [1])
