@@ -11,23 +11,30 @@ __all__ = ["Garbage"]
 FREED_AT_ONCE: Final = 32_768
 """The items that one call frees, in a few milliseconds."""
 
-DICTS_MAX: Final = 8
-"""The most dicts that wait. If more come, the oldest is freed at once."""
+BATCHES_MAX: Final = 8
+"""The most batches of dicts that wait. If more come, the oldest is freed at once."""
 
 
 class Garbage:
     """Not part of the replicated state."""
 
     def __init__(self) -> None:
-        self._dicts: deque[dict[Any, Any]] = deque(maxlen=DICTS_MAX)
+        self._batches: deque[list[dict[Any, Any]]] = deque(maxlen=BATCHES_MAX)
 
     def add(self, *dicts: dict[Any, Any]) -> None:
-        """Keeps the large ones."""
-        self._dicts += [one for one in dicts if len(one) > FREED_AT_ONCE]
+        """Keeps them if they are large together. A dict of up to FREED_AT_ONCE items is dropped, but never changed."""
+        if sum(map(len, dicts)) > FREED_AT_ONCE:
+            self._batches.append(list(dicts))
 
     def free_some(self) -> None:
         """To be called often."""
-        if self._dicts and len(self._dicts[0]) <= FREED_AT_ONCE:
-            self._dicts.popleft()
-        for _ in range(FREED_AT_ONCE if self._dicts else 0):
-            self._dicts[0].popitem()
+        if not self._batches:
+            return
+        batch = self._batches[0]
+        if len(batch[-1]) <= FREED_AT_ONCE:
+            batch.pop()
+        else:
+            for _ in range(FREED_AT_ONCE):
+                batch[-1].popitem()
+        if not batch:
+            self._batches.popleft()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A long sequence of integers, kept in short blocks so that an insertion or removal moves only a few of them."""
+"""A long sequence of numbers or tuples, kept in short blocks so that an insertion or removal moves only a few."""
 
 from __future__ import annotations
 
@@ -33,11 +33,10 @@ class Blocks:
         """For each block, the index after its last number; None if that is out of date."""
         self.size = 0
 
-    def at(self, index: int) -> int:
+    def at(self, index: int) -> Any:
         """The number at that index."""
         block, offset = self._locate(index)
-        number: int = self._blocks[block][offset]
-        return number
+        return self._blocks[block][offset]
 
     def slice(self, start: int, stop: int) -> Any:
         """A copy of these numbers, of the blocks' type."""
@@ -48,7 +47,7 @@ class Blocks:
             found += self._blocks[first][: stop - start - len(found)]
         return found
 
-    def replace(self, start: int, stop: int, numbers: Iterable[int]) -> None:
+    def replace(self, start: int, stop: int, numbers: Iterable[Any]) -> None:
         """Replaces the numbers from `start` up to `stop`."""
         (first, begin), (last, end) = self._locate(start), self._locate(stop)
         block = self._blocks[first]
@@ -59,27 +58,28 @@ class Blocks:
         block += tail
         self._balance(first)
 
-    def append(self, number: int) -> None:
+    def append(self, number: Any) -> None:
         """Adds a number at the end."""
-        self._blocks[-1].append(number)
+        (block := self._blocks[-1]).append(number)
         self.size += 1
-        self._balance(len(self._blocks) - 1)
+        if len(block) > 2 * BLOCK:  # `_locate` does not use the last of `_ends`
+            self._balance(len(self._blocks) - 1)
 
-    def add(self, number: int) -> None:
+    def add(self, number: Any) -> None:
         """Inserts a number at its place in the order."""
         block, offset = self._search(number)
         self._blocks[block].insert(offset, number)
         self.size += 1
         self._balance(block)
 
-    def remove(self, number: int) -> None:
+    def remove(self, number: Any) -> None:
         """Removes a number that it has."""
         block, offset = self._search(number)
         del self._blocks[block][offset]
         self.size -= 1
         self._balance(block)
 
-    def count_below(self, number: int) -> int:
+    def count_below(self, number: Any) -> int:
         """How many numbers are less than that one."""
         block, offset = self._search(number)
         return sum(map(len, self._blocks[:block])) + offset
@@ -94,7 +94,7 @@ class Blocks:
         block = bisect_right(self._ends, index)
         return block, index - self._ends[block - 1]
 
-    def _search(self, number: int) -> tuple[int, int]:
+    def _search(self, number: Any) -> tuple[int, int]:
         block = bisect_left(self._blocks, number, hi=len(self._blocks) - 1, key=_last)
         return block, bisect_left(self._blocks[block], number)
 

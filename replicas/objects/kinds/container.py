@@ -12,7 +12,6 @@ This file has the operations. Its bases have the entries, the turns, and the cha
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from itertools import islice
 from math import isnan
 from typing import Any, Final
@@ -24,7 +23,7 @@ from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, ITEM_BYTES_MAX, PART_BYTES
 from replicas.objects.base import Caller, Refused, Services, Waiter, operation
 from replicas.objects.kinds.container_batches import ContainerBatches, check_key, has_large_batch, lengths_in
-from replicas.objects.kinds.container_entries import SERIAL_BYTES, ContainerEntry, Row, version_of
+from replicas.objects.kinds.container_entries import KEY, SERIAL, SERIAL_BYTES, VERSION, ContainerEntry, Row
 from replicas.objects.machine_limits import CLOCK_SINCE
 
 __all__ = ["Array", "Container", "Dict", "List", "Namespace", "Set", "Value"]
@@ -92,12 +91,12 @@ class Container(ContainerBatches):
         strings: list[bytes] = []
         room = PAGE_BYTES_MAX
         newer = self._newer(chosen, after)
-        for entry in newer[:PAGE_ROWS_MAX]:
-            key, value, assigned, version = entry.row(with_value=with_values)
+        for version, key, whole, serial, assigned, _ in newer[:PAGE_ROWS_MAX]:
+            value = whole if with_values and len(whole) <= ITEM_BYTES_MAX else b""
             room -= len(key) + len(value) + _ROW_BYTES
             if room < 0:
                 break
-            numbers += (entry.serial, assigned, version)
+            numbers += (serial, assigned, version)
             strings += (key, value)
         is_last = len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(chosen)
         order = pack_numbers(self.order.slice(chosen.start, chosen.stop)) if is_last else None
@@ -137,7 +136,7 @@ class Container(ContainerBatches):
         self._check_mapping(ttl_us)
         is_stored, row = self.store(call, key, value, expected)
         if is_stored:
-            self._set_ttl(self.entries[self.serials[identity_of(key)]], ttl_us)
+            self._set_ttl(self.serials.get(identity_of(key)), ttl_us)
         return is_stored, row
 
     @operation(since=5)
@@ -146,7 +145,7 @@ class Container(ContainerBatches):
         self._check_mapping(ttl_us)
         found = self._find(key)
         if found is not None:
-            self._set_ttl(found, ttl_us)
+            self._set_ttl(found.serial, ttl_us)
         return found is not None
 
     @operation(takes=True, since=5)
@@ -159,7 +158,7 @@ class Container(ContainerBatches):
         found = self._find(key)
         total = _sum(_PLAIN + pack(0) if found is None else found.value, amount)
         if total is not None and found is None:
-            self._set_ttl(self._add(key, total, call.session), ttl_us)
+            self._set_ttl(self._add(key, total, call.session).serial, ttl_us)
         elif total is not None:
             self._put(key, total, call.session, found, assigns=False)
         return total
@@ -251,22 +250,21 @@ class Container(ContainerBatches):
     def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[ContainerEntry]:
         """For operators: its first entries, or those at these places. Expired ones are left out."""
         serials = self.order.slice(0, min(most, self.order.size))
-        found = map(self._find, places or [self.entries[serial].key for serial in serials])
+        found = map(self._find, places or [self.entries.get(serial)[KEY] for serial in serials])
         return [entry for entry in found if entry is not None]
 
     # --- inside
 
-    def _newer(self, chosen: range, after: int) -> list[ContainerEntry]:
-        """Of the entries at these indexes, those whose version is above `after`: the oldest, a page and one more."""
+    def _newer(self, chosen: range, after: int) -> list[Any]:
+        """The stored entries at these indexes whose version is above `after`: the oldest, a page and one more."""
         most, order = PAGE_ROWS_MAX + 1, self.order
         if len(chosen) <= 2 * most:
-            entries = map(self.entries.__getitem__, order.slice(chosen.start, chosen.stop))
-            return sorted([entry for entry in entries if entry.version > after], key=version_of)[:most]
+            entries = map(self.entries.get, order.slice(chosen.start, chosen.stop))
+            return sorted([stored for stored in entries if stored[VERSION] > after])[:most]
         outside = {*order.slice(0, chosen.start), *order.slice(chosen.stop, order.size)}
-        by_version = list(self.entries.values())
-        first = bisect_right(by_version, after, key=version_of)
-        newer = by_version[first : first + most + len(outside)]
-        return list(islice((entry for entry in newer if entry.serial not in outside), most))
+        first = self.by_version.count_below((after + 1,))
+        newer = self.by_version.slice(first, min(first + most + len(outside), order.size))
+        return list(islice((stored for stored in newer if stored[SERIAL] not in outside), most))
 
     def _received(self, session: int, data: bytes) -> bytes:
         """The argument itself, or the staged bytes that it refers to."""

@@ -7,7 +7,6 @@ from array import array
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import chain
-from operator import attrgetter
 from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from dthreading.wire.kinds.containers import identity_of
@@ -17,18 +16,21 @@ from replicas.objects.clock import SOON
 from replicas.objects.kinds.blocks import Blocks
 from replicas.objects.kinds.expiry import Expiry
 from replicas.objects.kinds.large_items import LargeItems
+from replicas.objects.kinds.shards import BY_HASH, BY_SERIAL, Shards
 from replicas.objects.usage import add_count
 
 __all__ = [
     "ENTRY_BYTES",
+    "KEY",
+    "SERIAL",
     "SERIAL_BYTES",
+    "VERSION",
     "ContainerEntries",
     "ContainerEntry",
     "Row",
     "WaitersByKey",
     "last_piece",
     "pieces",
-    "version_of",
 ]
 
 ENTRY_BYTES: Final = 300
@@ -48,20 +50,19 @@ entry's expiry.
 Row: TypeAlias = tuple[bytes, bytes, int, int]
 """An entry as clients get it: key, value, assigned, version. The value is empty if it has to be read in parts."""
 
-version_of: Final = attrgetter("version")
 _new_serials: Final = partial(array, "Q")
 
 
 class ContainerEntry(NamedTuple):
-    """One key and its value."""
+    """One key and its value. It is stored as a plain tuple, which the garbage collector does not track."""
 
+    version: int
     key: bytes
     value: bytes
     serial: int
     """The version with which the key was inserted."""
     assigned: int
     """The version of the last write that replaced the value, rather than changed one that it had read."""
-    version: int
     writer: int
     """The session whose quota it counts against; 0 for none. Not in snapshots."""
 
@@ -71,8 +72,10 @@ class ContainerEntry(NamedTuple):
         return self.key, self.value if fits else b"", self.assigned, self.version
 
 
+VERSION, KEY, SERIAL = map(ContainerEntry._fields.index, ("version", "key", "serial"))
+
 _entry: Final = partial(tuple.__new__, ContainerEntry)
-"""Skips the Python-level constructor, which is a third of the cost of a large `update`."""
+"""Names the fields of a stored entry, without the cost of the Python-level constructor."""
 
 
 class WaitersByKey(WaitQueue):
@@ -109,12 +112,7 @@ class ContainerEntries(Replicated):
     def __init__(self, machine: Services) -> None:
         super().__init__(machine)
         self.stored: dict[int, int] = {}
-        # Invariant: `order` has the keys of `entries`. In a mapping they ascend, and are the values of `serials`.
-        self.entries: dict[int, ContainerEntry] = {}
-        """By serial, in the order of their versions."""
-        self.serials: dict[bytes, int] = {}
-        """By the identity of a mapping's key."""
-        self.order = Blocks(_new_serials)
+        self._reset()
         self.expiry: Expiry | None = None
         self.version = 0
         self.is_written = False
@@ -124,17 +122,25 @@ class ContainerEntries(Replicated):
         self._pieces: list[bytes] = []
         """The leading pieces of large bytes, while a snapshot is loaded."""
 
+    def _reset(self) -> None:
+        # Invariant: `order` has the keys of `entries`. In a mapping they ascend, and are the values of `serials`.
+        self.entries = Shards(BY_SERIAL)
+        self.by_version = Blocks(list)
+        """The values of `entries`, the one that was written last at the end."""
+        self.serials = Shards(BY_HASH)
+        """By the identity of a mapping's key."""
+        self.order = Blocks(_new_serials)
+
     def _find(self, place: bytes | int) -> ContainerEntry | None:
         if isinstance(place, int):
-            size = self.order.size
-            return self.entries[self.order.at(place % size)] if -size <= place < size else None
-        identity = identity_of(place)
-        if self.is_sequence:
-            return self.entries.get(int.from_bytes(identity)) if len(identity) == SERIAL_BYTES else None
-        serial = self.serials.get(identity)
-        if serial is None or (self.expiry is not None and self.expiry.has_expired(serial, self.machine.clock.now_us)):
-            return None
-        return self.entries[serial]
+            serial = self.order.at(place % self.order.size) if -self.order.size <= place < self.order.size else None
+        elif self.is_sequence:
+            serial = int.from_bytes(identity) if len(identity := identity_of(place)) == SERIAL_BYTES else None
+        else:
+            serial = self.serials.get(identity_of(place))
+            if serial and self.expiry is not None and self.expiry.has_expired(serial, self.machine.clock.now_us):
+                return None
+        return None if serial is None or (stored := self.entries.get(serial)) is None else _entry(stored)
 
     def _count_expired(self) -> int:
         return 0 if self.expiry is None else self.expiry.count_expired(self.machine.clock.now_us)
@@ -149,19 +155,21 @@ class ContainerEntries(Replicated):
     ) -> ContainerEntry:
         """Replaces the entry `former`, or adds a mapping's key. An assignment also ends a time to live."""
         identity = identity_of(key)
-        if former is None and identity in self.serials:
-            self._remove(self.serials[identity])  # it has expired
+        if former is None and self.expiry is not None and (expired := self.serials.get(identity)):
+            self._remove(expired)
         self.version = version = self.version + 1
         if former is None:
-            entry: ContainerEntry = _entry((key, value, version, version, version, writer))
-            self.serials[identity] = version
+            stored = version, key, value, version, version, writer
+            self.serials.set(identity, version)
             self.order.append(version)
         else:
-            entry = _entry((former.key, value, former.serial, version if assigns else former.assigned, version, writer))
-            del self.entries[former.serial]
+            stored = version, former.key, value, former.serial, version if assigns else former.assigned, writer
+            self.by_version.remove(former)
             if assigns and self.expiry is not None:
                 self.expiry.set(former.serial, None)
-        self.entries[entry.serial] = entry
+        entry: ContainerEntry = _entry(stored)
+        self.entries.set(entry.serial, stored)
+        self.by_version.append(stored)
         if former is None or former.writer != writer or len(former.value) != len(value):
             self._count(entry, 1)
             if former is not None:
@@ -172,13 +180,14 @@ class ContainerEntries(Replicated):
     def _insert(self, index: int, values: Sequence[bytes], writer: int) -> None:
         """Adds elements to a sequence."""
         serials = range(self.version + 1, self.version + len(values) + 1)
-        for serial, value in zip(serials, values, strict=True):
-            self.entries[serial] = _entry((serial.to_bytes(SERIAL_BYTES), value, serial, serial, serial, writer))
         self.order.replace(index, index, serials)
         self._add_bytes(writer, sum(map(len, values)) + len(values) * (SERIAL_BYTES + ENTRY_BYTES))
-        for serial in serials:
+        for serial, value in zip(serials, values, strict=True):
+            stored = serial, (key := serial.to_bytes(SERIAL_BYTES)), value, serial, serial, writer
+            self.entries.set(serial, stored)
+            self.by_version.append(stored)
             self.version = serial
-            self._note_change(self.entries[serial].key)
+            self._note_change(key)
 
     def _remove(self, serial: int) -> None:
         """Removes an entry of a mapping."""
@@ -196,9 +205,10 @@ class ContainerEntries(Replicated):
                 self._forget(serial)
 
     def _forget(self, serial: int) -> None:
-        entry = self.entries.pop(serial)
+        self.by_version.remove(entry := _entry(self.entries.pop(serial)))
         identity = identity_of(entry.key)
-        self.serials.pop(identity, None)
+        if not self.is_sequence:
+            self.serials.pop(identity)
         if self.expiry is not None:
             self.expiry.set(serial, None)
         self._count(entry, -1)
@@ -214,10 +224,14 @@ class ContainerEntries(Replicated):
         for large in self.staged.values():
             self._add_bytes(large.putter, sum(map(len, large.parts)))
         self.version += self.order.size
-        self.machine.discard(self.entries, self.serials)
-        self.entries, self.serials, self.order, self.expiry = {}, {}, Blocks(_new_serials), None
+        self._discard()
+        self.expiry = None
         for key in woken or [b""]:
             self._note_change(key)
+
+    def _discard(self) -> None:
+        self.machine.discard(*self.entries.dicts.values(), *self.serials.dicts.values())
+        self._reset()
 
     def _note_change(self, identity: bytes) -> None:
         self.is_written = True
@@ -233,12 +247,12 @@ class ContainerEntries(Replicated):
 
     # --- expiry
 
-    def _set_ttl(self, entry: ContainerEntry, ttl_us: int | None) -> None:
+    def _set_ttl(self, serial: int, ttl_us: int | None) -> None:
         if ttl_us is not None:
             self.expiry = self.expiry or Expiry()
             self._set_alarm()
         if self.expiry is not None:
-            self.expiry.set(entry.serial, ttl_us)
+            self.expiry.set(serial, ttl_us)
 
     def _set_alarm(self) -> None:
         self.may_defer = True
@@ -256,11 +270,10 @@ class ContainerEntries(Replicated):
     # --- hooks of `Replicated`
 
     def dropped(self) -> None:
-        self.machine.discard(self.entries, self.serials)
-        self.entries, self.serials, self.order = {}, {}, Blocks(_new_serials)
+        self._discard()
 
     def dump_rows(self) -> Iterable[Any]:
-        entries = map(self.entries.copy().__getitem__, self.order.slice(0, self.order.size))
+        entries = map(self.entries.copy().get, self.order.slice(0, self.order.size))
         staged = [(_STAGED, *row) for row in self.staged.dump_rows()]
         expiry = ((_EXPIRY, *row) for row in (() if self.expiry is None else self.expiry.dump_rows()))
         return chain(chain.from_iterable(map(_snapshot_rows, entries)), staged, expiry)
@@ -276,18 +289,18 @@ class ContainerEntries(Replicated):
             self.expiry.load_row(*fields)
         else:
             key, piece, serial, assigned, version = fields
-            entry = self.entries[serial] = ContainerEntry(key, self._joined(piece), serial, assigned, version, 0)
+            self.entries.set(serial, stored := (version, key, self._joined(piece), serial, assigned, 0))
             if not self.is_sequence:
-                self.serials[identity_of(key)] = serial
+                self.serials.set(identity_of(key), serial)
             self.order.append(serial)
-            self._count(entry, 1)
+            self._count(_entry(stored), 1)
 
     def _joined(self, piece: bytes) -> bytes:
         whole, self._pieces = b"".join([*self._pieces, piece]), []
         return whole
 
     def restored(self) -> None:
-        self.entries = {entry.serial: entry for entry in sorted(self.entries.values(), key=version_of)}
+        self.by_version.replace(0, self.by_version.size, sorted(stored for _, stored in self.entries.items()))
 
 
 def pieces(data: bytes) -> Iterable[tuple[int, bytes]]:
@@ -300,8 +313,8 @@ def last_piece(data: bytes) -> bytes:
     return data[max(len(data) - 1, 0) // PART_BYTES * PART_BYTES :]
 
 
-def _snapshot_rows(entry: ContainerEntry) -> Iterable[tuple[Any, ...]]:
-    key, value, *numbers, _ = entry
+def _snapshot_rows(stored: tuple[Any, ...]) -> Iterable[tuple[Any, ...]]:
+    version, key, value, serial, assigned, _ = stored
     if len(value) <= PART_BYTES:
-        return ((_ENTRY, key, value, *numbers),)
-    return chain(pieces(value), ((_ENTRY, key, last_piece(value), *numbers),))
+        return ((_ENTRY, key, value, serial, assigned, version),)
+    return chain(pieces(value), ((_ENTRY, key, last_piece(value), serial, assigned, version),))

@@ -9,6 +9,7 @@ from typing import Final
 
 from replicas.objects.clock import SOON
 from replicas.objects.kinds.blocks import Blocks
+from replicas.objects.kinds.shards import BY_SERIAL, Shards
 
 __all__ = ["Expiry"]
 
@@ -23,14 +24,14 @@ class Expiry:
     def __init__(self) -> None:
         self._starting: dict[int, int] = {}
         """The times to live that begin at the next reading of the clock."""
-        self._due: dict[int, int] = {}
+        self._due = Shards(BY_SERIAL)
         self._by_time = Blocks(list)
         """Each item of `_due` as one number: the time, and then the serial."""
 
     def set(self, serial: int, ttl_us: int | None) -> None:
         """Replaces the entry's time to live; None: it does not expire."""
         self._starting.pop(serial, None)
-        if (due_us := self._due.pop(serial, None)) is not None:
+        if (due_us := self._due.pop(serial)) is not None:
             self._by_time.remove(due_us << _SERIAL_BITS | serial)
         if ttl_us is not None:
             self._starting[serial] = ttl_us
@@ -42,11 +43,11 @@ class Expiry:
 
     def has_expired(self, serial: int, now_us: int) -> bool:
         """Whether that entry's time is over."""
-        return self._due.get(serial, now_us + 1) <= now_us
+        return (due_us := self._due.get(serial)) is not None and due_us <= now_us
 
     def earliest(self, most: int) -> list[tuple[int, int]]:
         """The time and the serial of the first `most` entries to expire."""
-        return [divmod(both, 1 << _SERIAL_BITS) for both in self._by_time.slice(0, min(most, len(self._due)))]
+        return [divmod(both, 1 << _SERIAL_BITS) for both in self._by_time.slice(0, min(most, self._by_time.size))]
 
     def count_expired(self, now_us: int) -> int:
         """How many entries have expired and are not yet removed."""
@@ -61,7 +62,7 @@ class Expiry:
         """When there is next something to do; None if no entry expires."""
         if self._starting:
             return SOON
-        return self._by_time.at(0) >> _SERIAL_BITS if self._due else None
+        return self._by_time.at(0) >> _SERIAL_BITS if self._by_time.size else None
 
     def dump_rows(self) -> Iterable[tuple[int, int | None, int | None]]:
         """For each entry its serial, and either the time to live that has not begun, or its end."""
@@ -73,5 +74,5 @@ class Expiry:
         if due_us is None:
             self.set(serial, ttl_us)
         else:
-            self._due[serial] = due_us
+            self._due.set(serial, due_us)
             self._by_time.add(due_us << _SERIAL_BITS | serial)

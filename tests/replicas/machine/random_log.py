@@ -196,7 +196,9 @@ def _check_usages(machine: Machine) -> None:
     for known in machine.registry.objects.values():
         size = _size(known) if isinstance(known, SimpleQueue) else 0
         if isinstance(known, Container):
-            size = sum(len(entry.key) + len(entry.value) + ENTRY_BYTES for entry in known.entries.values())
+            stored = sorted(entry for _, entry in known.entries.items())
+            assert stored == known.by_version.slice(0, known.by_version.size)
+            size = sum(len(key) + len(value) + ENTRY_BYTES for _, key, value, *_ in stored)
             size += sum(len(part) for large in known.staged.values() for part in large.parts)
         found = (1, sum(map(len, known.queues)), size)
         counted[known.namespace] = [*map(add, counted.get(known.namespace, (0, 0, 0)), found)]

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from replicas.machine.garbage import FREED_AT_ONCE, Garbage
+from replicas.objects.kinds.shards import BY_SERIAL
 
 
 def test_each_call_frees_one_part() -> None:
@@ -11,6 +12,13 @@ def test_each_call_frees_one_part() -> None:
     garbage.add({1: 2}, large)
     garbage.free_some()
     assert len(large) == FREED_AT_ONCE + 1
+    for _ in range(3):
+        garbage.free_some()
+    assert not garbage._batches
+
+
+def test_shards_are_dropped_one_by_one_and_stay_whole_for_a_snapshot() -> None:
+    garbage, shard = Garbage(), dict.fromkeys(range(1 << BY_SERIAL))
+    garbage.add(shard, shard)
     garbage.free_some()
-    garbage.free_some()
-    assert not garbage._dicts
+    assert (len(shard), len(garbage._batches[0])) == (1 << BY_SERIAL, 1)
