@@ -221,8 +221,7 @@ class Reader:
         if role.ours:
             return True
         waiting = 0 if session is None else session.in_flight()
-        if role.acquisitions != self._acquisitions:
-            self._acquisitions, self._since = role.acquisitions, now
+        self._note_progress(link, now)
         if (waiting or now < self._crowded_until or now - self._since >= LINGER_S) and role.take():
             link.send_delayed()  # a caller may have left data for a next call that never came
             if waiting > 1:
@@ -231,6 +230,17 @@ class Reader:
         if now - self._since >= STUCK_S + link.slack_s:
             link.broken = link.broken or "a thread did not come back from reading"
         return False
+
+    def callers_read(self, link: Link, now: float) -> bool:
+        """Whether callers have read since the last check, and have left nothing for the service thread to do."""
+        is_done = not link.role.ours and not link.inbox and link.broken is None and now >= self._crowded_until
+        return is_done and self._note_progress(link, now)
+
+    def _note_progress(self, link: Link, now: float) -> bool:
+        if link.role.acquisitions == self._acquisitions:
+            return False
+        self._acquisitions, self._since = link.role.acquisitions, now
+        return True
 
     def note_contention(self, now: float) -> None:
         """Notes contention: a caller has read others' answers, or has left while several are waiting."""

@@ -348,10 +348,7 @@ class Service:
         self._waker.listen(poll)
         link = self.dialer.current
         if link is not None:
-            reads = self._reader.reads(link, session, now)
-            if not reads:
-                most_s = min(most_s, self._reader.next_check_at(now) - now)
-            events = (POLLIN if reads else 0) | (POLLOUT if link.wants_to_write else 0)
+            events = (POLLIN if self._reader.reads(link, session, now) else 0) | (POLLOUT if link.wants_to_write else 0)
             if events:
                 poll.register(link, events)
         if (move := self.dialer.move) is not None and move.link is not None:
@@ -388,19 +385,20 @@ class Service:
         self.dialer.recalled.clear()
 
     def _poll(self, poll: select.poll, session: ClientSession | None, due: float) -> None:
-        """Sleeps until input comes or `due`, and handles the input. Repeats while only replies come, since those change
-        nothing that the rest of an iteration depends on.
+        """Sleeps until input comes or `due`, and handles the input. Repeats while only replies come, to this thread or
+        to callers who read for themselves, since those change nothing that the rest of an iteration depends on.
         """
         link, stalls, move = self.dialer.current, self.stalls, self.dialer.move
         self._now()
         only_replies = True
         while only_replies:
             now = stalls.expected_at
-            stalls.expected_at = max(now, due)
+            until = due if link is None or link.role.ours else min(due, self._reader.next_check_at(now))
+            stalls.expected_at = max(now, until)
             # Rounded up: waking too early would cost a second sleep.
-            ready = poll.poll(None if due == NEVER else max(0, int((due - now) * 1000) + 1))
-            only_replies = len(ready) == 1 and self.threaded
+            ready = poll.poll(None if until == NEVER else max(0, int((until - now) * 1000) + 1))
             now = self._now()
+            only_replies = len(ready) == 1 if ready else link is not None and self._reader.callers_read(link, now)
             if stalls.longest_s:
                 only_replies = False
                 self._polled_starved(session, ready, now)
@@ -417,7 +415,7 @@ class Service:
                     self._reader.answered(link, session, now)
                     only_replies = only_replies and link.role.ours
             self.wake_callers()
-            only_replies = only_replies and now < due and not self._requests
+            only_replies = only_replies and now < due and self.threaded and not self._requests
         self._flush(session)
 
     def _polled_starved(self, session: ClientSession | None, ready: list[tuple[int, int]], now: float) -> None:

@@ -532,3 +532,35 @@ def test_stuck_reader_breaks_its_connection(monkeypatch: pytest.MonkeyPatch, wai
         role.acquisitions += looks < 20
         assert not policy.reads(link, session, 100.0 + looks / 20)  # type: ignore[arg-type]
         assert (link.broken is not None) == (looks >= 39)
+
+
+@pytest.mark.parametrize("reason", ["no call", "frames left", "broken", "contention"])
+def test_service_thread_sleeps_on_only_while_callers_do_all_the_reading(
+    monkeypatch: pytest.MonkeyPatch, reason: str
+) -> None:
+    monkeypatch.setattr(reader, "CROWD_S", LONG_S)
+    policy = reader.Reader()
+    link: Any = SimpleNamespace(role=SimpleNamespace(ours=False, acquisitions=1), inbox=[], broken=None)
+    assert policy.callers_read(link, 100.0)
+    assert policy.next_check_at(100.5) == 100.0 + reader.LINGER_S
+    link.role.acquisitions += reason != "no call"
+    if reason == "frames left":
+        link.inbox.append(b"frame")
+    elif reason == "broken":
+        link.broken = "it was closed"
+    elif reason == "contention":
+        policy.note_contention(100.5)
+    assert not policy.callers_read(link, 101.0)
+
+
+def test_service_thread_takes_the_role_back_after_the_last_call(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its checks while calls continue do not make it miss their end."""
+    lock = target()
+    role = leave_to_callers(client, lock)
+    monkeypatch.setattr(reader, "LINGER_S", 0.01)
+    client._service.wake()
+    for number in range(100):
+        assert client.call(lock, "echo", (number,), READ).value == (number,)
+    until(lambda: role.ours)
