@@ -8,15 +8,13 @@ from __future__ import annotations
 import functools
 import inspect
 import math
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from types import TracebackType
+from typing import Any, NoReturn, ParamSpec, TypeVar
 
 from dthreading._client.primitives.decorators import check_is_function
 from dthreading._client.primitives.with_statement import busy, within_seconds
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine
-    from contextlib import AbstractAsyncContextManager
-    from types import TracebackType
 
 __all__ = ["Acquirable", "AsyncWithin", "lock_timeout", "semaphore_timeout"]
 

@@ -13,22 +13,19 @@ server answers then.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final, TypeAlias
+from collections.abc import Callable
+from typing import Final, TypeAlias
 
 from dthreading._client.discovery import embedded, embedded_start, resolve
 from dthreading._client.discovery.client_credentials import with_credentials
 from dthreading._client.discovery.group_check import GroupCheck
+from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.discovery.server_rotation import Route
+from dthreading._client.settings.config import Settings
 from dthreading._system.os_calls import NEVER, run_in_thread
 from dthreading.errors import DThreadingError, GroupUnreachable
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.discovery.resolve import Endpoint
-    from dthreading._client.settings.config import Settings
-    from dthreading.wire.auth.keys import Identity
-    from dthreading.wire.messages import Welcome
+from dthreading.wire.auth.keys import Identity
+from dthreading.wire.messages import Welcome
 
 __all__ = ["Finder"]
 

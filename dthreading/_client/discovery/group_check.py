@@ -12,19 +12,16 @@ from it: a copy of a live group must not draw that group's clients away.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from dthreading._client.discovery import resolve
 from dthreading._client.discovery.admin_client import meet
+from dthreading._client.settings.config import Settings
 from dthreading._system.os_calls import run_in_thread
 from dthreading.errors import DThreadingError, WrongGroup
 from dthreading.wire.group_ids import descends
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.settings.config import Settings
-    from dthreading.wire.messages import Welcome
+from dthreading.wire.messages import Welcome
 
 __all__ = ["GroupCheck"]
 

@@ -8,10 +8,8 @@ again and again, with growing pauses.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence
+from typing import Final
 
 __all__ = ["Route", "connect_part"]
 
@@ -58,7 +56,8 @@ class Route:
         self._configured = tuple(servers)
         self._servers = list(servers)
         self._found: tuple[str, ...] = ()
-        self._members: tuple[str, ...] = ()
+        self.members: tuple[str, ...] = ()
+        """As a replica has last reported them."""
         self._jitter = jitter
         self.leader = ""
         """As a replica has last reported it; "" if that did not know."""
@@ -90,11 +89,6 @@ class Route:
     def rounds(self) -> int:
         """How often all servers had been dialed before the last one was."""
         return max(self._tried - 1, 0) // len(self._servers)
-
-    @property
-    def members(self) -> tuple[str, ...]:
-        """The members of the group, as last reported by a replica."""
-        return self._members
 
     def next(self, now: float) -> str:
         """The server to dial now: the leader, else the next that did not fail a moment ago, else just the next."""
@@ -167,7 +161,7 @@ class Route:
 
     def told(self, servers: Sequence[str]) -> None:
         """Sets the members as a replica reports them. They are tried last."""
-        self._members = tuple(servers)
+        self.members = tuple(servers)
         self._merge_servers()
 
     def found(self, servers: Sequence[str]) -> None:
@@ -180,7 +174,7 @@ class Route:
         self._merge_servers()
 
     def _merge_servers(self) -> None:
-        self._servers = list(dict.fromkeys((*self._configured, *self._found, *self._members)))[:SERVERS_MAX]
+        self._servers = list(dict.fromkeys((*self._configured, *self._found, *self.members)))[:SERVERS_MAX]
 
     def leads(self, server: str) -> None:
         """Sets the leader as a replica reports it; "" if it does not know."""

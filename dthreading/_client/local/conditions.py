@@ -134,8 +134,6 @@ class LocalCondition(Condition, Local, shared=Condition):
     def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
         return True
 
-    def _local_inherited(self, why: object) -> None: ...
-
 
 # --- Calls that may be under way during a move. Functions, since the object's class may have changed by then.
 
@@ -314,7 +312,10 @@ class LockGroup:
             condition._local_become(other)
         for condition, waiter in waiting:
             token = token_of(waiter.ident)
-            take = functools.partial(client.begin, target, *lock._local_acquire_call(token, waiter.depth))
+            if isinstance(lock, RLock):
+                take = functools.partial(client.begin, target, "acquire_restore", (token, waiter.depth), RESTORE)
+            else:
+                take = functools.partial(client.begin, target, "acquire", (False, token), TRY_ACQUIRE)
             wait = functools.partial(
                 client.begin, condition._proxy_target, "wait", (target, token, None), WAIT_CONDITION, (target,)
             )
@@ -351,10 +352,6 @@ class GroupedOwnable(LocalOwnable):
 
     _local: LockGroup
 
-    def _local_acquire_call(self, token: int, depth: int) -> tuple[Any, ...]:
-        """The operation that acquires the lock for a thread, with its arguments and policy."""
-        raise NotImplementedError
-
     def _local_counterpart(self) -> Any:
         return self._local.counterpart or super()._local_counterpart()
 
@@ -378,14 +375,13 @@ class GroupedOwnable(LocalOwnable):
                 condition._local_seed(seed)
             return not any(condition._local for condition in conditions) and super()._local_before_fork(reference, seed)
 
-    def _local_inherited(self, why: object) -> None:
+    def _local_inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
         lock_group = self._local
         lock_group.mutex._at_fork_reinit()
         for condition in lock_group.local_conditions():
             own = [waiter for waiter in condition._local if waiter.ident == _thread.get_ident()]
             condition._local.clear()
             condition._local.extend(own)
-        super()._local_inherited(why)
 
 
 class GroupedLock(GroupedOwnable, LocalLock, shared=None):  # type: ignore[misc]
@@ -393,17 +389,11 @@ class GroupedLock(GroupedOwnable, LocalLock, shared=None):  # type: ignore[misc]
 
     __slots__ = ()
 
-    def _local_acquire_call(self, token: int, depth: int) -> tuple[Any, ...]:  # noqa: ARG002 - used by RLock
-        return "acquire", (False, token), TRY_ACQUIRE
-
 
 class GroupedRLock(GroupedOwnable, LocalRLock, shared=None):  # type: ignore[misc]
     """A private RLock with conditions over it."""
 
     __slots__ = ()
-
-    def _local_acquire_call(self, token: int, depth: int) -> tuple[Any, ...]:
-        return "acquire_restore", (token, depth), RESTORE
 
 
 GROUPED: Final[dict[type, Any]] = {Lock: GroupedLock, RLock: GroupedRLock}

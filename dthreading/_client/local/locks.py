@@ -163,9 +163,6 @@ class LocalOwnable(Local, Ownable):
         _point_exits(self, functools.partial(_leave_by_weakref, reference))
         return _close_free(self)
 
-    def _local_inherited(self, why: object) -> None:
-        """Keeps the state at the fork, as `threading` does: the child may be inside its parent's `with`."""
-
     # --- what can be read
 
     @property

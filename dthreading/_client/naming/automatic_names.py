@@ -7,7 +7,8 @@ Imported on first need, since many programs name all that they share.
 from __future__ import annotations
 
 import builtins
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from types import FrameType
 
 from dthreading._client.naming.bytecode import (
     attribute_store_after,
@@ -21,10 +22,6 @@ from dthreading._client.process.interpreter import CO_OPTIMIZED
 from dthreading._client.settings import config
 from dthreading._client.settings.config import NAMING_VARIABLE
 from dthreading._system.modules.module_names import module_name
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import FrameType
 
 __all__ = ["automatic_name", "is_never_named", "warn_of_private"]
 

@@ -6,12 +6,10 @@ source.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable, Iterator
 from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from types import CodeType
+from types import CodeType
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 __all__ = [
     "StoreInstruction", "attribute_store_after", "called_name", "inside_loop", "instruction_at", "is_collected",

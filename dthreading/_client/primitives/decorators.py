@@ -4,14 +4,12 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 from dthreading._system.modules.lazy_import import loading
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 __all__ = ["check_is_function", "holding"]
 

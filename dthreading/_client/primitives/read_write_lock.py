@@ -74,10 +74,19 @@ class Levels(Record):
             fencing.note(self, thread, levels[0].session)
             self.stop_keeping_others(levels[0].session)
 
+    def session_of(self, task: int) -> int:
+        """The session of that task's or thread's hold; 0 if it has none."""
+        levels = self.by_thread.get(task)
+        return levels[0].session if levels else 0
+
     def fences(self, thread: int, session: int) -> bool:
         """See `fencing`."""
         levels = self.by_thread.get(thread)
         return levels is not None and levels[0].session == session
+
+    def is_held_by(self, task: int, session: int) -> bool:
+        """The same, as the records of tasks call it."""
+        return self.fences(task, session)
 
     def has(self, session: int) -> bool:
         return any(levels[0].session == session for levels in list(self.by_thread.values()))

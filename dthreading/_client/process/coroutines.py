@@ -7,10 +7,8 @@ import asyncio
 import contextlib
 import inspect
 import sys
-from typing import TYPE_CHECKING, Any, Final, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
 
 __all__ = ["coroutine_function", "is_from_anyio", "require_loop"]
 

@@ -12,17 +12,14 @@ import gc
 import math
 import sys
 from collections import deque
+from collections.abc import Callable, Iterator
 from contextvars import Context
 from itertools import islice
-from types import FunctionType, MethodType, ModuleType
-from typing import TYPE_CHECKING, Any, Final
+from types import FrameType, FunctionType, MethodType, ModuleType
+from typing import Any, Final
 
 from dthreading._client.process.thread_ids import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from types import FrameType
 
 __all__ = ["endless_calls"]
 

@@ -19,17 +19,15 @@ import contextlib
 import operator
 import os
 import weakref
+from collections.abc import Callable
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from dthreading._client.naming.names import Name, mint, name_at
 from dthreading._client.proxies.local_classes import LocalClass
 from dthreading._client.proxies.proxy import Proxy, local_class_of, remember
 from dthreading._client.settings import config
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 __all__ = [
     "Local",
@@ -122,8 +120,9 @@ class Local(Proxy, metaclass=LocalClass):
         return False
 
     def _local_inherited(self, why: object) -> None:
-        """Called in a forked child if the object could not be shared: it becomes the child's own."""
-        raise NotImplementedError
+        """Called in a forked child if the object could not be shared: it becomes the child's own. A lock keeps its
+        state at the fork, as in `threading`: the child may be inside its parent's `with`.
+        """
 
     # --- its name, made on demand
 

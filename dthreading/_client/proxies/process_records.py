@@ -9,17 +9,14 @@ import _thread
 import os
 import weakref
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from collections.abc import Iterator
+from typing import Any, Final, TypeVar, cast
 
 from dthreading._client.calls.runtime import client, forking_thread
 from dthreading._client.connection.deadlock_reports import takers
 from dthreading._client.connection.session_events import holders
+from dthreading._client.session.calls import Target
 from dthreading.wire.messages import Lifetime
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from dthreading._client.session.calls import Target
 
 __all__ = [
     "USES",

@@ -3,17 +3,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from dthreading._client.calls import runtime
 from dthreading._client.discovery.admin_client import ask_any
 from dthreading._client.process.public_calls import describe
 from dthreading._client.proxies.process_records import excludes
+from dthreading._client.session.calls import Target
 from dthreading._client.session.lease import State
 from dthreading.errors import DThreadingError, GroupUnreachable
-
-if TYPE_CHECKING:
-    from dthreading._client.session.calls import Target
 
 __all__ = ["blame_keeper"]
 

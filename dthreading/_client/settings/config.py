@@ -47,28 +47,13 @@ OnLost: TypeAlias = Callable[[Lost], object] | str | None
 SERVERS_VARIABLE: Final = "DTHREADING_SERVERS"
 NAMING_VARIABLE: Final = "DTHREADING_NAMING"
 REDELIVER_VARIABLE: Final = "DTHREADING_REDELIVER"
-KEEP_VARIABLE: Final = "DTHREADING_KEEP_LOCKS"
+
+_ALL_VARIABLES: Final = {name: f"DTHREADING_{key.upper().replace('-', '_')}" for name, key in client_file.KEYS.items()}
 
 VARIABLES: Final = {
-    "servers": SERVERS_VARIABLE,
-    "nameservers": "DTHREADING_NAMESERVERS",
-    "namespace": "DTHREADING_NAMESPACE",
-    "lease": "DTHREADING_LEASE",
-    "patience": "DTHREADING_PATIENCE",
-    "secret": "DTHREADING_SECRET_FILE",
-    "tls_cert": "DTHREADING_TLS_CERT",
-    "tls_key": "DTHREADING_TLS_KEY",
-    "tls_ca": "DTHREADING_TLS_CA",
-    "on_deadlock": "DTHREADING_ON_DEADLOCK",
+    name: one for name, one in _ALL_VARIABLES.items() if name not in {"naming", "redeliver", "keep_locks"}
 }
 """The environment variable of each argument of `configure` that has one."""
-
-_ALL_VARIABLES: Final = {
-    **VARIABLES,
-    "naming": NAMING_VARIABLE,
-    "redeliver": REDELIVER_VARIABLE,
-    "keep_locks": KEEP_VARIABLE,
-}
 
 NAMING_MODES: Final = ("auto", "warn", "strict")
 

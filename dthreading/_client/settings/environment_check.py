@@ -6,13 +6,11 @@ group.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection
+from typing import Final
 
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.spellings import unquoted
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
 
 __all__ = ["warn_of_mistakes"]
 

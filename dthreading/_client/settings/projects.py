@@ -20,8 +20,9 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._client.settings import runner_process, workers
 from dthreading._system.modules.lazy_import import loading
@@ -35,9 +36,6 @@ from dthreading._system.modules.project_root import (
 )
 from dthreading._system.start_directory import SCRIPT, STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 __all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
 

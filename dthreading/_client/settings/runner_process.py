@@ -18,14 +18,12 @@ from __future__ import annotations
 import io
 import os
 import sys
+from collections.abc import Mapping
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.processes import Process, find
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 __all__ = ["current", "environment_of_runner", "notice", "script_arguments"]
 

@@ -24,7 +24,7 @@ def unbound(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         *config.VARIABLES.values(),
         config.NAMING_VARIABLE,
         config.REDELIVER_VARIABLE,
-        config.KEEP_VARIABLE,
+        "DTHREADING_KEEP_LOCKS",
     ):
         monkeypatch.delenv(variable, raising=False)
     config.unbind()
