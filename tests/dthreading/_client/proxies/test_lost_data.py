@@ -10,6 +10,7 @@ import dthreading.asyncio
 import dthreading.queue
 from dthreading._client.naming.names import Name
 from dthreading.errors import GroupUnreachable, ObjectGone, WrongGroup
+from dthreading.objects import ready
 from dthreading.wire.messages import Lifetime
 from replicas.machine import lifetimes, log_commands
 
@@ -58,8 +59,9 @@ def test_reset_is_raised_once_and_repr_does_not_hide_it(group):
         (dthreading.Event, dthreading.Event.is_set),
         (dthreading.queue.Queue, dthreading.queue.Queue.qsize),
         (dthreading.asyncio.Event, lambda event: event.is_set()),
+        (ready.Counter, lambda counter: counter.add()),
     ],
-    ids=["List", "Value", "Event", "Queue", "asyncio.Event"],
+    ids=["List", "Value", "Event", "Queue", "asyncio.Event", "Counter"],
 )
 def test_ended_object_raises_when_it_is_used_and_not_when_it_is_unpickled(group, make, use):
     """A pool whose thread fails to unpickle a result never returns."""

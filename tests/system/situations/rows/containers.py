@@ -210,6 +210,17 @@ MANAGER = [
 NAMELESS = {"shared": "a manager and its objects have no names"}
 
 
+UNNAMED = dict.fromkeys(("private", "temporary", "longest_name"), "its name is that of its variable")
+
+
+def unnamed(cls, name, *arguments):
+    """Make an object at the top level of a module, in a variable that no other has."""
+    variable, module = f"unnamed_{name.replace('-', '_')}", {**globals(), "cls": cls, "arguments": arguments}
+    exec(compile(f"{variable} = cls(*arguments)", __file__, "exec"), module)
+    assert module[variable].name.endswith(variable)
+    return module[variable]
+
+
 def task_row(cls, state, uses, *arguments, **keywords):
     """A write that has happened returns normally, so a cancelled one has not."""
     label = f"asyncio.{cls.__name__}"
@@ -243,6 +254,15 @@ ROWS = [
         lambda x: x.raw,
         [Use(lambda x: x.value, returns=b"busy"), Use(lambda x: setattr(x, "value", b"ok"), leaves=b"ok\0y")],
         arguments=["c", b"busy"],
+    ),
+    Row(
+        "Dict.unnamed",
+        dthreading.Dict,
+        plain,
+        [Use(lambda x: x.update(B), leaves=A | B)],
+        arguments=[A],
+        make=unnamed,
+        exempt=UNNAMED | {"subclass": "the table's subclasses make it inside a function, where it is private"},
     ),
     Row("Manager", dthreading.Manager, lambda _: None, MANAGER, make=lambda cls, _: cls(), exempt=NAMELESS),
     Row(
