@@ -81,3 +81,13 @@ def test_subclass_that_gets_twice_for_a_block_does_not_wait_for_that_block(late_
     with pytest.raises(queue.ShutDown), jobs.task(timeout=1):
         pass
     assert jobs.peek(9) == [1]
+
+
+def test_lost_block_does_not_write_object_that_it_has_changed_in_place(late_group):
+    orders, totals, log = queue.Queue(name="orders"), dthreading.Dict(job={}, name="totals"), []
+    orders.put(1)
+    with pytest.warns(RuntimeWarning, match="was not written"), pytest.raises(LockLost), orders.task():  # noqa: PT012, PT031
+        totals["job"]["log"] = log
+        log.append("late")
+        late_group.lose(late_group.own)
+    assert totals.copy() == {"job": {"log": []}}
