@@ -14,8 +14,9 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from dthreading._client.local.queue_backlog import LocalBacklog
+from dthreading._client.primitives.queue_context import context_of
 from dthreading._client.primitives.queue_delays import as_retry_delays
-from dthreading._client.primitives.queue_tasks import Block, taking_block
+from dthreading._client.primitives.queue_tasks import Block
 from dthreading.asyncio.task_holds import task_token
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 
@@ -95,7 +96,7 @@ class AsyncBacklog(LocalBacklog):
 
     def take(self) -> Any:
         """Removes the next item from a queue that is not empty."""
-        block = taking_block(self._owner)
+        block = context_of(self._owner).block
         taken = [] if block is None else self.blocks.setdefault(block, [])
         self._took_postponed = 0 < len(self.postponed) == self._owner.qsize()
         if source := self.postponed if self._took_postponed else self.head:
@@ -141,7 +142,7 @@ class AsyncBacklog(LocalBacklog):
     # --- after a shutdown
 
     def expects_items(self) -> bool:
-        has_items = taking_block(self._owner) in self.blocks  # a subclass may get twice for a block
+        has_items = context_of(self._owner).block in self.blocks  # a subclass may get twice for a block
         return bool(self.delayed) if has_items else super().expects_items()
 
     async def get_after_shutdown(self) -> Any:

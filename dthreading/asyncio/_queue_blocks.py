@@ -18,7 +18,8 @@ from typing import Any
 
 from dthreading._client.calls import event_loops
 from dthreading._client.primitives import queue_batches, queue_tasks
-from dthreading._client.primitives.queue_delays import Delay, as_delay_us
+from dthreading._client.primitives.queue_context import CallContext
+from dthreading._client.primitives.queue_delays import as_delay_us
 from dthreading._client.primitives.queue_items import Timer
 from dthreading._client.primitives.queue_tasks import Block
 from dthreading.asyncio._blocks import CancelledByLoss
@@ -50,15 +51,15 @@ async def _in_time(timer: Timer, late: type[Exception], steps: Callable[[], Awai
 
 async def put_each(queue: Any, put: Callable[[Any], Awaitable[None]], items: Iterable[Any], delay_us: int) -> None:
     """Awaits `put` for each item. The items that it puts into the queue have that delay."""
-    delay = Delay()
+    context = CallContext(delay_us)
     try:
         if delay_us and queue._proxy_methods is None:
             backlog_of(queue)
-        delay.begin(queue, delay_us)
+        context.begin(queue)
         for item in items:
             await put(item)
     finally:
-        delay.queue = None
+        context.queue = None
 
 
 async def put_many(queue: Any, items: Iterable[Any], waits: bool, seconds: float | None, delay: float | None) -> None:
@@ -108,22 +109,25 @@ async def _get_singly(queue: Any, most: int, timer: Timer, block: Block | None) 
         finally:
             queue._local_getters -= 1
 
+    context = CallContext(block=block)
     try:
-        with queue_tasks.TakingFor(block, queue):
-            await _in_time(timer, asyncio.QueueEmpty, get_first)
-            if timer.waits and _overrides(queue, "get"):
-                most = 1  # `get_nowait` would bypass it, and a second `get` might wait
-            elif queue._proxy_methods is None:
-                most = min(most, 1 + backlog_of(queue).rest_of_batch())
-            with contextlib.suppress(asyncio.QueueEmpty, getattr(asyncio, "QueueShutDown", ShutDown)):
-                while len(items) < most:
-                    items.append(queue.get_nowait())
+        context.begin(queue)
+        await _in_time(timer, asyncio.QueueEmpty, get_first)
+        if timer.waits and _overrides(queue, "get"):
+            most = 1  # `get_nowait` would bypass it, and a second `get` might wait
+        elif queue._proxy_methods is None:
+            most = min(most, 1 + backlog_of(queue).rest_of_batch())
+        with contextlib.suppress(asyncio.QueueEmpty, getattr(asyncio, "QueueShutDown", ShutDown)):
+            while len(items) < most:
+                items.append(queue.get_nowait())
     except BaseException as error:
         if queue._proxy_methods is None and not _overrides(queue, "get", "get_nowait", "_get"):
             backlog_of(queue).take_back(items if block is None else [])
         elif items:  # they have passed through the subclass, so they cannot go back
             vars(error)["items"] = items
         raise
+    finally:
+        context.queue = None
     return items
 
 

@@ -16,7 +16,8 @@ from dthreading._client.naming import names
 from dthreading._client.primitives.added_methods import prefer_other_bases
 from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.primitives.defaults import NONE, ZERO, plain
-from dthreading._client.primitives.queue_delays import as_delay_us, as_retry_delays, delay_for
+from dthreading._client.primitives.queue_context import context_of
+from dthreading._client.primitives.queue_delays import as_delay_us, as_retry_delays
 from dthreading._client.process.coroutines import coroutine_function
 from dthreading._system.modules.lazy_import import loading
 from dthreading.asyncio._shareable import DONE, MovedWhileWaiting, Sent, Shareable
@@ -190,7 +191,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         """Put `item` into the queue; raise QueueFull if there is no room."""
         if self._local_is_shutdown:
             raise _SHUT_DOWN
-        if self._local_backlog is not None and (delay_us := delay_for(self)):
+        if self._local_backlog is not None and (delay_us := context_of(self).delay_us):
             self._local_backlog.delay(item, delay_us)
             return
         size, unfinished = len(self._queue), self._unfinished_tasks

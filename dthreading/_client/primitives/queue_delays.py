@@ -1,20 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The delays that users give to a queue, and how one gets past a subclass's `put` that has no argument for it."""
+"""Checks the delays that users give to a queue."""
 
 from __future__ import annotations
 
 import math
-from contextvars import ContextVar
 from typing import Any, Final
 
 from dthreading._client.primitives.defaults import plain
 from dthreading.wire.limits import DELAY_US_MAX
 
-__all__ = ["Delay", "as_delay_us", "as_retry_delays", "delay_for"]
+__all__ = ["as_delay_us", "as_retry_delays"]
 
 _SECONDS_MAX: Final = DELAY_US_MAX // 1_000_000
-
-_delays: Final[ContextVar[tuple[Delay, ...]]] = ContextVar("dthreading.delays", default=())
 
 
 def _as_seconds(seconds: Any, name: str) -> float:
@@ -37,25 +34,3 @@ def as_retry_delays(first: float | None, most: float | None) -> tuple[Any, ...]:
     if plain(most) is None:
         return (first,) if first else ()
     return first, _as_seconds(_SECONDS_MAX if most == math.inf else most, "retry_delay_max")
-
-
-class Delay:
-    """Applies to the caller's puts into one queue, from `begin` until `queue` is set to None.
-
-    It is not a context manager, since an interrupt could keep its `__exit__` from running.
-    """
-
-    queue: object = None
-
-    def begin(self, queue: object, delay_us: int) -> None:
-        if delay_us:
-            self.queue, self.delay_us = queue, delay_us
-            _delays.set((self, *(other for other in _delays.get() if other.queue is not None)))
-
-
-def delay_for(queue: object) -> int:
-    """The microseconds of the `Delay` that applies to that queue, or 0."""
-    for delay in _delays.get():
-        if delay.queue is queue:
-            return delay.delay_us
-    return 0

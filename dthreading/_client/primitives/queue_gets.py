@@ -9,12 +9,14 @@ getter of an item reference fetches the parts and then confirms their arrival, w
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from contextlib import suppress
 from queue import Empty
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from dthreading._client.primitives import queue_items
-from dthreading._client.primitives.queue_tasks import is_inside_block_of
+from dthreading._client.primitives.queue_items import Calls, Timer
+from dthreading._client.primitives.queue_tasks import Block, is_inside_block_of
 from dthreading._client.process.logger import logger
 from dthreading._client.session.calls import CALL, GET, GET_NOWAIT, Answer, CallPolicy
 from dthreading._client.session.endings import USES
@@ -22,14 +24,7 @@ from dthreading.errors import DThreadingError, ItemUnreadable, LockLost, Outcome
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX, cut, sizes_of
 from dthreading.wire.kinds.deliveries import FAILURES_SINCE
 from dthreading.wire.kinds.item_refs import is_item_ref
-from dthreading.wire.values import decode_item, decode_items
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable
-
-    from dthreading._client.primitives.queue_items import Calls, Timer
-    from dthreading._client.primitives.queue_tasks import Block
-    from dthreading.wire.values import Priority
+from dthreading.wire.values import Priority, decode_item, decode_items
 
 __all__ = ["bodies_in", "confirm", "decode", "put_back", "take"]
 

@@ -20,6 +20,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.primitives.queue_batches import as_item_count
 from dthreading._client.primitives.queue_items import Timer
 from dthreading._client.primitives.threads_only import ThreadsOnly
+from dthreading._client.process import pending_writes
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.thread_ids import block_owners, new_token
 from dthreading._client.proxies.holding import fencing
@@ -34,8 +35,8 @@ if TYPE_CHECKING:
     from dthreading._client.proxies.proxy import Proxy
 
 __all__ = [
-    "FAIL_BLOCK", "BaseTaskBlock", "Block", "TakingFor", "TaskBlock", "blocks_of", "entered_blocks", "guarded",
-    "is_inside_block_of", "refuse_task_done", "taking_block",
+    "FAIL_BLOCK", "BaseTaskBlock", "Block", "TaskBlock", "blocks_of", "entered_blocks", "guarded", "is_inside_block_of",
+    "refuse_task_done",
 ]  # fmt: skip
 
 F = TypeVar("F", bound="Callable[..., Any]")
@@ -59,8 +60,7 @@ class Block:
     """
 
     __slots__ = (
-        "_process", "_record", "count", "guard", "is_open", "owner", "reason", "session", "stays_lost", "taking_from",
-        "token",
+        "_process", "_record", "count", "guard", "is_open", "owner", "reason", "session", "stays_lost", "token",
     )  # fmt: skip
 
     def __init__(self, owner: int) -> None:
@@ -75,7 +75,6 @@ class Block:
         """Whether it was cancelled by the loss of its session. The work that it has started stays fenced."""
         self.reason = ""
         """What it has raised."""
-        self.taking_from: object = None
         self.guard: object = None
         """A weak reference whose callback ends the block: see `guarded`."""
         self._process = os.getpid()
@@ -195,6 +194,8 @@ class BaseTaskBlock:
         queue, block, is_done = self._queue, self._block, kind is None
         block.is_open = False
         try:
+            if pending_writes.sources:  # while the block still fences them
+                pending_writes.write()
             if error is not None and block.session:
                 block.reason = _reason(error)
             waits = kind is not None and issubclass(kind, Exception)
@@ -207,11 +208,11 @@ class BaseTaskBlock:
             _end_quietly(queue, block, is_done)
             raise
         finally:
-            block.guard = block.taking_from = None
+            block.guard = None
 
 
 def _end_quietly(queue: Any, block: Block, is_done: bool, _reference: object = None) -> None:
-    block.guard = block.taking_from = None
+    block.guard = None
     block.is_open = False
     with suppress(DThreadingError):
         queue._proxy_end_block(block, is_done=is_done, waits=False)
@@ -233,32 +234,6 @@ class TaskBlock(BaseTaskBlock, ThreadsOnly):
     @guarded
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
         self._end(kind, error)
-
-
-_taking: Final[ContextVar[Block | None]] = ContextVar("dthreading.taking", default=None)
-
-
-class TakingFor:
-    """Inside this, each get of that queue is made for the block. So a subclass's `get` can be called as it is."""
-
-    def __init__(self, block: Block | None, queue: object) -> None:
-        self._block, self._queue = block, queue
-
-    def __enter__(self) -> None:
-        if self._block is not None:
-            self._former = _taking.set(self._block)
-            self._block.taking_from = self._queue
-
-    def __exit__(self, *_: object) -> None:
-        if self._block is not None:
-            self._block.taking_from = None
-            _taking.reset(self._former)
-
-
-def taking_block(queue: object) -> Block | None:
-    """The block for which the caller gets from that queue, if any: see `taking`."""
-    block = _taking.get()
-    return block if block is not None and block.taking_from is queue else None
 
 
 def blocks_of(queue: Proxy) -> list[Block]:

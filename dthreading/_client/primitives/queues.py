@@ -26,7 +26,8 @@ from dthreading._client.primitives.added_methods import prefer_other_bases
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.defaults import NONE, ZERO, flags_for, plain
-from dthreading._client.primitives.queue_delays import Delay, as_delay_us, as_retry_delays, delay_for
+from dthreading._client.primitives.queue_context import CallContext, context_of
+from dthreading._client.primitives.queue_delays import as_delay_us, as_retry_delays
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.proxies.holding.permits_and_tasks import Giving, Taking
 from dthreading._client.proxies.local import Local
@@ -208,7 +209,8 @@ class Queue(Taking, standard_types.Queue[T]):
             if state.maxsize > 0:
                 raise ValueError("'timeout' must be a non-negative number")
             timeout = 0
-        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [], as_delay_us(delay) or delay_for(self))
+        delay_us = as_delay_us(delay) or context_of(self).delay_us
+        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [], delay_us)
         outer, _current.call = _current.call, call
         try:
             self._put(item)
@@ -460,7 +462,7 @@ class Queue(Taking, standard_types.Queue[T]):
     def _get(self) -> T:
         call = self._current_call()
         call.reached.append(True)
-        block = queue_tasks.taking_block(self)
+        block = context_of(self).block
         item: T = queue_items.run(queue_gets.take, Calls(self), 1, Timer(call.seconds), block)[0]
         return item
 
@@ -469,14 +471,14 @@ class Queue(Taking, standard_types.Queue[T]):
     def _proxy_put_many(self, items: list[T], timer: Timer, progress: queue_batches.Progress, delay_us: int) -> None:
         """Puts the items from `progress.put` on."""
         if self._proxy_overrides("put", "_put"):
-            delay = Delay()
+            context = CallContext(delay_us)
             try:
-                delay.begin(self, delay_us)
+                context.begin(self)
                 for item in items[progress.put :]:
                     self.put(item, timer.waits, timer.left())
                     progress.put += 1
             finally:
-                delay.queue = None
+                context.queue = None
             return
         bodies, priorities = self._proxy_encode_many(items)
         queue_items.run(queue_batches.put_many, Calls(self), bodies, priorities, timer, progress, delay_us)
@@ -489,16 +491,19 @@ class Queue(Taking, standard_types.Queue[T]):
         if not self._proxy_overrides("get", "_get"):
             return queue_items.run(queue_gets.take, Calls(self), most, timer, block)
         items: list[T] = []
+        context = CallContext(block=block)
         try:
-            with queue_tasks.TakingFor(block, self):
-                items.append(self.get(timer.waits, timer.left()))
-                with suppress(Empty, ShutDown):
-                    while len(items) < most:
-                        items.append(self.get(False, None))
+            context.begin(self)
+            items.append(self.get(timer.waits, timer.left()))
+            with suppress(Empty, ShutDown):
+                while len(items) < most:
+                    items.append(self.get(False, None))
         except BaseException as error:
             if items:  # they have passed through the subclass, so they cannot go back
                 vars(error)["items"] = items
             raise
+        finally:
+            context.queue = None
         return items
 
     def _proxy_overrides(self, method: str, hook: str) -> bool:
