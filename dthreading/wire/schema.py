@@ -163,9 +163,10 @@ def _check_plain(value: object, depth: int) -> None:
     if depth == 0:
         raise ProtocolError(f"nested deeper than {limits.NESTING_MAX} levels")
     if type(value) is tuple:
-        for element in value:
-            if type(element) not in _SCALARS:
-                _check_plain(element, depth - 1)
+        if not _SCALARS.issuperset(map(type, value)):
+            for element in value:
+                if type(element) not in _SCALARS:
+                    _check_plain(element, depth - 1)
     elif type(value) is dict:
         for key, element in cast("dict[object, object]", value).items():
             _check_plain(key, 1)

@@ -7,7 +7,7 @@ from itertools import count, repeat
 
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.messages import Accept, Accepted
-from replicas.paxos.values import Ballot, Entry
+from replicas.paxos.values import Ballot, make_entry
 
 
 class Following:
@@ -57,7 +57,7 @@ class Following:
         if known:
             self._check_known(message, min(known, len(values)))
         if known < len(values):
-            acceptor.write(*map(Entry, count(received + 1), repeat(ballot), kinds[known:], values[known:]))
+            acceptor.write(*map(make_entry, zip(count(received + 1), repeat(ballot), kinds[known:], values[known:])))
             self.received = first + len(values) - 1
             self.ack_due = True
 
@@ -76,8 +76,7 @@ class Following:
 
     def held(self) -> int:
         """The leader's commit, as far as we hold those slots at its ballot."""
-        received = self.received or 0
-        return min(received, self.commit)
+        return min(self.received or 0, self.commit)
 
     def answers(self) -> tuple[Accepted | None, Accepted | None]:
         """The answer to a heartbeat, which waits for no disk; and the acknowledgement, to be sent after the sync."""

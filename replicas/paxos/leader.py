@@ -21,7 +21,7 @@ from replicas.paxos.limits import (
     WINDOW_ENTRIES,
 )
 from replicas.paxos.messages import Accept, Accepted, PeerMessage, Truncated
-from replicas.paxos.values import COMMAND, Configuration, Entry
+from replicas.paxos.values import COMMAND, Configuration, Entry, make_entry
 
 _acked: Final = attrgetter("acked")
 _kind: Final = attrgetter("kind")
@@ -100,7 +100,7 @@ class Leadership:
         size = len(value) + ENTRY_OVERHEAD_BYTES
         self._window.append(size)
         self._window_bytes += size
-        return Entry(self.last, self.ballot, kind, value)
+        return make_entry((self.last, self.ballot, kind, value))
 
     def has_room(self, value: bytes) -> bool:
         """Whether the window has room for this value. Entries stay in it until they are chosen and on our own disk."""

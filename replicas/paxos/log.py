@@ -81,10 +81,10 @@ class PaxosLog:
         assert self.chosen <= upto <= self.last
         before = self.first - 1
         entries = self._entries[self.chosen - before : upto - before]
+        chain = self.chain
         for entry in entries:
-            chain = self.chain = link(self.chain, entry)
-            self._chains.append(chain)
-        self.chosen = upto
+            self._chains.append(chain := link(chain, entry))
+        self.chosen, self.chain = upto, chain
         return entries
 
     def chain_at(self, slot: int) -> int:

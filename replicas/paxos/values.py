@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 
@@ -43,6 +45,10 @@ class Entry(NamedTuple):
     ballot: Ballot
     kind: int
     value: bytes
+
+
+make_entry: Final[Callable[[tuple[int, Ballot, int, bytes]], Entry]] = partial(tuple.__new__, Entry)
+"""`Entry._make` for the path of each command: it runs no Python code."""
 
 
 class Member(NamedTuple):

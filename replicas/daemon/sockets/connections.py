@@ -36,24 +36,22 @@ class Outgoing:
     An iteration of the daemon sets `held` and flushes explicitly. At other times a flush is scheduled.
     """
 
-    __slots__ = ("_soon", "_waiting", "held")
+    __slots__ = ("_soon", "held", "waiting")
 
     def __init__(self, soon: Callable[[Callable[[], None]], object]) -> None:
         self._soon = soon
-        self._waiting: list[Connection] = []
+        self.waiting: list[Connection] = []
         self.held = False
 
     def add(self, connection: Connection) -> None:
         """`connection` got its first frame since the last flush."""
-        if not self._waiting and not self.held:
+        if not self.waiting and not self.held:
             self._soon(self.flush)
-        self._waiting.append(connection)
+        self.waiting.append(connection)
 
     def flush(self) -> None:
         """One write for each connection that has frames to send."""
-        if not self._waiting:
-            return
-        waiting, self._waiting = self._waiting, []
+        waiting, self.waiting = self.waiting, []
         for connection in waiting:
             connection.flush()
 
@@ -64,7 +62,7 @@ class Connection(asyncio.BufferedProtocol):
     A bad length, or a ProtocolError from `on_frame`, calls `broken` and aborts this connection only.
     """
 
-    __slots__ = ("_decoder", "_frames", "_outgoing", "_transport", "both_ways", "closed", "is_old", "on_frame")
+    __slots__ = ("_decoder", "_frames", "_outgoing", "_transport", "both_ways", "closed", "on_frame")
 
     def __init__(self, outgoing: Outgoing, body_bytes_max: int) -> None:
         self._outgoing = outgoing
@@ -72,8 +70,6 @@ class Connection(asyncio.BufferedProtocol):
         self._frames: list[bytes] = []
         self._transport: asyncio.Transport | None = None
         self.closed = False
-        self.is_old = False
-        """Whether the other end is of version 0.1.0."""
         self.both_ways = False
         """Whether the replica that dialed this connection also reads from it."""
         self.on_frame: Callable[[bytes], None] = self._unexpected

@@ -265,7 +265,7 @@ class Peers:
             dialer.skip_backoff()
         if introduction.cluster:
             connection.on_frame = partial(self.from_member, source)
-            connection.both_ways = not connection.is_old
+            connection.both_ways = True
         else:
             connection.on_frame = lambda body: self._from_unformed(source, codec.decode(body))
 

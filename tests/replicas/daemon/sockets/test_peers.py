@@ -47,7 +47,6 @@ class FakeReplica:
         self.heard: list[tuple[int, object]] = []
         self.ups: list[int] = []
         self.gone: set[int] = set()
-        self.others_are_old = False
         self.shares_links = True
         self.told_removed: list[str] = []
         self.changed = asyncio.Event()
@@ -92,7 +91,6 @@ class FakeReplica:
         return Welcome(self.cluster, self.number, "", ())
 
     def on_replica_connected(self, connection: Connection) -> None:
-        connection.is_old = self.others_are_old
         self.peers.on_connected(connection)
 
     # PeersHandler
@@ -168,29 +166,6 @@ def test_acknowledgement_returns_on_incoming_connection() -> None:
         follower.peers.send_synced([(1, accepted(1))])
         await leader.until(lambda: leader.heard)
         assert leader.heard == [(2, accepted(1))]
-        leader.close()
-        follower.close()
-
-    run(scenario)
-
-
-def test_version_0_1_0_leader_is_acknowledged_on_outgoing_link() -> None:
-    """That version closes an outgoing connection on which it receives anything."""
-
-    async def scenario() -> None:
-        leader, follower = FakeReplica(1), FakeReplica(2)
-        follower.others_are_old = True
-        address = await leader.listen()
-        leader.peers.link({2: await follower.listen()})
-        await leader.until(lambda: leader.ups == [2])
-        leader.peers.send(2, ConfirmKeepalive(7, 1))
-        await follower.until(lambda: follower.heard)
-        follower.peers.send_synced([(1, accepted(1))])  # no link yet: dropped
-        follower.peers.link({1: address})
-        await follower.until(lambda: follower.ups == [1])
-        follower.peers.send_synced([(1, accepted(2))])
-        await leader.until(lambda: leader.heard)
-        assert leader.heard == [(2, accepted(2))]
         leader.close()
         follower.close()
 
