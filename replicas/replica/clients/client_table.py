@@ -71,6 +71,11 @@ class ClientTable:
         return connection in self._links
 
     @property
+    def is_empty(self) -> bool:
+        """Whether no client is connected, and no command is pending."""
+        return not (self._links or self.pending)
+
+    @property
     def connections(self) -> tuple[int, ...]:
         """All connections, in the order they came."""
         return tuple(self._links)

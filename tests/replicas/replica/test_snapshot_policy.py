@@ -43,6 +43,8 @@ def _filled(monkeypatch: pytest.MonkeyPatch) -> tuple[Group, int]:
     group.attach(leader, 7, session, "Semaphore", 3)
     for number in range(1, 61):
         group.send(leader, 7, wire.Call(session, 0, number, 1, "release", (1,), False))
+        if number % 10 == 0:
+            group.pass_ms(20)  # the followers apply with their periodic tasks
     return group, leader
 
 

@@ -19,6 +19,7 @@ from replicas.paxos.consensus import Output as PaxosOutput
 from replicas.paxos.consensus import Role
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot
 from replicas.replica.clients.early_releases import EarlyReleases
+from replicas.replica.clients.gathering import Gathering
 from replicas.replica.core import Replica
 from replicas.replica.leases.deadlines import Leases
 from replicas.replica.peer_messages import Forward
@@ -207,7 +208,7 @@ class HostProcess(Process):
     def _take(self, replica: Replica) -> list[Output]:
         paxos: Any = replica.paxos
         outputs = []
-        replica._releases = EarlyReleases()  # the model has no time, so nothing is held back
+        replica._releases, replica._gathering = EarlyReleases(), Gathering()  # the model has no time to wait
         taken = replica.take()
         for target, message in taken.send_now:
             outputs.append(Output(REPLICA_PLACES[target - 1], Passed(self.number, paxos.ballot, message)))

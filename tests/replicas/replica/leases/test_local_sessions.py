@@ -95,6 +95,8 @@ def test_session_end_waits_for_commands_at_another_replica() -> None:
     machine = Machine()
     session = machine.opens(machine.other)
     machine.takes_an_item(machine.other, session)
+    machine.group.pass_ms(20)
+    assert machine.watched == {session: PROCESS}
     machine.dies(session)
     machine.group.pass_ms(ELSEWHERE_MS - 100)
     assert machine.lives(session)
