@@ -38,6 +38,8 @@ class Node:
     """What it stands for in its source's value."""
     _node_conflict = ""
     """What another writer has done to it since it was shown."""
+    _node_accepted: Any = ()
+    """A list's content when it was last known to the container."""
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
@@ -124,18 +126,14 @@ class NestedList(Node, list[Any]):
     """A list inside a shared container."""
 
     _node_base = list
-    _node_accepted = 0
-
-    def _node_fingerprint(self) -> int:
-        return hash(tuple(map(id, list.__iter__(self))))
 
     def _node_accept(self) -> None:
-        self._node_accepted = self._node_fingerprint()
+        self._node_accepted = list.copy(self)
 
     def __del__(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
         """`heapq` changes a list without calling its methods."""
         source = self._node_source
-        if not is_ending() and source and not source.is_released and self._node_accepted != self._node_fingerprint():
+        if not is_ending() and source and not source.is_released and not parts.has_content(self, self._node_accepted):
             copies.warn(
                 f"a list that was read from {source.title} was changed without its methods, as by heapq, and never"
                 " stored. Assign it back, or use change()"

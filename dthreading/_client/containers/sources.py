@@ -149,14 +149,13 @@ class Source:
         unfilled: list[tuple[Node, Any]] = []
 
         def node_of(part: Any) -> Any:
-            if type(part) not in NODE_OF or id(part) in self.loose or id(part) in loose:
+            if type(part) not in NODE_OF or (number := id(part)) in self.loose or number in loose:
                 return part
-            if (node := self._node(id(part))) is not None:
-                return node
-            if id(part) not in new:
-                new[id(part)] = NODE_OF[type(part)]()
-                unfilled.append((new[id(part)], part))
-            return new[id(part)]
+            node = self._node(number) if number in self._nodes else None
+            if node is None and (node := new.get(number)) is None:
+                node = new[number] = NODE_OF[type(part)]()
+                unfilled.append((node, part))
+            return node
 
         result = function(node_of)
         for node, part in unfilled:
@@ -175,9 +174,7 @@ class Source:
         bound: list[Any] = []
         for one in pending:
             content = found[id(one)][1] if id(one) in found else None
-            if type(one) is tuple:
-                pending += parts.children(one)
-            elif content is not None and id(one) not in loose and self._part_of(one) is one:
+            if content is not None and id(one) not in loose and self._part_of(one) is one:
                 if isinstance(one, Node) and one._node_is_local():
                     self._bind(one, content)
                     found[id(content)] = content, content
@@ -196,10 +193,10 @@ class Source:
 
     def _drop_nodes(self, found: Survey, conflict: str) -> None:
         """Ends the nodes whose parts have left the value. They become local, unless there is a `conflict`."""
-        for node in self._live_nodes():
-            if id(node._node_part) not in found:
+        for number in self._nodes.keys() - found.keys():
+            if (node := self._node(number)) is not None:
                 node._node_source, node._node_conflict = self if conflict else None, conflict
-        self._nodes = {number: reference for number, reference in self._nodes.items() if number in found}
+            del self._nodes[number]
 
     # --- writing
 
@@ -260,7 +257,7 @@ class Source:
         self.admit(found, parts.children(content or ()))
         if node is not None:
             parts.fill(node._node_part, parts.mapped(content, self._part_of))
-            node._node_show(content)
+            node._node_show(parts.mapped(content, lambda one: one))  # with tuples of its own, for `_replace_dropped`
             node._node_conflict = ""
         self.row, self._sent = row, (b"", {})
         for written in reads.copy().values():
@@ -392,42 +389,28 @@ class Source:
     def _replace_dropped(self) -> None:
         """Replaces by nodes the loose parts that the program no longer has, the outermost first."""
         while self._have_lost_references(self.loose):
+            found = self._survey(dict.fromkeys(self.loose, ()))
+            own = [one for one, content in found.values() if content]
+            shown = [one for node in self._live_nodes() for one in (parts.shallow(node), node._node_accepted)]
+            inside = Counter(map(id, parts.children((self.root,), *own, *shown)))
+            del found, shown  # their references would count as the program's
             self._references = _references(self.loose)
-            if dropped := self._dropped():
-                self._replace(dropped)
+            dropped = {number for number, count in self._references.items() if count == inside[number]}
+            if dropped := dropped and dropped - self._unwritten():
+                self._replace(dropped, own)
 
-    def _dropped(self) -> set[int]:
-        inside = self._references_inside()
-        dropped = {number for number, count in _references(self.loose).items() if count == inside[number]}
-        return dropped - self._unwritten()
-
-    def _references_inside(self) -> Counter[int]:
-        """The references from the source's own parts and from its nodes, by id."""
-        found = self._survey(dict.fromkeys(self.loose, ()))
-        holders = [one for number, (one, content) in found.items() if content and number not in self.loose]
-        holders += parts.children([self.root]) if type(self.root) is tuple else []
-        counts = Counter(id(one) for node in self._live_nodes() for one in parts.children(parts.shallow(node)))
-        for holder in holders:
-            inner = parts.children(holder)
-            counts.update(map(id, inner))
-            holders += [one for one in inner if type(one) is tuple]
-        return counts
-
-    def _replace(self, dropped: set[int]) -> None:
+    def _replace(self, dropped: set[int], own: list[Any]) -> None:
         new = {number: self.loose[number][1] for number in dropped}
 
         def stored(one: Any) -> Any:
             return new[id(one)] if id(one) in new else self._part_of(one)
 
-        found = self._survey()
-        own = [one for number, (one, content) in found.items() if content and number not in self.loose]
         self._set_loose({number: each for number, each in self.loose.items() if number not in new})
-        for part in *own, *new.values():
+        for part in *parts.holding(dropped, own), *new.values():
             parts.fill(part, parts.mapped(part, stored))
         self.root = parts.replaced(self.root, stored)
-        for node in self._live_nodes():
-            if not dropped.isdisjoint(map(id, parts.children(content := parts.shallow(node)))):
-                node._node_show(self._shown_content(parts.mapped(content, stored)))
+        for node in parts.holding(dropped, self._live_nodes()):
+            node._node_show(self._shown_content(parts.mapped(parts.shallow(node), stored)))
 
 
 def _counts(found: Survey) -> dict[int, int]:

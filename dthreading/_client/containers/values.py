@@ -39,7 +39,7 @@ def encode(value: object, serializer: Serializer | None = None) -> bytes:
     """
     if type(value) in parts.SCALARS:
         return encode_item(value, serializer)
-    objects = [one for one in parts.objects_in(value) if type(one) not in {dict, list, set, tuple}]
+    objects = parts.objects_in(value)
     nodes = [one for one in objects if isinstance(one, Node)]
     try:
         body = encode_item(parts.copied(value) if nodes else value, serializer)

@@ -34,6 +34,7 @@ CHANGES = [
     "log = x['log']; x['log'] += [3]; x['n'] = 1; log.append(4)",
     "log = x['new'] = []; assert x['new'] is log; log.append(1)", "new = []; x.setdefault('new', new); new.append(1)",
     "row = {}; x['rows'].append(row); row['n'] = 1; x['rows'][-1]['m'] = 2; assert row == {'n': 1, 'm': 2}",
+    "x['new'] = pair = (0, []); x['new']; pair[1].append(1)", "x['rows'].append(pair := ([],)); pair[0].append(1)",
     "old = x['log']; x['log'] = [0]; old.append(1)", "row = x['rows'][0]; x['rows'].remove(row); row['n'] = 9",
     "log = x.pop('log'); assert type(log) is list", "log = x['log']; assert x.pop('log') is log; log.append(1)",
     "x['rows'] = [row for row in x['rows'] if row['n']]; x['rows'][0]['n'] = 9",
@@ -188,12 +189,13 @@ def test_earlier_read_keeps_its_content_after_another_writer(other):
     [
         "x.setdefault('new', []).append(1)", "x['new'] = []; x['new'].append(1)",
         "new = []; x['new'] = new; del new; x['new'].append(1)", "x['new'] = [[1]]; x['new'][0] = 1",
+        "x['log'].append(([],)); x['log'][-1][0].append(1); x['new'] = [*written()['log'][-1][0]]",
         "log = x['log']; del x['log']; log.clear(); x['new'] = log; log.append(1)",
     ],
 )  # fmt: skip
 def test_inserted_object_that_the_program_has_dropped_writes_through_at_once(statement):
     shared = Dict(job=job())
-    exec(statement, {"x": shared["job"]})
+    exec(statement, {"x": shared["job"], "written": lambda: written(shared, "job")})
     assert written(shared, "job")["new"] == [1]
 
 
