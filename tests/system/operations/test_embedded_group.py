@@ -375,3 +375,16 @@ def test_group_outlives_environment_that_started_it(home: Path, start: Programs,
             say(bool(named("export", Claim).take(60)), threading.Dict(name="cache")["a"])
     """
     start(source, script="second").ends(says=("True 1",))
+
+
+def test_times_to_live_go_on_across_restart_of_embedded_group(home: Path, start: Programs) -> None:
+    names = "import time; cache = threading.Dict(name='cache')\n"
+    start(
+        names + "cache.set('long', 0, ttl=1e6); cache['due'] = time.monotonic() + 2; cache.set('short', 0, ttl=2)"
+    ).ends()
+    for pid in replicas(home):
+        os.kill(pid, signal.SIGKILL)
+    until(lambda: not replicas(home))
+    start(names + "while 'short' in cache: time.sleep(0.05)\nsay(cache['due'] <= time.monotonic(), *cache)").ends(
+        says=("True long due",)
+    )

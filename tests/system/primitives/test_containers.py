@@ -133,3 +133,21 @@ def test_job_of_a_pool_writes_its_inserted_objects_before_its_result(start: Prog
             say({str(job) for job in jobs.values()})
     """
     start(program, options=QUIET).ends(says=("""{"{'log': ['pool']}"}""", """{"{'log': ['executor']}"}"""))
+
+
+def test_django_cache_begins_anew_after_it_was_deleted(group: Group, start: Programs) -> None:
+    pytest.importorskip("django")
+    site = start(
+        """
+        from dthreading.django import Cache
+        cache = Cache("pages", {})
+        cache.set("old", 1)
+        say("cached")
+        told()
+        say(cache.add("new", 2), cache.get_many(["old", "new"]))
+        """
+    )
+    site.hears("cached")
+    assert run(["-m", "dthreading.commands", "delete", "--force", "pages"], group.environment()).returncode == 0
+    site.tell()
+    site.ends(says=("True {'new': 2}",))

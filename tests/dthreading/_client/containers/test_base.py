@@ -91,3 +91,9 @@ def test_too_many_entries_are_refused_before_they_are_built(monkeypatch, calls, 
             {"count": itertools.count, **{name: getattr(dthreading, name) for name in ("Array", "Dict", "List")}},
         )
     assert set(calls) <= {"rows"}
+
+
+@pytest.mark.parametrize("kind", ["Array", "Dict", "List", "Namespace", "Set", "Value"])
+def test_wrong_call_of_constructor_names_the_public_class(kind):
+    with pytest.raises(TypeError, match=rf"^{kind}\.__init__"):
+        getattr(dthreading, kind)(1, 2, 3, 4)

@@ -2,6 +2,8 @@
 """Dict and Namespace."""
 
 import copy
+import functools
+import operator
 import pickle
 import random
 from collections.abc import MutableMapping
@@ -156,6 +158,7 @@ def count_down(job):
     [
         ({"ann"}, lambda users: users.discard("bob")), ({"ann"}, lambda users: users.discard("ann")),
         ({"done": True}, finish), ({"done": False}, lambda job: finish(job)), ([1], list.sort),  # noqa: PLW0108
+        ({"done": True}, functools.partial(finish)),
     ],
 )  # fmt: skip
 def test_change_that_edits_in_place_and_returns_none_raises(value, function):
@@ -170,7 +173,7 @@ def test_change_that_edits_in_place_and_returns_none_raises(value, function):
     [
         (1, lambda _: None), ([1], lambda _: None), ({"id": 1}, lambda owner: None if owner["id"] == 1 else owner),
         ({"id": 1}, lambda link: link.get("next")), ([1], lambda stack: (stack.pop(), stack or None)[1]),
-        ({"n": 1}, count_down),
+        ({"n": 1}, count_down), ({"id": 1}, operator.methodcaller("get", "next")),
     ],
 )  # fmt: skip
 def test_change_stores_none_that_is_returned_on_purpose(value, function):

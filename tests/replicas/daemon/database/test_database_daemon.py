@@ -7,6 +7,7 @@ import json
 import re
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
@@ -90,6 +91,23 @@ def test_snapshots_truncate_log_and_corrupt_one_is_rejected(
     assert does("drain() == [bytes(500_000)] * 10") is True
     postgres.primary.ask("DELETE FROM dthreading_snapshot WHERE part = 2")
     assert "is damaged" in refusal(postgres.url, tmp_path)
+
+
+@pytest.mark.deep
+def test_times_to_live_go_on_across_restart_from_snapshot_and_log(
+    postgres: Postgres, program: Start, tmp_path: Path
+) -> None:
+    cache = "dthreading.Dict(name='cache')"
+    with Servers(postgres.url, 1) as group:
+        does, due = program(group), time.monotonic() + 2
+        does(f"[{cache}.set('long', 0, ttl=1e6), {cache}.set('saved', 0, ttl=2)]")
+        assert group.command("backup", tmp_path / "backup").returncode == 0
+        group.until(lambda: postgres.primary.ask("SELECT slot > 1 FROM dthreading_group"))
+        does(f"{cache}.increment('logged', ttl=2)")
+        group.restart()
+        group.until(lambda: does(f"'saved' not in {cache}"))
+        assert due <= time.monotonic()
+        group.until(lambda: does(f"list({cache})") == ["long"])
 
 
 @pytest.mark.deep
