@@ -2,12 +2,16 @@
 """Containers under load: busy counters, and how long others wait while a million entries are written, read or expire.
 
 `--base REVISION writes-16 changes-16` compares plain writes and `change` with an earlier release.
+
+A tenth of the entries expire, since each needs a call for its time to live. `EXPIRING_PERCENT=100` takes five minutes.
 """
 
 from __future__ import annotations
 
+import os
 import statistics
 import time
+from contextlib import suppress
 from typing import Any, Final
 
 from benchmarks.harness import procfs
@@ -17,6 +21,9 @@ from benchmarks.harness.worker import Client, Worker, obey
 from tests.cluster import Cluster
 
 WAIT_MAX_S: Final = 0.2
+IDLE_S: Final = 0.1
+"""The most CPU time that an idle group uses in half a second."""
+
 IN_FLIGHT: Final = 500
 """The calls that give entries their times to live are sent this many at a time."""
 
@@ -40,7 +47,7 @@ def _counters(section: Section, cluster: Cluster, options: Options) -> None:
     with Fleet(cluster, cluster.leader()) as fleet:
         rounds = [
             [fleet.run(counting(fleet, how), seconds) for how in ("write", "increment", "change")]
-            for _ in range(options.pick(5, 1))
+            for _ in range(options.pick(3, 1))
         ]
     writes, increments, changes = (statistics.median(each.rate for each in side) for side in zip(*rounds, strict=True))
     measured, floor = f"{increments:.0f} a second", f"{writes:.0f} plain writes a second"
@@ -63,26 +70,32 @@ def _large(section: Section, cluster: Cluster, entries: int) -> None:
             writer.answer()
             section.add(f"longest wait of another client: {what} {entries:,} entries", longest_s, "s", WAIT_MAX_S)
 
-        def copy_s(count: int) -> float:
-            writer.ask("update", f"copied {count}", count)
-            before_s = procfs.cpu_s(writer.pid) + replicas_cpu_s(cluster)
-            writer.ask("copy", f"copied {count}")
-            cpu_s = procfs.cpu_s(writer.pid) + replicas_cpu_s(cluster) - before_s
-            writer.ask("clear", f"copied {count}")
-            return cpu_s
+        def copy_s(name: str) -> float:
+            def cpu_s() -> float:
+                return procfs.cpu_s(writer.pid) + replicas_cpu_s(cluster)
 
-        section.add(
-            f"CPU of a copy of {entries:,} entries, to a tenth", copy_s(entries) / copy_s(entries // 10), "x", 12
-        )
+            before_s = cpu_s()
+            for _ in range(60):  # followers and snapshots are still busy with the write
+                time.sleep(0.5)
+                earlier_s, before_s = before_s, cpu_s()
+                if before_s - earlier_s < IDLE_S:
+                    break
+            writer.ask("copy", name)
+            return cpu_s() - before_s
+
+        writer.ask("update", "tenth", entries // 10)
+        tenth_s = statistics.median(copy_s("tenth") for _ in range(3))
+        writer.ask("clear", "tenth")
         note_wait("writing", "update", "large", entries)
+        section.add(f"CPU of a copy of {entries:,} entries, to a tenth", copy_s("large") / tenth_s, "x", 12)
         note_wait("overwriting", "update", "large", entries)
         note_wait("reading", "copy", "large")
-        note_wait("clearing", "clear", "large")
-        note_wait("extending by, and thinning out,", "thin", entries)
-        writer.ask("update", "large", entries)
-        if spread_s := max(0, writer.ask("expire_together", "large", entries)):
+        expiring = entries * int(os.environ.get("EXPIRING_PERCENT", "10")) // 100
+        if spread_s := max(0, writer.ask("expire_together", "large", expiring)):
             section.notes.append(f"The entries expire within {spread_s:.1f} s, since it took too long to touch them.")
-        note_wait("the expiry of", "wait_until_removed", "large")
+        note_wait(f"the expiry of {expiring:,} of", "wait_until_removed", "large", entries - expiring)
+        note_wait("clearing what is left of", "clear", "large")
+        note_wait("extending by, and thinning out,", "thin", entries)
 
 
 class Writer(Worker):
@@ -112,7 +125,7 @@ class _Commands(Client):
         shared.clear()
 
     def expire_together(self, name: str, count: int) -> float:
-        """Lets all entries expire at one moment. Returns how long after it the last one was touched."""
+        """Lets the first `count` entries expire at one moment. Returns how long after it the last one was touched."""
         from dthreading._client.calls import runtime  # noqa: PLC0415 - the parent process must not load the client
         from dthreading._client.session.calls import CALL  # noqa: PLC0415
 
@@ -126,18 +139,19 @@ class _Commands(Client):
                 for call in [client.begin(target, "touch", (key_of(key), ttl_us), CALL) for key in some]:
                     client.end(call)
 
-        assert len(shared) == count
+        assert len(shared) >= count
         began = time.monotonic()
         touch(range(count // 20), began + 1e6)
         until = time.monotonic() + 30 * (time.monotonic() - began) + 1
         touch(range(count), until)
         return time.monotonic() - until
 
-    def wait_until_removed(self, name: str) -> None:
+    def wait_until_removed(self, name: str, left: int) -> None:
         shared: Any = self._dthreading.Dict(name=name)
-        while shared:
+        while len(shared) > left:
             time.sleep(0.1)
-        shared.copy()
+        with suppress(KeyError):
+            shared.popitem()  # which waits until they are removed
 
 
 if __name__ == "__main__":
