@@ -35,7 +35,15 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
-        self._entries = _entries(location or "django cache")
+        self._name = location or "django cache"
+
+    def _call(self, method: str, *arguments: Any) -> Any:
+        """Calls a method of the Dict. The cache begins anew if an operator has deleted that."""
+        try:
+            return getattr(_entries(self._name), method)(*arguments)
+        except dthreading.ObjectGone:
+            _entries.cache_clear()
+            return getattr(_entries(self._name), method)(*arguments)
 
     def _ttl(self, timeout: Any) -> float | None:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
@@ -43,38 +51,38 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """Return the value of `key`, or `default`."""
-        stored = self._entries.get(self.make_and_validate_key(key, version))
+        stored = self._call("get", self.make_and_validate_key(key, version))
         return default if stored is None else _loads(stored)
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """Store `value` for `timeout` seconds."""
-        self._entries.set(self.make_and_validate_key(key, version), _dumps(value), self._ttl(timeout))
+        self._call("set", self.make_and_validate_key(key, version), _dumps(value), self._ttl(timeout))
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store `value` if `key` is missing, and return whether it was."""
-        return self._entries.add(self.make_and_validate_key(key, version), _dumps(value), self._ttl(timeout))
+        return bool(self._call("add", self.make_and_validate_key(key, version), _dumps(value), self._ttl(timeout)))
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Give `key` a new timeout, and return whether it exists."""
-        return self._entries.touch(self.make_and_validate_key(key, version), self._ttl(timeout))
+        return bool(self._call("touch", self.make_and_validate_key(key, version), self._ttl(timeout)))
 
     def delete(self, key: str, version: int | None = None) -> bool:
         """Remove `key`, and return whether it existed."""
         try:
-            del self._entries[self.make_and_validate_key(key, version)]
+            self._call("__delitem__", self.make_and_validate_key(key, version))
         except KeyError:
             return False
         return True
 
     def has_key(self, key: str, version: int | None = None) -> bool:
         """Whether `key` exists."""
-        return self.make_and_validate_key(key, version) in self._entries
+        return bool(self._call("__contains__", self.make_and_validate_key(key, version)))
 
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> Any:
         """Add `delta` to the value, which keeps its timeout. Raises ValueError if `key` is missing."""
         full_key = self.make_and_validate_key(key, version)
         try:
-            return _loads(self._entries.change(full_key, lambda stored: _dumps(_loads(stored) + delta)))
+            return _loads(self._call("change", full_key, lambda stored: _dumps(_loads(stored) + delta)))
         except KeyError:
             raise ValueError(f"Key '{key}' not found") from None
 
@@ -84,4 +92,4 @@ class Cache(BaseCache):  # type: ignore[misc]
 
     def clear(self) -> None:
         """Remove all entries."""
-        self._entries.clear()
+        self._call("clear")

@@ -88,13 +88,13 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
     if kind == PLAIN:
         return _unpack(rest, NESTING_MAX)
     if kind == PICKLED and serializer is not None:
-        raise TypeError("this item was pickled, which this queue's serializer= rules out; put it with the same one")
+        raise TypeError("this item was pickled, which serializer= rules out; write it with the same one")
     if kind == PICKLED:
         return pickles.load(rest)  # made by a client that knows the group's secret; servers never load it
     if kind != SERIALIZED:
         raise TypeError(f"an item of kind {kind!r}: it was put by a newer version")
     if serializer is None:
-        raise TypeError("this item was put with a serializer=; make the queue with the same one here")
+        raise TypeError("this item was written with a serializer=; give the same one here")
     return serializer.loads(rest)
 
 

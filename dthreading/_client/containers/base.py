@@ -60,6 +60,12 @@ class Container(Proxy):
                 raise AttributeError(f"{cls.__name__!r} object has no attribute {name!r}, and would not share it")
             super().__setattr__(name, value)
 
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        """Lets the error for a wrong call of a constructor name the public class."""
+        super().__init_subclass__(**keywords)
+        if cls.__module__.startswith("dthreading.") and (init := vars(cls).get("__init__")):
+            getattr(init, "__wrapped__", init).__qualname__ = f"{cls.__name__.removesuffix('Base')}.__init__"
+
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
         """Leaves out large initial content, which the group has by then."""
         revive, (cls, group, (namespace, name, kind, arguments, lifetime), state) = super().__reduce_ex__(protocol)

@@ -27,8 +27,8 @@ def is_none_by_mistake(function: Any, value: object, original: object) -> bool:
 
 def _only_edits(function: Any) -> bool:
     """Whether it edits something and never chooses between None and a value. An edit may make no difference."""
-    if (code := getattr(function, "__code__", None)) is None:
-        return True  # such as `list.sort`
+    if (code := getattr(getattr(function, "func", function), "__code__", None)) is None:  # `func`: of a partial
+        return getattr(function, "__name__", "") in _EDITING_METHODS  # such as `list.sort`
     instructions = list(dis.get_instructions(code))
     loads = [
         one if one.opname == "RETURN_CONST" else before
