@@ -47,8 +47,7 @@ class DthreadingClient(Client):
         return self._mirror.Barrier(parties, name=name)
 
     def counter(self, name: str) -> Any:
-        value = self._mirror.Value(0, name=name)
-        return SimpleNamespace(incr=lambda: value.change(lambda count: count + 1))
+        return SimpleNamespace(incr=self._mirror.Value(0, name=name).increment)
 
     def put(self, key: str, value: bytes) -> None:
         self._store[key] = value
