@@ -32,7 +32,8 @@ OF_INTERPRETERS := \
 QUICK := \
     $(wildcard tests/dthreading/test_*.py) \
     $(addprefix tests/dthreading/,_client _system asyncio) \
-    $(addprefix tests/system/,failures primitives processes)
+    $(addprefix tests/system/,failures processes) \
+    $(filter-out %/test_kept_locks.py,$(wildcard tests/system/primitives/test_*.py))
 # The tests that `make check` runs.
 RULES := tests/project/test_architecture.py tests/project/test_code_style.py
 # What `make test-deep` makes, one after another.
