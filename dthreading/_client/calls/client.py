@@ -308,7 +308,7 @@ class Client(BaseClient):
         link = service.dialer.link
         if service.ident == _get_ident() or not service.threaded:
             service.serve(call, most_s)
-        elif link is None or not reader.read_own(link, call, self._clock, service.wake, most_s):
+        elif link is None or link.role.ours or not reader.read_own(link, call, self._clock, service.wake, most_s):
             if call.policy.hands_out:
                 check_stack_room()
             if not service.started:

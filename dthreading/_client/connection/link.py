@@ -101,6 +101,8 @@ class Link:
         """Frames that a caller has read but not handled. The service thread handles them before it reads more."""
         self.catching_up = False
         """The service thread has taken frames from `inbox`, and may not have handled them yet."""
+        self.is_corrupt = False
+        """Whether the bytes received are no valid frame. `read` raises that after it has decoded the earlier frames."""
         self._connector = Connector(ConnectorRole.CLIENT, identity, os.urandom(16))
         self._decoder = FrameDecoder(HANDSHAKE_FRAME_BYTES_MAX)
         self._writing = _thread.allocate_lock()
@@ -210,16 +212,13 @@ class Link:
             self.broken = self.broken or f"{self.name} closed the connection"
             return []
         try:
-            return self._decoder.feed(data)
+            bodies = self._decoder.feed(data)
         except ProtocolError:
-            if not self.is_corrupt:
+            if self._decoder.broken is None:
                 raise
-            return []
-
-    @property
-    def is_corrupt(self) -> bool:
-        """Whether the bytes received are no valid frame. `read` raises that after it has decoded the earlier frames."""
-        return self._decoder.broken is not None
+            bodies = []
+        self.is_corrupt = self._decoder.broken is not None
+        return bodies
 
     # --- the service thread ---
 

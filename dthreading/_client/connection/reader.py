@@ -74,20 +74,16 @@ def read_own(
         False if nothing was read: another thread has the role, or this call has used up its time.
 
     """
-    role = link.role
-    if role.ours:
-        return False
+    role, session = link.role, call.session
     if role.is_mine():
         release_outer_role(link, wake)
-    if not call.sent:  # only the service thread can complete it, and it signals through the lock
+    if session is None or not call.sent:  # only the service thread can complete it, and it signals through the lock
         return False
     now = clock()
-    until = call.read_until
-    if not until:
-        until = call.read_until = now + READ_S
-    if 0 <= most_s < until - now:
-        until = now + most_s
-    left = until - now
+    call.read_until = call.read_until or now + READ_S
+    left = call.read_until - now
+    if 0 <= most_s < left:
+        left = most_s
     if left <= 0:
         return False
     # From here until `_leave` is done, an interrupt makes `give_up` drop the connection.
@@ -98,11 +94,9 @@ def read_own(
     try:
         role.reader = call
         role.acquisitions += 1
-        _read(link, call, clock, wake, until, left)
+        _read(link, call, clock, wake, now + left, left)
     finally:
         _leave(link, call)
-    session = call.session
-    assert session is not None
     if link.broken is not None or not call.completed or (session.lent() > 1 and session.in_flight()):
         wake()
     return True

@@ -87,8 +87,7 @@ class Holds(KeepableRecord):
 
     def of_anybody(self, thread: int) -> Hold | None:
         """What `thread` holds, else the latest hold of any thread: any of them may release a Lock."""
-        own = self.of(thread)
-        if own is not None:
+        if own := self._by_thread.get(thread) or self.of(thread):
             return own
         return max([hold for hold in list(self._by_thread.values()) if is_own(hold.session)], default=None)
 
