@@ -209,11 +209,10 @@ def test_same_name_for_two_kinds_raises_object_mismatch(group: Group, start: Pro
     said = program.hears()
     assert "Semaphore 'x'" in said
     assert "has value=3, not 5" in said, said
-    for theirs in ("Lock()", "Queue(0, False)"):
+    for theirs in ("Lock()", "Queue()"):
         said = program.hears()
         assert "'x'" in said
-        assert "Semaphore(3)" in said, said
-        assert theirs in said, said
+        assert f"is a Semaphore(), not a {theirs}" in said, said
     program.ends()
 
 
