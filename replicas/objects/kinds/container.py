@@ -12,7 +12,7 @@ This file has the operations. Its bases have the entries, the turns, and the cha
 
 from __future__ import annotations
 
-from itertools import islice
+from itertools import starmap
 from math import isnan
 from typing import Any, Final
 
@@ -261,10 +261,15 @@ class Container(ContainerBatches):
         if len(chosen) <= 2 * most:
             entries = map(self.entries.get, order.slice(chosen.start, chosen.stop))
             return sorted([stored for stored in entries if stored[VERSION] > after])[:most]
-        outside = {*order.slice(0, chosen.start), *order.slice(chosen.stop, order.size)}
-        first = self.by_version.count_below((after + 1,))
-        newer = self.by_version.slice(first, min(first + most + len(outside), order.size))
-        return list(islice((stored for stored in newer if stored[SERIAL] not in outside), most))
+        is_short = 2 * len(chosen) < order.size  # a set of the fewer serials: those inside, or those outside
+        spans = [(chosen.start, chosen.stop)] if is_short else [(0, chosen.start), (chosen.stop, order.size)]
+        serials = set[int]().union(*starmap(order.slice, spans))
+        first = self.by_version.count_below((max(after + 1, min(serials) if is_short else 0),))
+        newer: list[Any] = []
+        while len(newer) < most and first < order.size:
+            some = self.by_version.slice(first, first := min(first + most, order.size))
+            newer += [stored for stored in some if (stored[SERIAL] in serials) is is_short]
+        return newer[:most]
 
     def _received(self, session: int, data: bytes) -> bytes:
         """The argument itself, or the staged bytes that it refers to."""

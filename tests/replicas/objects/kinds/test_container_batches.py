@@ -144,7 +144,7 @@ def test_batch_near_the_limit_is_checked_before_anything_changes(monkeypatch: py
     assert outcome != "fits" or update.outcome() is None
 
 
-@pytest.mark.parametrize("where", [slice(None), slice(3, -3)])
+@pytest.mark.parametrize("where", [slice(None), slice(3, -3), slice(20, 33)])
 @pytest.mark.parametrize("changed", [0, 2, 30])
 def test_pages_of_a_long_slice_have_each_newer_entry_once(
     monkeypatch: pytest.MonkeyPatch, where: slice, changed: int
