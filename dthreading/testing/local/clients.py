@@ -192,7 +192,7 @@ class LocalClient(BaseClient):
         return GroupUnreachable(f"{what}: the local group was stopped")
 
     def _call_from_service(self, request: Request) -> Answer:
-        if not request.policy.silent or not self.session:
+        if not request.policy.silent:
             raise GroupUnreachable(
                 f"{request.operation} of {request.target}: it was asked by a finalizer that the collector ran in the"
                 " thread of the local group, where nothing can be waited for"

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import gc
 import threading
+import weakref
 from typing import Any
 
 import pytest
@@ -53,12 +54,23 @@ def test_call_from_finalizer_in_group_thread_never_blocks(
         assert not group.faults
 
 
+def test_put_from_finalizer_in_group_thread_arrives_before_any_session() -> None:
+    with local.group() as group:
+        items = dthreading.queue.SimpleQueue(name="items")
+        group.request(lambda: items.put("first"))
+        group.catch_up()
+        assert items.get_nowait() == "first"
+
+
 def test_finalizers_and_proxy_collection_are_safe_at_any_time() -> None:
+    alive: weakref.WeakSet[Cycle] = weakref.WeakSet()
+
     class Cycle:
         def __init__(self) -> None:
             self.itself = self
             self.event = dthreading.Event()
             self.event.set()
+            alive.add(self)
 
         def __del__(self) -> None:
             items.put("ended")
@@ -72,8 +84,8 @@ def test_finalizers_and_proxy_collection_are_safe_at_any_time() -> None:
                 items.put("made")
         finally:
             gc.set_threshold(*threshold)
-        group.catch_up()  # `collect` does nothing while the group's thread is collecting
-        gc.collect()
+        while alive:  # `collect` does nothing while another thread is collecting
+            gc.collect()
 
     with local.group() as group:
         items = dthreading.queue.SimpleQueue(name="items")
