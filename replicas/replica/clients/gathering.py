@@ -27,9 +27,12 @@ class Gathering:
         self.wanted = 0
         self.until_ms = 0
 
-    def answered(self, replies: list[tuple[int, ToClient]], unanswered: int) -> None:
-        """Wants three quarters of the calls that were under way, unless the replies are all for one connection."""
-        calls = len(replies) + unanswered
+    def answered(self, replies: list[tuple[int, ToClient]], applied: int, unanswered: int) -> None:
+        """Wants three quarters of the calls that were under way, unless the replies are all for one connection.
+
+        No more replies count than entries were `applied`: a caller that wakes many waiters may still be alone.
+        """
+        calls = min(len(replies), applied) + unanswered
         self.wanted = calls * 3 // 4 if calls >= CALLS_MIN and len(dict(replies)) > 1 else 0
 
     def flush(self) -> None:

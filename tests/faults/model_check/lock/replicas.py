@@ -93,7 +93,7 @@ class PaxosStub:
         self.ballot = FIRST
         self.proposals: list[bytes] = []
         self.entries: list[Entry] = []
-        self.wake_ms = 0
+        self.wake_ms = self.last_proposed = 0
         self.has_peers = True
 
     @property

@@ -67,6 +67,17 @@ def test_calls_of_one_connection_do_not_wait() -> None:
     assert group.unanswered() == 0
 
 
+def test_lone_caller_does_not_wait_after_waking_many_waiters() -> None:
+    group = Busy()
+    for operation in ("clear", *["wait"] * (CALLERS - 1)):
+        group.call(operation)
+    group.pass_ms(ROUND_MS, step_ms=1)
+    assert group.unanswered() == CALLERS - 1
+    for operation in ("set", "clear"):
+        group.call(operation)
+        assert group.unanswered() == 0
+
+
 def test_call_does_not_wait_after_a_slow_round() -> None:
     group = Busy(round_ms=ROUND_MS)
     group.call()
