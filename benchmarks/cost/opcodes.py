@@ -83,16 +83,18 @@ def print_counts() -> None:
     """Runs in a process of its own, whose clock is `manual_clock`."""
     found = {}
     with contextlib.ExitStack() as stack:
-        SteppedGroup(Path(sys.argv[1]), stack)
+        group = SteppedGroup(Path(sys.argv[1]), stack)
         gc.disable()  # finalizers would be charged to whoever runs at that moment
         each = operations()
         watch()
         for name, operation in each.items():
             for _ in range(WARM_UP):
                 charge("client", operation)
+            group.catch_up()
             before = {process: counts_so_far(process) for process in PROCESSES}
             for _ in range(REPEATS):
                 charge("client", operation)
+            group.catch_up()
             after = {process: counts_so_far(process).since(before[process]) for process in PROCESSES}
             found[name] = {process: [counts.steps, counts.calls] for process, counts in after.items()}
         print(json.dumps(found), flush=True)

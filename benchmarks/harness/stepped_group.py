@@ -118,6 +118,11 @@ class SteppedGroup:
             charge(None, self._run_replicas)
             self._run_service()
 
+    def catch_up(self) -> None:
+        """Let the followers apply what they have postponed."""
+        for replica in self._replicas:
+            charge(replica.account, replica.daemon.core._apply)  # noqa: SLF001
+
     def _run_service(self) -> None:
         while (would_wake := self._asleep.get())():
             self._resume.put(None)

@@ -57,9 +57,9 @@ class Backups:
                 self._send(connection, QueryAnswer(query.number, "nothing of the group's state has reached it yet"))
             case "backup.begin", ():
                 self.gone(connection)
-                self._wanted[connection] = core.machine.applied
+                self._wanted[connection] = core.paxos.chosen  # a follower may not have applied all of it yet
                 core.request_snapshot()
-                self._send(connection, QueryAnswer(query.number, core.machine.applied))
+                self._send(connection, QueryAnswer(query.number, core.paxos.chosen))
             case "backup.next", () if connection in self._wanted:
                 self._next(connection, query.number, core.paxos.configuration.cluster)
             case _:
