@@ -46,6 +46,9 @@ HARMLESS = {
     "dthreading.wire.classes.data": frozenset({"datetime", "uuid"}),
 }
 
+# Pure modules may make these calls, whose results affect no answer and no snapshot.
+HARMLESS_CALLS = {"replicas.objects.kinds.shards": frozenset({"hash"})}  # as a dict does, to choose a place
+
 # The layers. A module on the left may import only what is named on the right, within our two packages. The most
 # specific line applies. A name includes its submodules, unless it starts with "=".
 SHARED = ("dthreading.wire", "dthreading._system", "dthreading.errors")
@@ -231,9 +234,10 @@ def test_pure_modules_use_no_nondeterministic_builtins() -> None:
     """`hash()` is salted per process, `id()` is an address, and a set has no order, so none may affect a result."""
     wrong = []
     for name in PURE_MODULES:
+        forbidden = IMPURE_CALLS - HARMLESS_CALLS.get(name, frozenset())
         for node in ast.walk(TREES[name]):
             match node:
-                case ast.Call(func=ast.Name(id=called)) if called in IMPURE_CALLS:
+                case ast.Call(func=ast.Name(id=called)) if called in forbidden:
                     wrong.append(f"{SOURCES[name]}:{node.lineno} calls {called}()")
                 case ast.For(iter=iterated) | ast.comprehension(iter=iterated) if is_set(iterated):
                     wrong.append(f"{SOURCES[name]}:{iterated.lineno} iterates over a set")

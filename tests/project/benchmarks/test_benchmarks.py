@@ -20,7 +20,7 @@ from benchmarks.harness.core import Figure, Plot, Section
 from benchmarks.harness.cpu_placement import Placement
 from benchmarks.load import throughput
 from tests.cluster import ROOT
-from tests.system.released.revisions import FIRST
+from tests.system.released.revisions import PREVIOUS
 
 pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="the benchmarks are for Linux only")
 
@@ -64,8 +64,8 @@ def test_speed_benchmarks_produce_figures_tables_and_plots(tmp_path: Path) -> No
 @in_git
 def test_released_version_is_benchmarked_as_baseline() -> None:
     """The release supplies its own replicas, clients and commands, whatever has moved since."""
-    result = bench("--base", FIRST, "pair", "hand-offs-8")
-    if f"{FIRST}: fatal" in result.stderr:
+    result = bench("--base", PREVIOUS, "pair", "hand-offs-8")
+    if f"{PREVIOUS}: fatal" in result.stderr:
         pytest.skip(f"a shallow clone: {result.stderr.strip()}")
     assert result.returncode == 0, result.stdout + result.stderr
     assert "| pair | p50 us |" in result.stdout

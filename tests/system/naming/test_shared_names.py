@@ -229,6 +229,6 @@ def test_delete_wakes_waiters_and_frees_name(group: Group, start: Programs) -> N
         script="waiter",
     )
     group.until_waiting("stuck", 1)
-    start("say(threading.delete('stuck'), threading.delete('stuck'))", script="operator").ends(says=("True False",))
+    start("say(threading.delete('stuck'), threading.delete('stuck'))", script="deleter").ends(says=("True False",))
     assert "'stuck'" in waiter.hears()
     waiter.ends()

@@ -127,6 +127,7 @@ def test_messages_after_resume_with_wrong_nonce_are_ignored() -> None:
         thief.on_client_message(8, message, codec.encode(message))
     group.deliver_all()
     assert 8 in group.disconnected
+    group.pass_ms(1000)
     assert all(session in replica.machine.sessions for replica in group.replicas.values())
     group.send(leader, 7, wire.Call(session, 0, 1, 1, "locked", (), False))
     assert group.replies(7)[-1] == wire.Reply(0, 1, wire.Status.OK, False)

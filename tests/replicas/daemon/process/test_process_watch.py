@@ -55,7 +55,7 @@ def test_process_exit_is_reported_once(
 def test_pidfd_open_failure_reports_no_exit(monkeypatch: pytest.MonkeyPatch) -> None:
     """An old kernel or a sandbox may refuse the call."""
 
-    def refuses(process: int) -> int:
+    def refuses(process: int, flags: int = 0) -> int:
         raise PermissionError(process)
 
     monkeypatch.setattr(os, "pidfd_open", refuses, raising=False)
