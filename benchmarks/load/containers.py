@@ -87,7 +87,8 @@ def _large(section: Section, cluster: Cluster, entries: int) -> None:
         tenth_s = statistics.median(copy_s("tenth") for _ in range(3))
         writer.ask("clear", "tenth")
         note_wait("writing", "update", "large", entries)
-        section.add(f"CPU of a copy of {entries:,} entries, to a tenth", copy_s("large") / tenth_s, "x", 12)
+        large_s = statistics.median(copy_s("large") for _ in range(3))
+        section.add(f"CPU of a copy of {entries:,} entries, to a tenth", large_s / tenth_s, "x", 12)
         note_wait("overwriting", "update", "large", entries)
         note_wait("reading", "copy", "large")
         expiring = entries * int(os.environ.get("EXPIRING_PERCENT", "10")) // 100

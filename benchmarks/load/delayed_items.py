@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 
 from benchmarks.harness.core import Options, Section
@@ -64,12 +65,13 @@ def _measure(section: Section, options: Options, kind: str, count: int) -> None:
     with contextlib.ExitStack() as stack:
         clusters, workers = two_groups(stack, DelayingWorker, kind)
         plain, delaying = workers
+        os.sync()  # removing an earlier group's files holds up the disk
         late_s = plain.ask("lateness", options.pick(30, 5))
         section.add(f"{kind}: the latest item on an idle group", 1000 * late_s, "ms late", LATE_MS_MAX)
         began = time.monotonic()
         delaying.ask("fill_later", count, DAY_S)
         filling_s = time.monotonic() - began
-        compare_rates(section, f"{kind}: {{}}, beside the delayed items", clusters, workers, 4, options.pick(30, 2))
+        compare_rates(section, f"{kind}: {{}}, beside the delayed items", clusters, workers, 4, options.pick(100, 2))
         plain.ask("fill_later", count, 1.1 * filling_s)
         pause_ms = 1000 * plain.ask("pause", count)
         section.add(f"{kind}: the slowest call while all fall due", pause_ms, "ms", PAUSE_MS_MAX)

@@ -588,8 +588,8 @@ class Replicated:
         return None
 
     def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:  # noqa: ARG002 - for subclasses
-        """Whether an `acquire` would only join the queue, even after a foreseen release, so that the leader can delay
-        it. Changes no state.
+        """Whether an `acquire` or a `key_turn` would only join a wait queue, even after a foreseen release, so
+        that the leader can delay it. The arguments are unchecked. Changes no state.
         """
         return False
 

@@ -273,10 +273,14 @@ class ContainerEntries(Replicated):
         self._discard()
 
     def dump_rows(self) -> Iterable[Any]:
-        entries = map(self.entries.copy().get, self.order.slice(0, self.order.size))
+        entries = self._entry_rows(self.entries.copy(), self.order.slice(0, self.order.size))
         staged = [(_STAGED, *row) for row in self.staged.dump_rows()]
         expiry = ((_EXPIRY, *row) for row in (() if self.expiry is None else self.expiry.dump_rows()))
-        return chain(chain.from_iterable(map(_snapshot_rows, entries)), staged, expiry)
+        return chain(entries, staged, expiry)
+
+    def _entry_rows(self, entries: Shards, serials: Iterable[int]) -> Iterable[Any]:
+        yield from chain.from_iterable(map(_snapshot_rows, map(entries.get, serials)))
+        self.machine.discard(*entries.dicts.values())  # the container may have been cleared meanwhile
 
     def load_row(self, row: Any) -> None:
         which, *fields = row

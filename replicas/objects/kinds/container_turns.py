@@ -102,6 +102,9 @@ class ContainerTurns(ContainerEntries):
                 self._end_turn(identity)
         self.tick_us = now_us + TICK_MS * 1000 if self.turns else 0
 
+    def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:
+        return bool(arguments) and type(key := arguments[0]) is bytes and identity_of(key) in self.turns
+
     def session_ended(self, session: int) -> None:
         self.staged.drop(*self.staged.held_by(session))
         if session == self.rewriter:

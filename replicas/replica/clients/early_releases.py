@@ -6,7 +6,8 @@ later is ordered after it, reads included, so anybody who learns of the release 
 before the release is chosen, the client resends it to the next one.
 
 An acquire that would only join a wait queue is held back in the same way. It shares the sync of the release that it
-waits for, or of an earlier one, so a contended lock changes hands with one sync instead of two.
+waits for, or of an earlier one, so a contended lock changes hands with one sync instead of two. So does the turn
+for a container's key.
 """
 
 from __future__ import annotations

@@ -3,8 +3,12 @@
 
 from __future__ import annotations
 
+import pytest
+
+from dthreading.wire.kinds.containers import pack_strings
 from replicas.machine.garbage import FREED_AT_ONCE, Garbage
 from replicas.objects.kinds.shards import BY_SERIAL
+from tests.replicas.machine.harness import bench_of
 
 
 def test_each_call_frees_one_part() -> None:
@@ -22,3 +26,15 @@ def test_shards_are_dropped_one_by_one_and_stay_whole_for_a_snapshot() -> None:
     garbage.add(shard, shard)
     garbage.free_some()
     assert (len(shard), len(garbage._batches[0])) == (1 << BY_SERIAL, 1)
+
+
+def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.machine.garbage.FREED_AT_ONCE", 2)
+    bench = bench_of(5)
+    shared = bench.open().attach("List", "x")
+    shared.update(pack_strings([b"a", b"b", b"c"]), False)
+    snapshot = bench.machine.snapshot()
+    shared.cut(None, None)
+    while snapshot.step(1000):
+        pass
+    assert [len(shard) for batch in bench.machine.garbage._batches for shard in batch] == [3]

@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.messages import Call
 from replicas.machine.core import Machine
 from replicas.objects.kinds.container_turns import KEY_TURN_TICKS, TICK_MS
 from tests.replicas.machine.harness import Bench, bench_of
@@ -75,3 +76,19 @@ def test_large_clear_passes_turns_on_alike_after_a_snapshot(monkeypatch: pytest.
     restored = bench.object("x")
     restored._remove_all()
     assert list(restored.turns) == turns
+
+
+def test_leader_may_delay_only_a_request_for_a_turn_that_is_taken() -> None:
+    bench = bench_of(5)
+    bench.open().attach("Dict", "x").key_turn(b"key", 1)
+    (session,) = bench.machine.sessions.values()
+    (handle,) = session.handles
+
+    def would_park(operation: str, *arguments: object) -> bool:
+        return bench.machine.would_park(Call(session.id, 9, 1, handle, operation, arguments, False))
+
+    assert would_park("key_turn", b"key", 2)
+    assert not would_park("key_turn", b"other", 2)
+    assert not would_park("store", b"key", b"value", None)
+    assert not would_park("key_turn")
+    assert not would_park("key_turn", 1, 2)
