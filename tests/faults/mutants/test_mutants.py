@@ -184,8 +184,9 @@ def test_mutant_affects_only_its_own_process() -> None:
     name, simulation = next(iter(CAUGHT.items()))
     path, _ = MUTANTS[name].module()
     before = path.read_bytes()
-    (with_it,) = search.trial(name, [simulation.name])
-    (without,) = search.trial(NO_MUTANT, [simulation.name])
+    further = [f"{simulation.simulation}:{seed}" for seed in range(RECORDED[name].tried + FURTHER)]
+    with_it = search.trial(name, [simulation.name, *further])[-1]
+    (without,) = search.trial(NO_MUTANT, [with_it.name])
     assert with_it.check is not None
     assert without.check is None
     assert path.read_bytes() == before

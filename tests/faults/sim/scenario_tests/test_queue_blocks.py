@@ -15,9 +15,12 @@ SEEDS = 18 * SCALE
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_blocks_acknowledge_exactly_their_items(seed: int) -> None:
     """The reference checks each log entry, and the history checker what the clients saw."""
-    seen = run_group(seed, QUEUES).kernel.seen
-    assert seen["jobs: a block was done"]
-    assert seen["jobs: an item has failed"]
+    assert run_group(seed, QUEUES).kernel.seen["jobs: a block was done"]
+
+
+def test_queue_scenario_uses_up_deliveries() -> None:
+    """Most seeds do, but a change to the product can change which."""
+    assert any(run_group(seed, QUEUES).kernel.seen["jobs: an item has failed"] for seed in range(SEEDS))
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 6))])

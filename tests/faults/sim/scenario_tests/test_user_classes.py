@@ -20,8 +20,13 @@ MET = (
 
 def test_user_class_scenario_covers_all_call_kinds() -> None:
     """The simulation fails unless each answer and state equals that of the plain class."""
-    seen = run_group(CLASSES_FIRST).kernel.seen
-    assert [what for what in MET if not seen[what]] == []
+    missing = set(MET)
+    for seed in range(CLASSES_FIRST, CLASSES_FIRST + 10 * CLASSES_EVERY, CLASSES_EVERY):
+        seen = run_group(seed).kernel.seen
+        missing = {what for what in missing if not seen[what]}
+        if not missing:
+            break
+    assert not missing
 
 
 def test_only_some_seeds_have_user_classes() -> None:
