@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Running and stopping the child of `dthreading lock`. Signals and terminals are tested in test_lock.py."""
 
+import os
 import signal
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
+from dthreading._system import processes
+from dthreading.commands.supervisor import Supervisor
 from tests.cluster import ROOT
 
 # A supervisor forks and replaces signal handlers, so it gets a process of its own.
@@ -42,3 +46,15 @@ def test_watchdog_stops_command_if_supervisor_is_killed():
         process.stdout.readline()
         process.kill()
         assert process.stdout.read() == ""
+
+
+def test_shell_is_signalled_before_its_children(monkeypatch):
+    """It would otherwise see its child end, and run its next command without the lock."""
+    parents = {os.getpid(): 0, 10**8 + 1: 10**8 + 2, 10**8 + 2: 10**8 + 3, 10**8 + 3: os.getpid()}
+    sent = []
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "listdir", lambda _: list(map(str, parents)))
+        patch.setattr(os, "kill", lambda pid, number: sent.append((number, pid - 10**8)))
+        patch.setattr(processes, "find", lambda pid: SimpleNamespace(pid=pid, parent=parents[pid]))
+        Supervisor(0)._stop(10**8 + 3)
+    assert sent == [(number, pid) for number in (signal.SIGTERM, signal.SIGCONT, signal.SIGKILL) for pid in (3, 2, 1)]
