@@ -119,7 +119,7 @@ class Supervisor:
         if self._grace_s is None:
             return
         deadline = time.monotonic() + self._grace_s
-        tree = _process_tree({pid})
+        tree = _process_tree([pid])
         _send(tree, signal.SIGTERM)
         _send(tree, signal.SIGCONT)
         while (tree := _process_tree(tree)) and time.monotonic() < deadline:
@@ -127,25 +127,30 @@ class Supervisor:
         _send(tree, signal.SIGKILL)
 
 
-def _process_tree(pids: set[int]) -> set[int]:
-    """Those of them that still run, and their descendants where the system shows them in /proc."""
+def _process_tree(pids: list[int]) -> list[int]:
+    """Those of them that still run, and their descendants where the system shows them in /proc.
+
+    Parents come before their children: a shell whose child is signalled first would run its next command.
+    """
     if processes.find(os.getpid()) is None:
         return _send(pids, 0)
     listed = (processes.find(int(name)) for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
     parents = {process.pid: process.parent for process in listed if process is not None}
-    tree = pids & parents.keys()
-    while children := {pid for pid, parent in parents.items() if parent in tree} - tree:
-        tree |= children
+    tree = [pid for pid in pids if pid in parents]
+    found = set(tree)
+    while children := {pid for pid, parent in parents.items() if parent in found} - found:
+        found |= children
+        tree += children
     return tree
 
 
-def _send(pids: set[int], number: int) -> set[int]:
+def _send(pids: list[int], number: int) -> list[int]:
     """Sends the signal, and returns the processes that it reached."""
-    reached = set()
+    reached = []
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
-            reached.add(pid)
+            reached.append(pid)
     return reached
 
 
