@@ -229,6 +229,7 @@ class HostProcess(Process):
         replica.machine.digest = b""
         replica.machine._effects = None  # type: ignore[assignment]
         replica._snapshots._entries = replica._snapshots._bytes = 0
+        replica._gathering, replica._is_holding = Gathering(), False
 
     # --- what may happen
 
