@@ -3,6 +3,7 @@
 
 import copy
 import functools
+import heapq
 import operator
 import pickle
 import random
@@ -158,7 +159,7 @@ def count_down(job):
     [
         ({"ann"}, lambda users: users.discard("bob")), ({"ann"}, lambda users: users.discard("ann")),
         ({"done": True}, finish), ({"done": False}, lambda job: finish(job)), ([1], list.sort),  # noqa: PLW0108
-        ({"done": True}, functools.partial(finish)),
+        ({"done": True}, functools.partial(finish)), ([1], heapq.heapify), ([1], functools.partial(list.sort)),
     ],
 )  # fmt: skip
 def test_change_that_edits_in_place_and_returns_none_raises(value, function):

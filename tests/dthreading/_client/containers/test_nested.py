@@ -16,7 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dthreading import Dict, List, Value
-from dthreading._client.containers import steps, values
+from dthreading._client.calls import runtime
+from dthreading._client.containers import nested, steps, values
 from dthreading._client.process import pending_writes
 from dthreading.wire.classes.data import Data
 
@@ -403,6 +404,14 @@ def test_change_by_heapq_warns_unless_stored(recwarn):
     assert not recwarn
     with pytest.warns(RuntimeWarning, match="without its methods"):
         heapq.heappush(shared["heap"], 0)
+
+
+def test_change_by_heapq_warns_at_exit_if_the_list_is_still_held():
+    heap = Dict(heap=[2])["heap"]
+    heapq.heappush(heap, 1)
+    (hook,) = (hook for hook in runtime.exit_hooks if hook.__module__ == nested.__name__)
+    with pytest.warns(RuntimeWarning, match="without its methods"):
+        hook()
 
 
 def test_private_container_in_another_outlives_its_proxy(monkeypatch):

@@ -185,3 +185,24 @@ def test_objects_that_were_dropped_beyond_the_limit_are_written_and_freed(monkey
         len(shared)
         log.append(1)
     assert (len(pending_writes.held) < 5, written(shared, 0)) == (True, [1])
+
+
+@pytest.mark.parametrize(
+    ("content", "read"),
+    [
+        *(({0: {}}, read) for read in ["x.popitem()[1]", "x.setdefault(0)", "x.wait_for(0)"]),
+        *(([{}], read) for read in ["x[:1][0]", "x.wait_for(len)[0]"]),
+        *((content, read) for content in ({0: {}}, [{}]) for read in ["x[0]", "x.pop(0)", "x.copy()[0]"]),
+    ],
+)
+def test_object_beyond_the_limit_is_written_after_a_newer_value_was_read(monkeypatch, content, read):
+    monkeypatch.setattr(pending_writes, "OBJECTS_MAX", 0)
+    monkeypatch.setattr(pending_writes, "_still_held", 9)
+    shared = Dict(content) if isinstance(content, dict) else dthreading.List(content)
+    log = shared[0]["log"] = []
+    (row,) = shared._proxy_drive(steps.snapshot()).rows
+    by_another = shared._proxy_encode_value({"log": [], "n": 1})
+    shared._proxy_drive(steps.store_if(row.key, by_another, row.version))
+    assert (shared[0]["n"], len(shared)) == (1, 1)
+    log.append(1)
+    assert eval(read, {"x": shared}) == {"log": [1], "n": 1}

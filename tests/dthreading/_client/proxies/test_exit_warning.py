@@ -37,3 +37,11 @@ def test_no_query_without_unnamed_queue_or_with_configured_group(answer_queries,
     exit_warning.note_unnamed_queue()
     exit_warning._warn_of_lost_items()
     assert queries == []
+
+
+def test_warning_of_failed_items_suggests_a_name_for_their_queue(answer_queries, caplog):
+    answer_queries(exit_warning, ends=[("Queue", "shop.jobs.failed", 3)])
+    exit_warning.note_unnamed_queue()
+    exit_warning._warn_of_lost_items()
+    (warning,) = logged_by(exit_warning, caplog)
+    assert "Queue(name='shop.jobs')" in warning
