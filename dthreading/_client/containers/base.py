@@ -145,8 +145,10 @@ class Container(Proxy):
 
     def _proxy_rows(self, where: slice = WHOLE) -> Steps[list[Row]]:
         """The entries in a slice without a step, at one moment."""
-        if where == WHOLE:  # the values of a shorter slice are loaded, and so show those changes
+        if where == WHOLE:
             nested.write_inserted(self)
+        elif not nested.write_inserted(self, rows := (yield from steps.snapshot(where)).rows):
+            return rows
         return (yield from steps.snapshot(where)).rows
 
     def _proxy_clear(self) -> Steps[None]:
@@ -162,7 +164,7 @@ class Container(Proxy):
         try:
             sources.reads[key] = written
             row = yield from steps.fetch(place)
-            if row is not None and pending_writes.held and nested.write_inserted(self, row):
+            if row is not None and pending_writes.held and nested.write_inserted(self, [row]):
                 row = yield from steps.fetch(place)
             return MISSING if row is None else nested.load(self, row)
         finally:
@@ -172,6 +174,15 @@ class Container(Proxy):
         row = yield from steps.store(key, self._proxy_encode_value(value))
         assert row is not None
         nested.stored(self, row, value)
+
+    def _proxy_write_inserted(self, place: steps.Place) -> Steps[None]:
+        """Writes the changes of the objects that the program has put into that entry."""
+        if pending_writes.held and nested.has_values(self) and (found := (yield from steps.fetch(place))):
+            nested.write_inserted(self, [found])
+
+    def _proxy_pop_row(self, place: steps.Place) -> Steps[Row | None]:
+        yield from self._proxy_write_inserted(place)
+        return (yield from steps.pop(place))
 
     def _proxy_popped(self, row: Row) -> Any:
         """The value of an entry that was removed."""
@@ -199,8 +210,7 @@ class Container(Proxy):
                 )
             return self._proxy_encode_value(result)
 
-        if pending_writes.held and nested.has_values(self) and (found := (yield from steps.fetch(place))):
-            nested.write_inserted(self, found)
+        yield from self._proxy_write_inserted(place)
         row = yield from turns.modify(place, changed, self._proxy_target.name)
         if follow is not None:
             follow(row, result)
@@ -213,7 +223,8 @@ class Container(Proxy):
             loaded = [nested.load(self, row) for row in rows]
             return [value for value in loaded if predicate is None or holds(predicate, value)]
 
-        return steps.wait_for(key, judge, timeout)
+        yield from self._proxy_write_inserted(key)
+        return (yield from steps.wait_for(key, judge, timeout))
 
     def __repr__(self) -> str:
         size = self._proxy_peek("size")

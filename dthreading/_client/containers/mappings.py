@@ -56,11 +56,11 @@ class Keyed(Container):
         nested.release(self, [removed])
 
     def _proxy_pop(self, key: object, default: Any) -> Steps[Any]:
-        row = yield from steps.pop(self._proxy_key(key))
+        row = yield from self._proxy_pop_row(self._proxy_key(key))
         return _or_default(MISSING if row is None else self._proxy_popped(row), default, key)
 
     def _proxy_popitem(self) -> Steps[Any]:
-        row = yield from steps.pop(-1)
+        row = yield from self._proxy_pop_row(-1)
         if row is None:
             raise KeyError("popitem(): dictionary is empty")
         return self._proxy_decode_key(row.key), self._proxy_popped(row)
@@ -69,7 +69,8 @@ class Keyed(Container):
         def first(row: Row | None) -> bytes:
             return self._proxy_encode_value(default) if row is None else row.value
 
-        return nested.load(self, (yield from turns.modify(self._proxy_key(key), first)))
+        yield from self._proxy_write_inserted(place := self._proxy_key(key))
+        return nested.load(self, (yield from turns.modify(place, first)))
 
     def _proxy_update(self, pairs: dict[Any, Any]) -> Steps[None]:
         yield from steps.update(strings := self._proxy_encode_pairs(pairs))

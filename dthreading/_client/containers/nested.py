@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 
 from dthreading._client.calls import runtime
 from dthreading._client.containers import parts
-from dthreading._client.containers.nodes import Node
+from dthreading._client.containers.nodes import NestedList, Node
 from dthreading._client.containers.sources import HeldEntry, Source, SourceContainer, watch
 from dthreading._client.containers.steps import Row
 from dthreading._client.process import pending_writes
@@ -39,6 +39,10 @@ def _address(owner: SourceContainer) -> tuple[object, str, str]:
     if not owner._proxy_resolved:
         owner._proxy_resolve()
     return runtime.client()._service, owner._proxy_target.namespace, owner._proxy_target.name
+
+
+def _alive(references: Iterable[Callable[[], Any]]) -> list[Any]:
+    return [one for reference in references if (one := reference()) is not None]
 
 
 def _entries(owner: SourceContainer) -> _Entries | None:
@@ -74,15 +78,16 @@ def has_values(owner: SourceContainer) -> bool:
     return bool(_entries(owner))
 
 
-def write_inserted(owner: SourceContainer, row: Row | None = None) -> bool:
-    """Writes the changes of the objects that were put into that entry, or into any. Returns whether there were some."""
+def write_inserted(owner: SourceContainer, rows: Iterable[Row] | None = None) -> bool:
+    """Writes the changes of the objects that were put into these entries, or any. Returns whether there were some."""
     if not pending_writes.held or not (entries := _entries(owner)):
         return False
-    if row is None:
-        latest = [entry.latest() for reference in entries.valuerefs() if (entry := reference())]
-    elif (latest := [_latest(owner, row)])[0] in pending_writes.held:
-        pending_writes.note_use(latest[0])
-    return any([source.flush() for source in latest if source and source in pending_writes.held])  # noqa: C419
+    used = _alive(entries.valuerefs()) if rows is None else [entries.get(identity_of(row.key)) for row in rows]
+    held = [one for entry in used if entry for one in _alive(entry.with_loose.copy()) if one in pending_writes.held]
+    if rows is not None:
+        for source in held:
+            pending_writes.note_use(source)
+    return any([source.flush() for source in held])  # noqa: C419
 
 
 def load(owner: SourceContainer, row: Row) -> Any:
@@ -159,5 +164,15 @@ def follow_change(owner: SourceContainer, row: Row, value: object) -> Callable[[
     return follow
 
 
+def _check_held_lists() -> None:
+    """Warns of the unwritten changes of the lists that the program holds until it exits."""
+    for entries in _alive(_containers.valuerefs()):
+        for source in _alive(entry.latest for entry in _alive(entries.valuerefs())):
+            for node in _alive(source._nodes.copy().values()):
+                if isinstance(node, NestedList):
+                    node._node_check()
+
+
+runtime.exit_hooks.append(_check_held_lists)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_creating._at_fork_reinit)  # type: ignore[attr-defined]

@@ -130,14 +130,17 @@ class NestedList(Node, list[Any]):
     def _node_accept(self) -> None:
         self._node_accepted = list.copy(self)
 
-    def __del__(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
-        """`heapq` changes a list without calling its methods."""
+    def _node_check(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
+        """Warns once of a change that was not written: `heapq` changes a list without calling its methods."""
         source = self._node_source
         if not is_ending() and source and not source.is_released and not parts.has_content(self, self._node_accepted):
+            self._node_accept()
             copies.warn(
                 f"a list that was read from {source.title} was changed without its methods, as by heapq, and never"
                 " stored. Assign it back, or use change()"
             )
+
+    __del__ = _node_check
 
 
 @_overrides(

@@ -11,7 +11,7 @@ from dthreading.wire.classes.instance_parts import is_immutable
 __all__ = ["is_none_by_mistake"]
 
 _EDITING_METHODS: Final = frozenset({
-    "add", "append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert",
+    "add", "append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "heapify", "insert",
     "intersection_update", "remove", "reverse", "rotate", "sort", "symmetric_difference_update", "update",
 })  # fmt: skip
 _EDITING_INSTRUCTIONS: Final = frozenset({"DELETE_ATTR", "DELETE_SUBSCR", "STORE_ATTR", "STORE_SLICE", "STORE_SUBSCR"})
@@ -27,7 +27,8 @@ def is_none_by_mistake(function: Any, value: object, original: object) -> bool:
 
 def _only_edits(function: Any) -> bool:
     """Whether it edits something and never chooses between None and a value. An edit may make no difference."""
-    if (code := getattr(getattr(function, "func", function), "__code__", None)) is None:  # `func`: of a partial
+    function = getattr(function, "func", function)  # of a partial
+    if (code := getattr(function, "__code__", None)) is None:
         return getattr(function, "__name__", "") in _EDITING_METHODS  # such as `list.sort`
     instructions = list(dis.get_instructions(code))
     loads = [

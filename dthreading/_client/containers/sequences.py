@@ -159,7 +159,8 @@ class Indexed(Container):
             values = [nested.load(self, row) for row in rows]
             return [values] if holds(predicate, values) else []
 
-        return steps.wait_for(None, judge, timeout)
+        nested.write_inserted(self)
+        return (yield from steps.wait_for(None, judge, timeout))
 
 
 class SharedSequence(Indexed):
@@ -241,7 +242,7 @@ class ListBase(Indexed, Generic[T]):
         yield from self._proxy_rearranging(turns.rewrite(function), lambda before, _: function(before))
 
     def _proxy_pop(self, index: SupportsIndex) -> Steps[Any]:
-        row = yield from steps.pop(_index(index))
+        row = yield from self._proxy_pop_row(_index(index))
         if row is None:
             raise IndexError("pop from empty list" if _index(index) in {0, -1} else "pop index out of range")
         return self._proxy_popped(row)

@@ -72,12 +72,14 @@ class SourceContainer(Protocol):
 class HeldEntry:
     """An entry of which this process holds values. It has several sources if others have changed it between reads."""
 
-    __slots__ = ("__weakref__", "is_released", "latest", "siblings")
+    __slots__ = ("__weakref__", "is_released", "latest", "siblings", "with_loose")
 
     def __init__(self, siblings: object) -> None:
         self.siblings = siblings
         """Keeps the table that it is in alive."""
         self.latest: Callable[[], Source | None] = lambda: None
+        self.with_loose: dict[weakref.ref[Source], None] = {}
+        """Its sources that have had loose parts. The latest need not be among them."""
         self.is_released = False
         """Whether this process has removed or replaced it."""
 
@@ -190,6 +192,8 @@ class Source:
     def _set_loose(self, loose: Survey) -> None:
         self.loose, self._references = loose, {}
         self.loose_elements = sum(len(content) for _, content in loose.values())
+        if loose:
+            self.entry.with_loose[weakref.ref(self, self.entry.with_loose.pop)] = None
 
     def _drop_nodes(self, found: Survey, conflict: str) -> None:
         """Ends the nodes whose parts have left the value. They become local, unless there is a `conflict`."""
