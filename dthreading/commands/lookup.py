@@ -68,7 +68,7 @@ def find_one(
         why = f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs not look"
     else:
         hint = similar_name(settings, answer["asked"], name) or "; `dthreading locks` shows those that there are"
-        why = f"there is no object of the name {name!r}{hint}"
+        why = f"there is no object of the name {name!r} (an empty queue that nobody uses is forgotten){hint}"
     raise CommandRefused(why)
 
 

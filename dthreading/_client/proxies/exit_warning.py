@@ -14,6 +14,7 @@ from dthreading._client.discovery.admin_client import ask_server
 from dthreading._client.process.logger import logger
 from dthreading._client.settings import config
 from dthreading.errors import DThreadingError
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 
 __all__ = ["note_unnamed_queue"]
 
@@ -42,7 +43,7 @@ def _warn_of_lost_items() -> None:
         kind, name, _ = left[0]
         logger.warning(
             "items end with this process, the last one that used their queue: %s. Name it, as in %s(name=%r), and the"
-            " next run finds them", queues, kind, name,
+            " next run finds them", queues, kind, name.removesuffix(FAILED_SUFFIX),
         )  # fmt: skip
 
 
