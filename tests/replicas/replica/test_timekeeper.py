@@ -14,6 +14,7 @@ from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Caller, Replicated, Services, operation
 from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
 from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.paxos.messages import Accepted
 from replicas.replica.timekeeper import Timekeeper
 from tests.replicas.machine.harness import Bench, bench_of
 from tests.replicas.replica.harness import Group
@@ -117,6 +118,19 @@ def test_read_is_answered_after_the_alarms_that_were_due_when_it_came() -> None:
     group.replicas[group.at].tick(group.now_ms)
     group.send(group.at, 1, wire.Call(group.session, 0, 2, 1, "qsize", (), False))
     assert group.replies(1)[-1].value == 0
+
+
+def test_calls_that_arrive_during_a_part_do_not_add_a_part_each() -> None:
+    group = Delayed(100, items := 100 * WORK_AT_ONCE)
+    group.now_ms += 101
+    group.held.add(Accepted)
+    for call_slot in range(1, 9):
+        group.replicas[group.at].tick(group.now_ms)
+        group.send(group.at, 1, wire.Call(group.session, call_slot, 1, 1, "qsize", (), False))
+    group.held.clear()
+    group.deliver_all()
+    assert len(group.replies(1)) == 9
+    assert WORK_AT_ONCE <= items - group.replies(1)[-1].value <= 2 * WORK_AT_ONCE
 
 
 def test_followers_log_their_clocks_once_for_each_leader() -> None:
