@@ -46,6 +46,8 @@ class Time(NamedTuple):
     replica: int
     is_leaders: bool
     """If not, it only records that replica's clocks."""
+    is_brief: bool = False
+    """Whether it does only a fraction of `WORK_AT_ONCE`. Any number of such entries may be in flight."""
 
 
 class GroupClock:

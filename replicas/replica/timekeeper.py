@@ -34,8 +34,10 @@ class Timekeeper:
         """The entry from which that follows."""
         self._ballot = self._reported = (0, 0)
         self._proposed_us = 0
+        self._full_us = 0
+        """The time of the last proposal that was not brief."""
         self.is_stale = False
-        """Whether an alarm is due while an entry is in flight. A call that arrives now needs a newer one before it."""
+        """Whether an alarm is due while an entry is in flight. A call that arrives now needs a brief one before it."""
 
     @property
     def now_us(self) -> int:
@@ -64,7 +66,7 @@ class Timekeeper:
             self._offset_us = max(self._offset_us, clock.offsets[host.boot])
         elif host.host in clock.offsets:
             self._offset_us = max(self._offset_us, clock.offsets[host.host] + host.wall_us - host.steady_us)
-        self._ballot, self._proposed_us = machine.ballot_in_force, clock.now_us
+        self._ballot, self._proposed_us, self._full_us = machine.ballot_in_force, clock.now_us, 0
         self.record(clock)
 
     def stop_leading(self) -> None:
@@ -77,21 +79,24 @@ class Timekeeper:
             self.propose()
 
     def check(self, clock: GroupClock) -> None:
-        """Proposes the time if an alarm is due. One entry is in flight at a time, so that calls come in between."""
+        """Proposes the time if an alarm is due. One full entry is in flight at a time, so that calls come between."""
         due_us = clock.alarms.earliest
         self.is_stale = due_us is not None and due_us <= self.now_us
-        if self.is_stale and self._proposed_us <= clock.now_us:
+        if self.is_stale and self._full_us <= clock.now_us:
             self.propose()
 
-    def propose(self) -> None:
+    def propose(self, *, is_brief: bool = False) -> None:
         """Proposes the time."""
         host = self._read()
         self._proposed_us, self.is_stale = max(host.steady_us + self._offset_us, self._proposed_us + 1), False
-        self._propose(log_commands.codec.encode(Time(self._proposed_us, *host, *self._ballot, is_leaders=True)))
+        if not is_brief:
+            self._full_us = self._proposed_us
+        time = Time(self._proposed_us, *host, *self._ballot, is_leaders=True, is_brief=is_brief)
+        self._propose(log_commands.codec.encode(time))
 
     def pause_ms(self, clock: GroupClock) -> int | None:
-        """How long it is until `check` is due; None if no alarm is set, or an entry is in flight."""
+        """How long it is until `check` is due; None if no alarm is set, or a full entry is in flight."""
         due_us = clock.alarms.earliest
-        if due_us is None or self._proposed_us > clock.now_us:
+        if due_us is None or self._full_us > clock.now_us:
             return None
         return max(0, (due_us - self.now_us) // 1000) + 1
