@@ -26,6 +26,9 @@ __all__ = ["ContainerBatches", "check_key", "has_large_batch", "lengths_in"]
 AT_ONCE: Final = 8192
 """The most entries that one call changes by itself, in some thirty milliseconds."""
 
+ENTRY_WEIGHT: Final = 4
+"""An entry counts as so many of `WORK_AT_ONCE`: it is in several indexes."""
+
 _CHANGE: Final = 4
 """The row of a snapshot that has the change in progress."""
 
@@ -191,13 +194,13 @@ class ContainerBatches(ContainerTurns):
         return PARKED
 
     def on_time(self, most: int) -> int | None:
-        change = self.change
+        change, entries = self.change, most // ENTRY_WEIGHT
         if change is None:
-            self._expire(most)
+            self._expire(most, entries)
         elif change.new_keys is not None:
             self._check(change, most)
         else:
-            self._advance(change, most)
+            self._advance(change, entries)
             if change.done == change.count and not change.removals:
                 self.change = None
         self._tick()

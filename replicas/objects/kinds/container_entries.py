@@ -258,11 +258,11 @@ class ContainerEntries(Replicated):
         self.may_defer = True
         self.machine.clock.set_alarm(self.number, SOON)
 
-    def _expire(self, most: int) -> None:
+    def _expire(self, most_started: int, most_removed: int) -> None:
         if self.expiry is not None:
             now_us = self.machine.clock.now_us
-            self.expiry.start(now_us, most)
-            for serial in self.expiry.expired(now_us, most):
+            self.expiry.start(now_us, most_started)
+            for serial in self.expiry.expired(now_us, most_removed):
                 self._remove(serial)
             if self.expiry.alarm_us is None:
                 self.expiry = None

@@ -24,6 +24,7 @@ def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A part has four entries."""
     monkeypatch.setattr(container_batches, "AT_ONCE", 4)
     monkeypatch.setattr(core, "WORK_AT_ONCE", 4)
+    monkeypatch.setattr(container_batches, "ENTRY_WEIGHT", 1)
 
 
 def finish(bench: Bench) -> int:

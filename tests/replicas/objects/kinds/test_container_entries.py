@@ -12,6 +12,7 @@ from dthreading.wire.values import decode_item, encode_item
 from replicas.machine import core
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Time
+from replicas.objects.kinds.container_batches import ENTRY_WEIGHT
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.machine.random_log import check
 
@@ -57,7 +58,7 @@ def test_expired_entries_are_invisible_while_they_are_removed_in_parts(
     for key in range(10):
         shared.store_for(b"%d" % key, 10, encode_item(5), None)
     at(bench, 0)
-    monkeypatch.setattr(core, "WORK_AT_ONCE", 2)
+    monkeypatch.setattr(core, "WORK_AT_ONCE", 2 * ENTRY_WEIGHT)
     at(bench, 10)
     assert bench.object("x").order.size == 9
     assert (shared.size(), shared.entry(b"9", True), shared.touch(b"9", 10)) == (1, None, False)

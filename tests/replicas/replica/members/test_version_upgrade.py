@@ -112,7 +112,7 @@ def test_on_demand_upgrade_for_a_batch_that_must_be_applied_in_parts(
     if not is_initial:
         group.send(1, 1, wire.Call(session, 0, 1, 1, "update", (batch, False), False))
     group.send(1, 1, wire.Call(session, 1, 1, 1, "size", (), False))
-    group.pass_ms(100)
+    group.pass_ms(100, step_ms=1)  # each tick starts one part
     assert (versions(group), group.replies(1)[-1].value) == ({expected}, count)
 
 
