@@ -100,3 +100,9 @@ def test_only_some_seeds_have_network_clients() -> None:
 def test_same_seed_gives_same_trace() -> None:
     """Keys, nonces and dates are also derived from the seed."""
     assert run_group(GUARDED_FIRST).kernel.trace == run_group(GUARDED_FIRST).kernel.trace
+
+
+@pytest.mark.deep
+def test_revocation_during_a_change_of_secret_reaches_every_replica() -> None:
+    """The simulation ends only once the revoked grant is refused."""
+    assert all(guest.finished for guest in run_group(800211483).guests)
