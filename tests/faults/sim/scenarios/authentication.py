@@ -94,12 +94,15 @@ class GuardedSimulation(Simulation):
 
     def _write(self) -> None:
         """Copy the secret file to the replicas one by one."""
-        keys = Keys.of(*self._secrets)._replace(revoked=self._revoked)
         delay_us = 0
         for replica in self.hosts:
-            self.kernel.at(delay_us, self.access_rights.write, replica, keys)
+            self.kernel.at(delay_us, self._copy_to, replica)
             delay_us += self._rng.randint(0, 100_000)
         self._written_us = self.kernel.now_us + delay_us
+
+    def _copy_to(self, replica: int) -> None:
+        """Copy the file as it is now, so that a late copy cannot undo a newer change."""
+        self.access_rights.write(replica, Keys.of(*self._secrets)._replace(revoked=self._revoked))
 
     def _revoke(self) -> None:
         self._revoked = frozenset(guest.name for guest in self.guests if guest.what == "a grant that is revoked")
