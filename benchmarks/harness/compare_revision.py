@@ -44,6 +44,10 @@ def tasks(fleet: Fleet, each: int) -> Tasks:
     return [[("Producer", {"name": name})] for _ in range(each)] + [[consumer] for _ in range(each)]
 
 
+def batches(fleet: Fleet, size: int) -> Tasks:
+    return [[("Batches", {"name": fleet.name("batches"), "size": size})]]
+
+
 CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
     "pair": (pair, 1),
     "known-pair": (known_pair, 1),
@@ -54,10 +58,12 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
     "queue-4x4": (throughput.queue, 4),
     "tasks-1x1": (tasks, 1),
     "tasks-4x4": (tasks, 4),
+    "batches-100": (batches, 100),
+    "batches-1000": (batches, 1000),
     "writes-16": (lambda fleet, _: containers.counting(fleet, "write"), 16),
     "changes-16": (lambda fleet, _: containers.counting(fleet, "change"), 16),
 }
-"""By name, with the number of clients."""
+"""By name, with the number of clients or the size of a batch."""
 
 DURABLE, ONE = "Durable", "Durable, a group of one"
 GROUPS: Final = {"Memory": (3, True), DURABLE: (3, False), ONE: (1, False)}

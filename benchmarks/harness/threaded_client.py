@@ -183,6 +183,22 @@ class Consumer:
         return {"done": done}
 
 
+class Batches:
+    """Puts `size` items with one call, and gets them with another."""
+
+    def __init__(self, name: str, size: int, **_: Any) -> None:
+        self._queue = dthreading.queue.Queue(name=name)
+        self._items = [ITEM] * size
+
+    def run(self, warm_until: float, until: float) -> dict[str, Any]:
+        done = 0
+        while (at := now()) <= until:
+            self._queue.put_many(self._items)
+            taken = self._queue.get_many(len(self._items))
+            done += len(taken) if at >= warm_until else 0
+        return {"done": done}
+
+
 class Counting:
     """Writes one key of a Dict that all clients share: by assignment, `increment` or `change`."""
 
@@ -209,7 +225,7 @@ class Counting:
 
 
 ROLES: dict[str, Any] = {
-    each.__name__: each for each in (Pairs, Bystander, Shared, PingPong, Meeting, Producer, Consumer, Counting)
+    each.__name__: each for each in (Pairs, Bystander, Shared, PingPong, Meeting, Producer, Consumer, Batches, Counting)
 }
 
 
