@@ -17,7 +17,7 @@ from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos.messages import Accepted
 from replicas.replica.timekeeper import Timekeeper
 from tests.replicas.machine.harness import Bench, bench_of
-from tests.replicas.replica.harness import Group
+from tests.replicas.replica.harness import Group, other_than
 
 SECOND = 1_000_000
 HOUR = 3600 * SECOND
@@ -131,6 +131,22 @@ def test_calls_that_arrive_during_a_part_do_not_add_a_part_each() -> None:
     group.deliver_all()
     assert len(group.replies(1)) == 9
     assert WORK_AT_ONCE <= items - group.replies(1)[-1].value <= 2 * WORK_AT_ONCE
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_call_that_arrives_during_a_part_follows_the_current_time(is_forwarded: bool) -> None:
+    group = Delayed(100, WORK_AT_ONCE + 1)
+    replica = other_than(group.at) if is_forwarded else group.at
+    session = group.open(replica, 2)
+    group.attach(replica, 2, session, Delay.kind)
+    group.held.add(Accepted)
+    for pause_ms in (101, 1):
+        group.now_ms += pause_ms
+        group.replicas[group.at].tick(group.now_ms)
+    group.send(replica, 2, wire.Call(session, 0, 1, 1, "qsize", (), False))
+    group.held.clear()
+    group.deliver_all()
+    assert group.replies(2)[-1].value == 0
 
 
 def test_followers_log_their_clocks_once_for_each_leader() -> None:
