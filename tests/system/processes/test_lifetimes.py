@@ -54,6 +54,33 @@ def test_daemons_queue_keeps_the_items_of_one_worker_after_another(
     group.until(lambda: not group.rows())
 
 
+@pytest.mark.parametrize("forks", [1, 2])
+def test_daemon_that_closed_its_descriptors_keeps_private_objects(group: Group, start: Programs, forks: int) -> None:
+    daemon = start(f"""
+        def main():
+            empty, filled = threading.Dict(private=True), threading.Dict(private=True)
+            filled["key"] = len(empty)
+            reader, writer = os.pipe()
+            if child := os.fork():
+                os.close(writer)
+                os.read(reader, 1)
+                if {forks} == 2:
+                    os.waitpid(child, 0)
+                sys.exit()
+            if {forks} == 2 and os.fork():
+                os._exit(0)
+            os.closerange(writer + 1, 65536)
+            os.closerange(3, writer + 1)
+            told()
+            say(empty.copy(), filled.copy())
+        main()
+    """)
+    daemon.process.wait()
+    group.until(lambda: not sessions(group))
+    daemon.tell()
+    daemon.hears("{} {'key': 0}")
+
+
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_list_that_a_worker_makes_lasts_as_long_as_the_manager(group: Group, start: Programs, method: str) -> None:
     program = start(f"""
