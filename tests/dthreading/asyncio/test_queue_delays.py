@@ -73,6 +73,22 @@ def test_private_queue_outlasts_the_loop_that_put():
     assert asyncio.run(jobs.get()) == 1
 
 
+@pytest.mark.parametrize(("method", "expected"), [("qsize", 1), ("empty", False), ("get_nowait", 1)])
+def test_private_queue_counts_due_item_in_a_later_loop(advance_clocks, method, expected):
+    class Measured(asyncio.Queue):
+        def _put(self, item):
+            super()._put(item)
+            sizes.append(self.qsize())
+
+    async def look():
+        return getattr(jobs, method)()
+
+    jobs, sizes = Measured(private=True), []
+    asyncio.run(jobs.put(1, delay=HOUR))
+    advance_clocks(HOUR + 1)
+    assert (asyncio.run(look()), sizes) == (expected, [1])
+
+
 async def test_immediate_shutdown_discards_delayed_items(placement):
     jobs = asyncio.Queue(**placement)
     await jobs.put(1, delay=HOUR)
