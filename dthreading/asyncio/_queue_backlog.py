@@ -179,7 +179,13 @@ class AsyncBacklog(LocalBacklog):
     def watch(self) -> None:
         """Releases what is due, and gives the running loop the timer: the one that put the items may have ended."""
         if self.delayed and (self._timer is None or self._timer[0] is not asyncio._get_running_loop() or self.is_due()):
+            self._reschedule()  # first, since the `_put` of a subclass may get to `resume`
             self._on_time()
+
+    def resume(self) -> None:
+        """As `watch`, but only if no loop has the timer. So any thread may read the size of a queue in use."""
+        if (self._timer is None or self._timer[0].is_closed()) and asyncio._get_running_loop() is not None:
+            self.watch()
 
     def _reschedule(self, seconds: float = 0) -> None:
         former, self._timer = self._timer, None

@@ -231,12 +231,17 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     def qsize(self) -> int:
         """The number of items at this moment, without the delayed ones."""
-        backlog = self._local_backlog
-        return len(self._queue) if backlog is None else len(self._queue) + len(backlog.head) + len(backlog.postponed)
+        if (backlog := self._local_backlog) is None:
+            return len(self._queue)
+        backlog.resume()
+        return len(self._queue) + len(backlog.head) + len(backlog.postponed)
 
     def empty(self) -> bool:
         """Whether it has no items at this moment."""
-        return not self._queue and ((backlog := self._local_backlog) is None or not (backlog.head or backlog.postponed))
+        if (backlog := self._local_backlog) is None:
+            return not self._queue
+        backlog.resume()
+        return not (self._queue or backlog.head or backlog.postponed)
 
     def full(self) -> bool:
         """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
