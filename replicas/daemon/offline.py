@@ -182,7 +182,7 @@ def _restore(path: Path, new: Path, address: str, database: str) -> None:
 
 def _say_next_steps(new: Path, address: str) -> None:
     _say(f"  dthreading-server --listen {address} --data-dir {new}")
-    _say("Then let learners on empty data directories join it. Members of the old group are refused; its programs")
+    _say("Then let new replicas on empty data directories join it. Members of the old group are refused; its programs")
     _say("go on with the new one where they find it at an address that they know.")
 
 
