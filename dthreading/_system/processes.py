@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 from dthreading._system.nonces import RANDOM_BYTES, marked, nonce, pid_space_in, process_in
 
 __all__ = [
-    "PRESENT", "Process", "contained", "find", "forks_of", "fresh_nonce", "is_alive", "lock_file", "nonce_of",
-    "own_program", "pid_space", "program_of", "stack_of",
+    "PRESENT", "Process", "contained", "find", "forks_of", "fresh_nonce", "has_fork_without", "is_alive", "lock_file",
+    "nonce_of", "own_program", "pid_space", "program_of", "stack_of",
 ]  # fmt: skip
 
 PRESENT: Final = "present"
@@ -97,10 +97,30 @@ def own_program() -> str:
     return f"{pid_space().decode()} {program[-1]}" if program else ""
 
 
-def forks_of(stack: int) -> list[str]:
+def forks_of(stack: int) -> list[Process]:
     """The running processes whose stack has that address, which only a fork passes on."""
     processes = map(find, map(int, filter(str.isdecimal, os.listdir("/proc"))))
-    return [str(process) for process in processes if process is not None and process.stack == stack]
+    return [process for process in processes if process is not None and process.stack == stack]
+
+
+def has_fork_without(process: Process, descriptor: int) -> bool:
+    """Whether a fork that is younger than `process` lacks this descriptor of ours. It may be a sibling, since an orphan
+    does not show whose descendant it is.
+    """
+    ours = _file_at(os.getpid(), descriptor)
+    return any(
+        (fork.began, fork.pid) > (process.began, process.pid)
+        and _file_at(fork.pid, descriptor) != ours
+        and stack_of(fork.pid) == process.stack  # it has not exited meanwhile
+        for fork in (forks_of(process.stack) if process.stack else ())
+    )
+
+
+def _file_at(pid: int, descriptor: int) -> str:
+    try:
+        return os.readlink(f"/proc/{pid}/fd/{descriptor}")
+    except OSError:
+        return ""
 
 
 def pid_space() -> bytes:

@@ -3,7 +3,8 @@
 
 A forked child has its parent's private objects, and the group does not know the child until it makes a call. So a
 process that forks makes a pipe, whose write end all its descendants inherit. Whoever closes that end last, at its exit,
-tells the group that the objects are no longer needed.
+tells the group that the objects are no longer needed. A daemon closes the pipe with all other descriptors, so that
+process first looks for one in /proc.
 """
 
 import contextlib
@@ -12,7 +13,7 @@ import os
 from typing import Final
 
 from dthreading._system.os_calls import Pipe, boottime
-from dthreading._system.processes import own_program
+from dthreading._system.processes import Process, find, has_fork_without, own_program
 from dthreading._system.start_directory import BEGAN_S
 from dthreading.wire.notes import Note
 
@@ -25,6 +26,8 @@ _tokens: Final[dict[int, str]] = {}
 """This process's, by its pid: other fork hooks may make calls before ours has run."""
 _pipes: Final[dict[str, Pipe | None]] = {}
 """Those of this process and its ancestors, by token. None: there was no descriptor for one."""
+_makers: Final[dict[str, Process | None]] = {}
+"""The process that has made each pipe. None: the system does not show it."""
 _ended: Final[list[str]] = []
 _program: Final = functools.cache(own_program)
 
@@ -49,6 +52,7 @@ def before_fork() -> bool:
     """Notes that a child inherits private objects. Returns whether it is the first."""
     if token() in _pipes:
         return False
+    _makers[token()] = find(os.getpid())
     _pipes[token()] = None
     with contextlib.suppress(OSError):
         _pipes[token()] = Pipe()
@@ -58,10 +62,17 @@ def before_fork() -> bool:
 def before_exit() -> None:
     """Finds the processes of which this one is the last descendant, or whose children have all exited."""
     for process, pipe in list(_pipes.items()):
-        if pipe is not None and pipe.close_writing():
+        if pipe is not None and pipe.close_writing() and not _has_daemon(_makers[process], pipe):
             del _pipes[process]
             pipe.close()
             _ended.append(process)
+
+
+def _has_daemon(maker: Process | None, pipe: Pipe) -> bool:
+    try:
+        return maker is not None and has_fork_without(maker, pipe.fileno())
+    except OSError:  # /proc cannot be listed, so there may be one
+        return True
 
 
 def _after_fork_in_child() -> None:

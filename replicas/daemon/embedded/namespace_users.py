@@ -69,7 +69,7 @@ class NamespaceUsers:
             return now_s - self._unknown_since.setdefault(key, now_s) < self._grace_s
         if any(user in self._alive_s and is_alive(user) for user in users):
             return True
-        forks = forks_of(self._stacks[key]) if key in self._stacks else []
+        forks = list(map(str, forks_of(self._stacks[key]))) if key in self._stacks else []
         users.update(forks)
         self._alive_s.update(dict.fromkeys(forks, now_s))
         return bool(forks)

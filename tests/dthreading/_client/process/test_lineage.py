@@ -14,6 +14,7 @@ from dthreading._client.process import lineage
 def _no_forks_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lineage, "_pipes", {})
     monkeypatch.setattr(lineage, "_ended", [])
+    monkeypatch.setattr(lineage, "has_fork_without", lambda *_: False)  # other tests may have left forks running
 
 
 def test_process_is_outlived_until_the_last_write_end_is_closed() -> None:
