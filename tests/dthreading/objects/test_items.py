@@ -5,8 +5,10 @@ from dataclasses import dataclass
 
 import pytest
 
+from dthreading.errors import LimitExceeded
 from dthreading.objects.items import MARK, unwrapped, wrapped
 from dthreading.wire.classes.data import Data
+from dthreading.wire.limits import ITEM_BYTES_MAX
 
 DATA = Data({})
 
@@ -36,3 +38,11 @@ def test_unwrapped_finds_items_inside_result():
 def test_item_that_cannot_be_pickled_raises_type_error():
     with pytest.raises(TypeError, match="cannot be put"):
         wrapped(lambda: None, DATA)
+
+
+@pytest.mark.parametrize("make", [str, Picture])
+def test_item_that_no_answer_could_return_is_refused(make):
+    largest = make("x" * ITEM_BYTES_MAX)
+    assert unwrapped(wrapped(largest, DATA)) == largest
+    with pytest.raises(LimitExceeded, match="ITEM_BYTES_MAX"):
+        wrapped(make("x" * (ITEM_BYTES_MAX + 32 * 1024)), DATA)
