@@ -8,7 +8,9 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Final
 
+from dthreading.errors import LimitExceeded
 from dthreading.wire.classes.data import Data, NotPlain
+from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
 
 __all__ = ["MARK", "unwrapped", "wrapped"]
@@ -16,18 +18,28 @@ __all__ = ["MARK", "unwrapped", "wrapped"]
 MARK: Final = b"\0dthreading item\0"
 """The prefix of an encoded item. Stored data has it."""
 
+_OVERHEAD_BYTES: Final = 31 * 1024
+"""What encoding may add to the largest item. A method's answer has room for 32 KiB beyond `ITEM_BYTES_MAX`."""
+
 
 def wrapped(item: Any, data: Data) -> Any:
     """The item itself if `data` can send it, and else its encoding.
 
     Raises:
         TypeError: a queue would not take it either.
+        LimitExceeded: it is too large for a method to return it.
 
     """
     with contextlib.suppress(NotPlain):
-        if MARK not in data.dumps(item):
+        if MARK not in _checked(data.dumps(item)):
             return item
-    return MARK + encode_item(item)
+    return MARK + _checked(encode_item(item))
+
+
+def _checked(encoded: bytes) -> bytes:
+    if len(encoded) > ITEM_BYTES_MAX + _OVERHEAD_BYTES:
+        raise LimitExceeded(f"an item of {len(encoded)} bytes exceeds ITEM_BYTES_MAX = {ITEM_BYTES_MAX}")
+    return encoded
 
 
 def unwrapped(result: Any) -> Any:
