@@ -133,6 +133,6 @@ def _named_identity(key: Any) -> bytes:
         return b"f" + _identity((_name_of(kind), *[getattr(key, field) for field in fields]))
     raise TypeError(
         f"a value of type {kind.__qualname__!r} cannot be a key of a shared Dict or an element of a Set. Use a string,"
-        " a number, bytes, None, a member of an Enum, a class, a UUID, a date, a time, a duration, a path, an IP"
+        " a real number, bytes, None, a member of an Enum, a class, a UUID, a date, a time, a duration, a path, an IP"
         " address, or a tuple, frozenset or frozen dataclass of these"
     )

@@ -218,7 +218,7 @@ def is_configured() -> bool:
 
 
 def naming_mode() -> str:
-    """What making a private object does: "auto" nothing, "warn" or "strict".
+    """What the first use of a private object does: "auto" nothing, "warn" or "strict".
 
     Raises:
         ValueError: the setting is invalid.
