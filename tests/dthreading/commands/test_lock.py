@@ -173,6 +173,15 @@ def test_losing_lock_stops_command_and_its_children(how: str, start: Start, clus
     cluster.until(lambda: not processes.is_alive(child))
 
 
+def test_shell_that_sigterm_ends_leaves_no_child_running(start: Start, cluster: Cluster) -> None:
+    holder = start("terminated --kill-after inf", "sh -c 'echo $$; exec sleep 30'; echo next")
+    child = str(processes.find(int(hears(holder))))
+    holder.terminate()
+    cluster.until(lambda: not any(one["holders"] for one in cluster.leader().ask("locks", "terminated")))
+    assert not processes.is_alive(child)
+    assert ends(holder) == (128 + signal.SIGTERM, "")
+
+
 def test_outage_longer_than_lease_sends_sigterm_first(start: Start) -> None:
     with Cluster(1, memory=True) as own:
         script = "trap 'echo term; exit' TERM; echo has; while :; do sleep 0.05; done"
