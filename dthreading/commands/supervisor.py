@@ -39,6 +39,8 @@ class Supervisor:
         self._process: subprocess.Popen[bytes] | None = None
         self._early: list[int] | None = None
         """Signals that came while the command was being started; None before that."""
+        self._terminated: list[processes.Process | None] = []
+        """The command and its descendants when SIGTERM was forwarded. Once it has died, nothing relates them to it."""
         self.was_interrupted = False
         """Whether SIGINT has come."""
 
@@ -87,6 +89,8 @@ class Supervisor:
         if waiting.is_alive():
             self._stop(process.pid)
         waiting.join()
+        if process.returncode == -signal.SIGTERM:  # it has had no chance to stop its children
+            self._stop(*[one.pid for one in self._terminated if one is not None and processes.is_alive(str(one))])
         self._kill_watchdog()
         return process.returncode if process.returncode >= 0 else 128 - process.returncode
 
@@ -97,6 +101,8 @@ class Supervisor:
         elif self._process is None:
             self._early.append(number)
         elif number not in {signal.SIGINT, signal.SIGQUIT} or not _has_terminal():  # which has sent it to both of us
+            if number == signal.SIGTERM:
+                self._terminated += map(processes.find, _process_tree([self._process.pid]))
             self._process.send_signal(number)
 
     def _run_watchdog(self, watched: int) -> None:
@@ -114,12 +120,12 @@ class Supervisor:
                 os.kill(watchdog, signal.SIGKILL)
                 os.waitpid(watchdog, 0)
 
-    def _stop(self, pid: int) -> None:
-        """Stops the command and all its descendants: a killed shell leaves its children running."""
+    def _stop(self, *pids: int) -> None:
+        """Stops these processes and all their descendants: a killed shell leaves its children running."""
         if self._grace_s is None:
             return
         deadline = time.monotonic() + self._grace_s
-        tree = _process_tree([pid])
+        tree = _process_tree(list(pids))
         _send(tree, signal.SIGTERM)
         _send(tree, signal.SIGCONT)
         while (tree := _process_tree(tree)) and time.monotonic() < deadline:
