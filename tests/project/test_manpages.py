@@ -125,7 +125,7 @@ def reference() -> str:
     explained = {action.help for action in of_objects}
     parts = [
         "# The `dthreading` command\n",
-        "This page is generated from `dthreading --help`. The commands that ask a group take these options:\n",
+        "This page is generated from `dthreading --help`. Most commands that ask a group take these options:\n",
         listed(common),
         "Those that act on one object also take these:\n",
         listed(of_objects),

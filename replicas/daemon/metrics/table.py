@@ -58,7 +58,7 @@ METRICS: Final = (
     Metric("connections_max", _G, (), "the value of --connections-max"),
     Metric("sessions", _G, (), "open sessions in the group"),
     Metric("sessions_in_jeopardy", _G, (), "on the leader: sessions silent for half their lease"),
-    Metric("sessions_expired", _C, (), "sessions that ended because their lease expired"),
+    Metric("sessions_expired", _C, (), "sessions whose lease expired or whose process died"),
     Metric("forced", _C, (), "operators' commands that used --force"),
     Metric("deadlocks", _C, (), "deadlocks found"),
     Metric("refused", _C, ("limit",), "calls that were refused, by the limit that they reached"),
