@@ -3,8 +3,8 @@
 
 A forked child has its parent's private objects, and the group does not know the child until it makes a call. So a
 process that forks makes a pipe, whose write end all its descendants inherit. Whoever closes that end last, at its exit,
-tells the group that the objects are no longer needed. A daemon closes the pipe with all other descriptors, so that
-process first looks for one in /proc.
+tells the group that the objects are no longer needed. It first looks in /proc for a daemon, which may have closed the
+pipe with all its other descriptors.
 """
 
 import contextlib
