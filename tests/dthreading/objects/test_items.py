@@ -9,6 +9,7 @@ from dthreading.errors import LimitExceeded
 from dthreading.objects.items import MARK, unwrapped, wrapped
 from dthreading.wire.classes.data import Data
 from dthreading.wire.limits import ITEM_BYTES_MAX
+from replicas.classes.instance import ANSWER_BYTES_MAX
 
 DATA = Data({})
 
@@ -45,4 +46,4 @@ def test_item_that_no_answer_could_return_is_refused(make):
     largest = make("x" * ITEM_BYTES_MAX)
     assert unwrapped(wrapped(largest, DATA)) == largest
     with pytest.raises(LimitExceeded, match="ITEM_BYTES_MAX"):
-        wrapped(make("x" * (ITEM_BYTES_MAX + 32 * 1024)), DATA)
+        wrapped(make("x" * ANSWER_BYTES_MAX), DATA)
