@@ -14,5 +14,6 @@ harness/   core.py (options, groups, tables), procfs.py (process statistics), wo
            client), threaded_client.py and client_pool.py (multi-threaded clients of any revision),
            stepped_group.py and manual_clock.py (a group that does the same in each run), bytecode_counter.py,
            session_pool.py (thousands of sessions in one process), baselines.py (the machine's own latencies),
-           cpu_placement.py (CPU pinning), targets.py (performance targets), compare_revision.py, svg.py (plots)
+           cpu_placement.py (CPU pinning), targets.py (performance targets), compare_revision.py, svg.py (plots),
+           submitter.py (a process with an executor or another pool), manager_workloads.py (those of one_machine)
 """

@@ -21,6 +21,9 @@ MODULES = (
     "latency.lock_pair",
     "load.throughput",
     "load.queue_rates",
+    "load.one_machine",
+    "load.executor",
+    "cost.executor_footprint",
     "load.raw_commands",
     "cost.cpu_per_call",
     "load.scale",
@@ -110,8 +113,17 @@ def _parse() -> tuple[Options, argparse.Namespace]:
         help=f"compare this working tree with that revision; NAME is then any of {', '.join(compare_revision.CELLS)}",
     )
     parser.add_argument("--commands", type=int, metavar="N", help="for bounded_growth (200 000; quick: 40 000)")
-    parser.add_argument("--seconds", type=float, metavar="N", help="per measurement in lock_pair, throughput, --base")
+    parser.add_argument(
+        "--seconds", type=float, metavar="N", help="per measurement in lock_pair, throughput, one_machine, --base"
+    )
     parser.add_argument("--minutes", type=float, metavar="N", help="the duration of soak and cpu_contention")
+    parser.add_argument(
+        "--slow-disk",
+        type=float,
+        default=0,
+        metavar="MS",
+        help="also run one_machine with syncs that are so much slower",
+    )
     chosen = parser.parse_args()
     if not sys.platform.startswith("linux"):
         parser.error("these benchmarks read /proc and pin processes to CPUs, so they run on Linux only")
@@ -119,7 +131,14 @@ def _parse() -> tuple[Options, argparse.Namespace]:
     if unknown:
         parser.error(f"there is no benchmark {', '.join(sorted(unknown))}")
     commands = chosen.commands or (40_000 if chosen.quick else 200_000)
-    return Options(quick=chosen.quick, commands=commands, minutes=chosen.minutes, seconds=chosen.seconds), chosen
+    options = Options(
+        quick=chosen.quick,
+        commands=commands,
+        minutes=chosen.minutes,
+        seconds=chosen.seconds,
+        slow_disk_ms=chosen.slow_disk,
+    )
+    return options, chosen
 
 
 def machine() -> dict[str, Any]:

@@ -55,7 +55,7 @@ spec:
             matchLabels: {app: locks}
       containers:
         - name: replica
-          image: registry.example.org/dthreading:0.4.0
+          image: registry.example.org/dthreading:0.5.0
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -64,9 +64,9 @@ spec:
           command: [dthreading-server]
           args:
             - "--config=/etc/dthreading/server.toml"
-            - "--advertise=$(POD_IP):7450"
+            - "--advertise=[$(POD_IP)]:7450"
             - "--secret-file=/etc/dthreading/secret"
-            - "--metrics=0.0.0.0:9450"
+            - "--metrics=[::]:9450"
             - "--log-json"
           env:
             - name: POD_IP

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import sys
 from collections.abc import Iterator
 
 __all__ = ["reserved"]
@@ -15,8 +16,14 @@ def reserved() -> Iterator[str]:
     """Reserve a loopback address.
 
     Its port is bound but not listening, so connections are refused, no other test is given it, and a server with
-    SO_REUSEADDR can still bind it.
+    SO_REUSEADDR can still bind it. macOS would not refuse them.
     """
+    if sys.platform != "linux":
+        from dthreading.testing.groups.sites import PortableLoopback
+
+        with contextlib.closing(PortableLoopback("nobody")) as site:
+            yield site.address
+        return
     with socket.socket() as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind(("127.0.0.1", 0))

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from dthreading.testing.groups import Group
-from dthreading.testing.groups.replicas import READY_S, Replica, Site
+from dthreading.testing.groups.replicas import READY_S, Replica
+from dthreading.testing.groups.sites import Site
 from dthreading.wire.auth.keys import load_keys
 from dthreading.wire.messages import ConnectorRole
 from tests.raw_client import Raw
@@ -136,12 +137,12 @@ class Cluster(Group):
     def _running(self) -> str:
         return ",".join(node.address for node in self.nodes if node.alive)
 
-    def _replica(self, number: int, site: Site, joins: str) -> Node:
+    def _make_replica(self, number: int, site: Site, joins: str) -> Node:
         return Node(self, number, site, joins)
 
 
 class UnixCluster(Cluster):
     """A group on Unix sockets. These need no secret, so version 0.1.0, which proves it in another way, takes part."""
 
-    def _site(self, name: str) -> Site:
+    def _make_site(self, name: str) -> Site:
         return Site(name, f"unix:{self.directory / name}")

@@ -60,7 +60,7 @@ class Raw:
             connector = Connector(role, key, os.urandom(16))
             peer = self.socket.getpeername()
             self.say(connector.hello(Binding.to_address(peer) if isinstance(peer, tuple) else UNIX))
-            self.say(connector.challenged(self.expect((Challenge, BoundChallenge))))
+            self.say(connector.answer_challenge(self.expect((Challenge, BoundChallenge))))
             self.welcome = self.expect(Welcome)
         except BaseException:
             self.socket.close()

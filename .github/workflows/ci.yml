@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The targets that .ci/run makes one after another, as separate jobs, and the client's tests on macOS and Windows.
+# The targets that .ci/run makes one after another, as separate jobs, with real Windows in the place of Wine.
 name: CI
 
 on:
@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [check, docs]
+        target: [check, docs, test-portable]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
@@ -87,9 +87,8 @@ jobs:
             3.11
       - run: make compat
 
-  # Replicas need Linux, and the Makefile and the `test` extra need Unix.
-  client:
-    name: client (${{ matrix.system }})
+  laptops:
+    name: tests (${{ matrix.system }})
     runs-on: ${{ matrix.system }}
     timeout-minutes: 30
     strategy:
@@ -101,8 +100,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - run: python -m pip install --constraint constraints.txt --editable '.[server]' hypothesis pytest pytest-timeout
-      - run: python -m pytest -m "not deep" @.ci/client-tests.txt
-      # The fake replica of these tests waits with poll(), which Windows lacks.
+      - run: python -m pip install --constraint constraints.txt --editable '.[test]'
+      - run: python -m pytest -m "not deep" tests/system/laptops @.ci/client-tests.txt
       - if: ${{ !cancelled() && runner.os == 'macOS' }}
         run: python -m pytest -m "not deep" @.ci/client-tests-unix.txt

@@ -130,7 +130,7 @@ class Parts:
 
     def say(self, command: bytes) -> None:
         """Submit a command on the leader's own behalf."""
-        self._replicas[LEADER]._submit_own(command)  # noqa: SLF001
+        self._replicas[LEADER].submit_own(command)
         self._settle(self._take_all())
 
     def begin(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> PendingCall:

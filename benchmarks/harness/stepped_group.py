@@ -22,17 +22,17 @@ import dthreading
 from benchmarks.harness import manual_clock
 from benchmarks.harness.bytecode_counter import charge
 from dthreading._client.connection import long_waits, reader, service
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.page.page_service import PageService
 from replicas.daemon.process.loop import Loop
-from replicas.daemon.readiness import unready
+from replicas.daemon.readiness import why_unready
 from replicas.daemon.server import Daemon
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets import listener
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class SteppedReplica:
 
     def is_ready(self) -> bool:
         core = self.daemon.core
-        return not unready(core) and core.machine.limits.machine_version == MACHINE_VERSION
+        return not why_unready(core) and core.machine.limits.machine_version == MACHINE_VERSION
 
 
 class SteppedGroup:

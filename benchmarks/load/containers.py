@@ -96,7 +96,7 @@ def _large(section: Section, cluster: Cluster, entries: int) -> None:
             section.notes.append(f"The entries expire within {spread_s:.1f} s, since it took too long to touch them.")
         note_wait(f"the expiry of {expiring:,} of", "wait_until_removed", "large", entries - expiring)
         note_wait("clearing what is left of", "clear", "large")
-        note_wait("extending by, and thinning out,", "thin", entries)
+        note_wait("extending by, and removing half of,", "halve", entries)
 
 
 class Writer(Worker):
@@ -119,8 +119,8 @@ class _Commands(Client):
     def clear(self, name: str) -> None:
         self._dthreading.Dict(name=name).clear()
 
-    def thin(self, count: int) -> None:
-        shared: Any = self._dthreading.List(name="thinned")
+    def halve(self, count: int) -> None:
+        shared: Any = self._dthreading.List(name="halved")
         shared.extend(range(count))
         del shared[::2]
         shared.clear()

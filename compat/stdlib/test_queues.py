@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import gc
 import unittest
+from unittest import mock
 
 import pytest
 
@@ -55,3 +57,20 @@ class SharedPriorityQueueTest(PriorityQueueTest):
 @ledger("test_queue.SimpleQueueTest on shared queues")
 class SharedSimpleQueueTest(SimpleQueueTest):
     shared = True
+
+    def test_reentrancy(self):
+        """Garbage is collected inside `put`, and nowhere else.
+
+        The test assumes one thread. Finalizers in a background thread would race with it between `next` and `put`.
+        """
+        send = self.q._proxy_send
+
+        def collect_and_send(item):
+            if item % 1000 == 0:
+                gc.collect()
+            send(item)
+
+        gc.disable()
+        self.addCleanup(gc.enable)
+        with mock.patch.object(self.q, "_proxy_send", collect_and_send):
+            super().test_reentrancy()

@@ -29,18 +29,18 @@ class Family(Enum):
 
 
 class Kind(NamedTuple):
-    """One row."""
+    """A kind of object, and where its code is."""
 
     name: str
     """The kind's name on the wire, and that of its classes in the modules below."""
     family: Family
     module: str
-    """The module of the public class. Private objects have the class that names this one as `shared=`."""
+    """The module of the public class, relative to `dthreading`."""
     model: str
-    """The module in `testing.history.models` that has its model."""
+    """The module in `testing.history.models` that has its model. Empty if it has no model of its own."""
 
     def load(self) -> Any:
-        """Imports its public class."""
+        """Imports and returns the public class."""
         return getattr(import_module(f"dthreading.{self.module}"), self.name)
 
 
@@ -50,7 +50,7 @@ KINDS: Final = {
         Kind("Lock", Family.LOCK, "_client.primitives.locks", model="locks"),
         Kind("RLock", Family.LOCK, "_client.primitives.locks", model="locks"),
         Kind("ReadWriteLock", Family.LOCK, "_client.primitives.read_write_lock", model="read_write_lock"),
-        Kind("Condition", Family.CONDITION, "_client.primitives.conditions", model=""),  # a part of its lock's
+        Kind("Condition", Family.CONDITION, "_client.primitives.conditions", model=""),  # modelled with its lock
         Kind("Semaphore", Family.SEMAPHORE, "_client.primitives.signals", model="signals"),
         Kind("BoundedSemaphore", Family.SEMAPHORE, "_client.primitives.signals", model="signals"),
         Kind("Event", Family.OTHER, "_client.primitives.signals", model="signals"),
@@ -67,7 +67,7 @@ KINDS: Final = {
         Kind("Array", Family.CONTAINER, "_client.containers.variables", model="containers"),
     )
 }
-"""All but "Object", the kind of users' own classes (`dthreading.objects`)."""
+"""All kinds by name, except "Object", the kind of users' own classes (`dthreading.objects`)."""
 
 
 def kinds_of(*families: Family) -> frozenset[str]:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 __all__ = ["add_completion"]
 
@@ -26,24 +26,24 @@ class _Completion(argparse.Action):
         self,
         parser: argparse.ArgumentParser,
         namespace: argparse.Namespace,
-        values: str | Sequence[Any] | None,
+        values: str | Sequence[object] | None,
         option_string: str | None = None,
     ) -> None:
         del namespace, option_string
         try:
-            import shtab  # noqa: PLC0415 - an extra
+            import shtab  # noqa: PLC0415 - an optional dependency
         except ImportError:
             parser.error("--completion needs one more package: pip install shtab")
-        _name_files(parser, {"FILE": shtab.FILE, "DIR": shtab.DIRECTORY})
+        _complete_paths(parser, {"FILE": shtab.FILE, "DIR": shtab.DIRECTORY})
         sys.stdout.write(shtab.complete(parser, shell=str(values)))
         parser.exit()
 
 
-def _name_files(parser: argparse.ArgumentParser, places: dict[str, Any]) -> None:
+def _complete_paths(parser: argparse.ArgumentParser, completers: dict[str, object]) -> None:
     """Makes the shell offer files or folders for the options that take them."""
     for action in parser._actions:  # noqa: SLF001 - argparse has no other way to ask
-        if isinstance(action.choices, dict):
+        if isinstance(action.choices, dict):  # the parsers of the subcommands
             for command in action.choices.values():
-                _name_files(command, places)
-        elif action.metavar in places:
-            action.complete = places[str(action.metavar)]  # type: ignore[attr-defined]
+                _complete_paths(command, completers)
+        elif action.metavar in completers:
+            action.complete = completers[str(action.metavar)]  # type: ignore[attr-defined]  # shtab reads it

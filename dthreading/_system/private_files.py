@@ -30,35 +30,44 @@ def home_folder() -> str:
 
 
 def make_folders(path: str | os.PathLike[str]) -> list[str]:
-    """Makes that folder and its missing parents, and returns those that it made.
+    """Makes the folder and its missing parents, and returns the paths of the new folders, outermost first.
 
-    (`os.makedirs` would leave it to the umask who may write there.)
+    All get the mode 0o700, whereas `os.makedirs` would leave the mode of the parents to the umask.
     """
-    missing, folder = [], os.fspath(path)
-    while folder and not os.path.exists(folder):
+    missing = []
+    folder = os.fspath(path)
+    while folder != os.path.dirname(folder) and not os.path.exists(folder):  # on Windows, even a root may be missing
         missing.append(folder)
         folder = os.path.dirname(folder)
-    made = []
+    created = []
     for folder in reversed(missing):
-        with contextlib.suppress(FileExistsError):  # somebody else was faster
+        with contextlib.suppress(FileExistsError):  # another process has made it meanwhile
             os.mkdir(folder, 0o700)
-            made.append(folder)
-            if not IS_POSIX:
-                continue
-            descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-            try:
-                chown_to_folder_owner(descriptor, os.path.dirname(folder))
-            finally:
-                os.close(descriptor)
-    return made
+            created.append(folder)
+            _chown_new_folder(folder)
+    return created
+
+
+def _chown_new_folder(folder: str) -> None:
+    if not IS_POSIX:
+        return
+    # The parent's owner may have replaced the folder with a symbolic link, which root must not follow.
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        chown_to_folder_owner(descriptor, os.path.dirname(folder))
+    finally:
+        os.close(descriptor)
 
 
 def chown_to_folder_owner(descriptor: int, folder: str | os.PathLike[str]) -> None:
     """If root has just made this file in `folder`, gives it to the folder's owner."""
     if not IS_POSIX or os.geteuid() != 0:
         return
-    owner, made = os.stat(folder or os.curdir), os.fstat(descriptor)
-    # A second link could be a file of root's that somebody has planted to obtain it.
-    if owner.st_uid != made.st_uid == 0 and (made.st_nlink == 1 or stat.S_ISDIR(made.st_mode)):
-        with contextlib.suppress(OSError):  # a file system without owners
-            os.fchown(descriptor, owner.st_uid, owner.st_gid)
+    owner = os.stat(folder or os.curdir)
+    file = os.fstat(descriptor)
+    if file.st_uid != 0 or owner.st_uid == 0:
+        return
+    if file.st_nlink != 1 and not stat.S_ISDIR(file.st_mode):
+        return  # the folder's owner may have planted a hard link to one of root's files, in order to obtain it
+    with contextlib.suppress(OSError):  # a file system without owners
+        os.fchown(descriptor, owner.st_uid, owner.st_gid)

@@ -9,15 +9,16 @@ Quotes around a value are dropped: `docker run --env-file` and some other launch
 from __future__ import annotations
 
 import os
+import re
 from typing import Final
 
 __all__ = ["NOT_A_PATH", "address_of", "addresses_of", "expanded", "flag_of", "is_secret", "seconds_of", "unquoted"]
 
 NOT_A_PATH: Final = "is a secret itself: save it in a file that others cannot read, and give the path of that file"
-"""The error for a value that `is_secret`. It follows the setting's name, and never the value."""
+"""The message for a value that `is_secret`. Callers prefix the setting's name, and must not show the value."""
 
 SECRET_DIGITS_MIN: Final = 60
-"""A secret has 64 hexadecimal digits, and `xxd -p` breaks its lines after 60."""
+"""So many hexadecimal digits in a row are taken for a secret. It has 64, but `xxd -p` breaks its lines after 60."""
 
 _TRUE: Final = frozenset({"1", "true", "yes", "on"})
 _FALSE: Final = frozenset({"0", "false", "no", "off"})
@@ -34,15 +35,16 @@ def unquoted(text: str) -> str:
     """The text without the white space and the pair of quotes around it."""
     text = text.strip()
     quote = text[:1]
-    is_quoted = quote in {'"', "'"} and text.endswith(quote) and text.count(quote) == 2
-    return text[1:-1].strip() if is_quoted else text
+    if quote in {'"', "'"} and text.endswith(quote) and text.count(quote) == 2:
+        return text[1:-1].strip()
+    return text
 
 
 def flag_of(text: str) -> bool:
     """The value of 1, true, yes or on, and of 0, false, no or off, in any letter case.
 
     Raises:
-        ValueError: it is none of them.
+        ValueError: the text is none of these words.
 
     """
     word = unquoted(text).lower()
@@ -55,53 +57,71 @@ def seconds_of(text: str) -> float:
     """The seconds in `10`, `10s`, `500ms`, `2 min` or `1h`.
 
     Raises:
-        ValueError: it is no such duration.
+        ValueError: the text is not a duration.
 
     """
     word = unquoted(text).lower()
     number = word.rstrip("abcdefghijklmnopqrstuvwxyz")
-    factor = _SECONDS_PER_UNIT.get(word[len(number) :])
-    return float(word) if factor is None else float(number) * factor
+    unit = word.removeprefix(number)
+    if unit in _SECONDS_PER_UNIT:
+        return float(number) * _SECONDS_PER_UNIT[unit]
+    return float(word)
 
 
 def expanded(path: str) -> str:
     """The path, with the home folder in place of a leading `~` or `~user`.
 
     Raises:
-        ValueError: there is no such home folder; the message begins with a verb.
+        ValueError: there is no such home folder; the caller puts the setting's name before the message.
 
     """
     if path.lstrip().startswith(('"', "'")):
         path = unquoted(path)
-    found = os.path.expanduser(path)
-    if found.startswith("~") and not os.path.lexists(found):
-        raise ValueError(f"begins with {found.partition('/')[0]}, which is no known home folder: write the full path")
-    return found
+    path = os.path.expanduser(path)
+    if path.startswith("~") and not os.path.lexists(path):
+        home, _, _ = path.partition("/")
+        raise ValueError(f"begins with {home}, which is no known home folder: write the full path")
+    return path
 
 
 def is_secret(path: str) -> bool:
-    """Whether a secret, a grant or a private key was pasted in place of this path. Folders and existing files may be
-    named after a digest.
+    """Whether a secret, a grant or a private key was pasted in place of a path.
+
+    A real path may contain a digest, which looks like a secret. So the answer is False if the file exists, and
+    hexadecimal digits count only in the last part of the path.
     """
     if len(path) < SECRET_DIGITS_MIN or os.path.lexists(os.path.expanduser(path)):
         return False
-    name = path.replace("\\", "/").rpartition("/")[2]
-    words = "".join(character if character.isalnum() or character in "._-" else " " for character in name).split()
-    has_key = any(len(word) >= SECRET_DIGITS_MIN and not word.lower().strip("0123456789abcdef") for word in words)
-    return has_key or "PRIVATE KEY-----" in path
+    if "PRIVATE KEY-----" in path:
+        return True
+    _, _, name = path.replace("\\", "/").rpartition("/")
+    return any(_is_hex_secret(word) for word in re.findall(r"[\w.-]+", name))
+
+
+def _is_hex_secret(word: str) -> bool:
+    return len(word) >= SECRET_DIGITS_MIN and set(word.lower()).issubset("0123456789abcdef")
 
 
 def address_of(text: str) -> str:
-    """An address without `tcp://`, and with `unix:/path` for `unix:///path` or `unix:~/path`. It is not checked."""
+    """Normalizes an address without checking it.
+
+    `tcp://host:port` becomes `host:port`, `unix:///path` becomes `unix:/path`, and the `~` in `unix:~/path` is
+    expanded.
+    """
     address = unquoted(text)
-    scheme, colon, rest = address.partition(":")
+    scheme, _, rest = address.partition(":")
     if scheme.lower() == "tcp" and rest.startswith("//"):
-        return rest[2:].removesuffix("/")
-    if scheme.lower() == "unix" and colon and rest.startswith(("/", "~")):
-        return f"unix:{os.path.expanduser(rest[2:] if rest.startswith(('///', '//~')) else rest)}"
+        return rest.removeprefix("//").removesuffix("/")
+    if scheme.lower() == "unix" and rest.startswith(("/", "~")):
+        if rest.startswith(("///", "//~")):
+            rest = rest.removeprefix("//")
+        return f"unix:{os.path.expanduser(rest)}"
     return address
 
 
 def addresses_of(text: str) -> list[str]:
-    """Each `address_of` in a list with commas, which may end with one. Other empty items are kept, as mistakes."""
+    """Splits a comma-separated list, and normalizes each address.
+
+    A trailing comma is allowed. Other empty items are kept, so that the caller reports them.
+    """
     return [address_of(item) for item in unquoted(text).removesuffix(",").split(",")]

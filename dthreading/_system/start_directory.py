@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The working directory, the script and the time when dthreading was imported. All may change before the process makes
-its first lock.
+"""Records the working directory, the script and the time at the moment when dthreading is imported.
+
+They are needed when the process makes its first object, by which time it may have changed its directory or `sys.argv`.
 """
 
 # ruff: noqa: PTH109, PTH110, PTH118 - pathlib takes longer than all that is imported here
@@ -13,13 +14,18 @@ from dthreading._system.os_calls import boottime
 __all__ = ["BEGAN_S", "SCRIPT", "STARTED_IN", "located"]
 
 BEGAN_S = boottime()
-"""Inherited by a fork. The kernel's start time would be that of a shell which ran other programs before its `exec`."""
+"""When the program began, by `boottime`. A forked child inherits the value.
+
+The kernel's start time of the process could be too early: a shell may run other programs before it calls `exec`.
+"""
 
 
 def _started_in() -> str:
-    parents = getattr(sys.modules.get("multiprocessing.process"), "ORIGINAL_DIR", None)
+    """The working directory, or the one that `multiprocessing` has recorded, which a child gets from its parent."""
+    if original := getattr(sys.modules.get("multiprocessing.process"), "ORIGINAL_DIR", None):
+        return str(original)
     try:
-        return parents or os.getcwd()
+        return os.getcwd()
     except OSError:  # it was removed
         return "/"
 
@@ -32,6 +38,10 @@ SCRIPT = next(iter(getattr(sys, "argv", ())), "")
 
 
 def located(path: str) -> str:
-    """A path of a setting. A relative one that is missing in the working directory is looked for in `STARTED_IN`."""
-    former = os.path.join(STARTED_IN, path)
-    return former if path and not os.path.exists(path) and os.path.exists(former) else path
+    """Resolves a setting's relative path against `STARTED_IN` if the file exists only there. Else returns `path`."""
+    if not path or os.path.exists(path):
+        return path
+    at_start = os.path.join(STARTED_IN, path)
+    if os.path.exists(at_start):
+        return at_start
+    return path

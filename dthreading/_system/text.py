@@ -17,39 +17,55 @@ SNIFFED_BYTES: Final = 64
 
 
 def text_of(data: bytes, errors: str = "strict") -> str:
-    """The text, without a byte-order mark; `errors` as for `bytes.decode`.
+    """Decodes a file's UTF-8 data, and drops a byte-order mark. `errors` is as for `bytes.decode`.
 
     Raises:
-        ValueError: it is not UTF-8; the message begins with a verb and says what to do.
+        ValueError: the data is not UTF-8. The caller puts the file's name before the message.
 
     """
-    even, odd = data[:SNIFFED_BYTES:2], data[1:SNIFFED_BYTES:2]
-    if data.startswith(UTF16_MARKS) or (len(odd) > 1 and any(even) is not any(odd)):
+    if _is_utf16(data):
         raise ValueError("is saved in UTF-16: save it as UTF-8")
     data = data.removeprefix(codecs.BOM_UTF8)
     try:
-        return data.decode(errors=errors)  # not as "utf-8-sig", which is a module that may not be loaded yet
+        return data.decode(errors=errors)  # the codec "utf-8-sig" would need an import
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"is not saved in UTF-8 (line {line}): save it as that") from None
 
 
+def _is_utf16(data: bytes) -> bool:
+    if data.startswith(UTF16_MARKS):
+        return True
+    even = data[0:SNIFFED_BYTES:2]
+    odd = data[1:SNIFFED_BYTES:2]
+    return len(odd) > 1 and any(even) != any(odd)  # exactly one of the two is all zeros
+
+
 def rows_of(path: str) -> list[list[str]]:
-    """The words of each line of a file of the system's, without comments; none where it cannot be read."""
+    """The words of each line of a file such as /etc/hosts, without comments. Empty if the file cannot be read."""
     try:
         with open(path, "rb") as file:
             lines = file.read().decode(errors="replace").splitlines()
     except OSError:
         return []
-    return [words for line in lines if (words := line.partition("#")[0].split())]
+    rows = []
+    for line in lines:
+        content, _, _ = line.partition("#")
+        if words := content.split():
+            rows.append(words)
+    return rows
 
 
 def absolute(path: str) -> str:
-    """An absolute, normalized path. Unlike `os.path.abspath` it keeps "..", which may follow a symbolic link."""
-    if os.altsep:  # Windows, which has drives, and follows no link before ".."
+    """An absolute, normalized path.
+
+    Unlike `os.path.abspath` it keeps "..", since `link/..` need not be the folder that contains a symbolic link.
+    """
+    if os.altsep:  # Windows itself removes ".." before it follows links
         return os.path.abspath(path)
     parts = [part for part in path.split(os.sep) if part not in {"", os.curdir}]
-    return os.path.join(os.sep if os.path.isabs(path) else os.getcwd(), *parts)
+    base = os.sep if os.path.isabs(path) else os.getcwd()
+    return os.path.join(base, *parts)
 
 
 def suggested_unix_address(address: str) -> str:
@@ -61,8 +77,8 @@ def suggested_unix_address(address: str) -> str:
 
 def family_of(host: str) -> int | None:
     """The address family of a numeric host; None for a name."""
-    # The `%eth0` of an IPv6 address says by which way it is reached.
-    for family, address in ((socket.AF_INET, host), (socket.AF_INET6, host.partition("%")[0])):
+    unscoped, _, _ = host.partition("%")  # an IPv6 address may end with its interface, as in `fe80::1%eth0`
+    for family, address in ((socket.AF_INET, host), (socket.AF_INET6, unscoped)):
         try:
             socket.inet_pton(family, address)
         except (OSError, ValueError):

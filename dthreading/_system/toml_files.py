@@ -19,73 +19,87 @@ from dthreading._system.text import absolute, text_of
 __all__ = ["folder_of", "read_settings", "warn_once"]
 
 FILE_BYTES_MAX: Final = 1024 * 1024
-"""Larger than any such file, so that a log or a device named by mistake fails at once."""
+"""More than any file of settings needs. A log or a device that is named by mistake is refused at once."""
 
 _warned: Final[set[str]] = set()
 
 
-def read_settings(path: str, known: Collection[str]) -> dict[str, Any]:
+def read_settings(path: str, keys: Collection[str]) -> dict[str, Any]:
     """The file's values by their keys, in lower case and with hyphens, however the file spells them.
 
     Raises:
-        ValueError: it cannot be read, or has a key that is not in `known`. The message names the file.
+        ValueError: it cannot be read, or has a key that is not in `keys`. The message names the file.
 
     """
-    with loading():
-        import tomllib  # noqa: PLC0415 - takes milliseconds, and most programs have no such file
-
-    try:
-        with open(path, "rb") as file:
-            data = file.read(FILE_BYTES_MAX + 1)
-            why = _why_writable(path, os.fstat(file.fileno()))
-    except OSError as error:
-        raise ValueError(f"cannot read the configuration {path}: {error.strerror}") from None
-    if why:
-        warn_once(f"other users may change the settings in {path}: {why}")
-    if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"{path} is too large for a file of settings")
-    try:
-        table = tomllib.loads(text_of(data))
-    except tomllib.TOMLDecodeError as error:
-        raise ValueError(f'{path} is not a TOML file: {error}; its lines look like key = "value"') from None
-    except ValueError as error:
-        raise ValueError(f"{path} {error}") from None
     values = {}
-    for written, value in table.items():
-        key = written.lower().replace("_", "-")
-        if key not in known:
-            what = f"a table [{written}], and takes none" if isinstance(value, dict) else f"an unknown key {written!r}"
-            raise ValueError(f"{path} has {what}; known are {', '.join(sorted(known))}")
+    for spelling, value in _load(path).items():
+        key = spelling.lower().replace("_", "-")
+        if key not in keys:
+            if isinstance(value, dict):
+                mistake = f"a table [{spelling}], and takes none"
+            else:
+                mistake = f"an unknown key {spelling!r}"
+            raise ValueError(f"{path} has {mistake}; known are {', '.join(sorted(keys))}")
         if key in values:
             raise ValueError(f"{path} has the key {key!r} twice, in different spellings")
         values[key] = value
     return values
 
 
-def _why_writable(path: str, file: os.stat_result) -> str:
-    """Why users other than this one and root may change or replace the file; "" if they may not."""
-    if not IS_POSIX or not stat.S_ISREG(file.st_mode) or os.statvfs(path).f_flag & os.ST_RDONLY:
+def _load(path: str) -> dict[str, object]:
+    """Parses the file, and warns if other users may change it."""
+    with loading():
+        import tomllib  # noqa: PLC0415 - takes milliseconds, and most programs have no such file
+
+    try:
+        with open(path, "rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+            hint = _permission_hint(path, os.fstat(file.fileno()))
+    except OSError as error:
+        raise ValueError(f"cannot read the configuration {path}: {error.strerror}") from None
+    if hint:
+        warn_once(f"other users may change the settings in {path}: {hint}")
+    if len(data) > FILE_BYTES_MAX:
+        raise ValueError(f"{path} is too large for a file of settings")
+    try:
+        return tomllib.loads(text_of(data))
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(f'{path} is not a TOML file: {error}; its lines look like key = "value"') from None
+    except ValueError as error:  # from `text_of`
+        raise ValueError(f"{path} {error}") from None
+
+
+def _permission_hint(path: str, file: os.stat_result) -> str:
+    """If users other than this one and root may change or replace the file, the cause or its remedy; else ""."""
+    if not IS_POSIX or not stat.S_ISREG(file.st_mode):
         return ""
-    if _is_shared(file):
+    if os.statvfs(path).f_flag & os.ST_RDONLY:  # modes do not matter on a read-only file system
+        return ""
+    if _others_may_write(file):
         return "run chmod go-w on it"
     folder = os.stat(folder_of(path))
-    if _is_shared(folder) and not folder.st_mode & stat.S_ISVTX:
+    is_sticky = folder.st_mode & stat.S_ISVTX  # as in /tmp, where users cannot replace each other's files
+    if _others_may_write(folder) and not is_sticky:
         return "run chmod go-w on its folder"
-    return "" if os.geteuid() == 0 or file.st_uid in {0, os.geteuid()} else f"it belongs to the user {file.st_uid}"
+    if os.geteuid() != 0 and file.st_uid not in {0, os.geteuid()}:
+        return f"it belongs to the user {file.st_uid}"
+    return ""
 
 
-def _is_shared(status: os.stat_result) -> bool:
-    """Many systems give each user a group of their own, with the same number, and a umask that lets it write."""
-    return bool(status.st_mode & (stat.S_IWOTH if status.st_gid == status.st_uid else stat.S_IWOTH | stat.S_IWGRP))
+def _others_may_write(status: os.stat_result) -> bool:
+    if status.st_mode & stat.S_IWOTH:
+        return True
+    # Many systems give each user a group of their own, with the same number, and a umask that lets it write.
+    return bool(status.st_mode & stat.S_IWGRP) and status.st_gid != status.st_uid
 
 
 def warn_once(text: str) -> None:
-    """Logs a warning about a file of settings, which a process reads many times."""
+    """Logs a warning unless it was logged before, since a process reads its settings many times."""
     if text in _warned:
         return
     _warned.add(text)  # first, since a log handler may use a lock, and so read the settings
     with loading():
-        import logging  # noqa: PLC0415 - as `tomllib`
+        import logging  # noqa: PLC0415 - needed only for a warning
 
     logging.getLogger("dthreading").warning("%s", text)
 
@@ -93,4 +107,6 @@ def warn_once(text: str) -> None:
 def folder_of(path: str) -> str:
     """The base of the file's relative paths: its folder, or the working folder for a stream such as /dev/stdin."""
     folder = os.path.dirname(absolute(path))
-    return os.getcwd() if folder in {"/dev", "/dev/fd", "/proc/self/fd"} else folder
+    if folder in {"/dev", "/dev/fd", "/proc/self/fd"}:
+        return os.getcwd()
+    return folder

@@ -3,13 +3,32 @@
 
 from __future__ import annotations
 
+import os
+from typing import Final
+
 from dthreading.commands.printing import escaped
 
-__all__ = ["CommandFailed", "CommandRefused"]
+__all__ = ["FAILED", "INTERRUPTED", "REFUSED", "CannotWrite", "CommandFailed", "CommandRefused"]
+
+# Exit codes.
+FAILED: Final = 1
+REFUSED: Final = 2
+INTERRUPTED: Final = 130
+"""As shells report a command that SIGINT has ended."""
 
 
 class CommandFailed(Exception):
-    """Exit code 1: no replica answered, or the result cannot be written. Without a text if the reason was printed."""
+    """Exit code 1: no replica answered, or the result cannot be written.
+
+    A command that has already printed the reason raises this without a message.
+    """
+
+
+class CannotWrite(CommandFailed):
+    """The file that a command makes cannot be written."""
+
+    def __init__(self, path: str | os.PathLike[str], error: OSError) -> None:
+        super().__init__(f"{path} cannot be written: {error.strerror or error}")
 
 
 class CommandRefused(ValueError):

@@ -1,29 +1,31 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The items of ready-made containers. One that is not plain data is encoded as a queue encodes it, and the group keeps
-those bytes without loading them.
+"""Encodes the items of the ready-made containers in `ready`, such as `Stack`.
+
+An item that is not plain data is *wrapped*: it is encoded as a queue would encode it, and gets the prefix `MARK`. The
+group keeps those bytes without loading them.
 """
 
 from __future__ import annotations
 
 import contextlib
-from typing import Any, Final
+from typing import Final
 
 from dthreading.errors import LimitExceeded
-from dthreading.wire.classes.data import Data, NotPlain
+from dthreading.wire.classes.data import DataCodec, NotPlain
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
 
 __all__ = ["MARK", "unwrapped", "wrapped"]
 
 MARK: Final = b"\0dthreading item\0"
-"""The prefix of an encoded item. Stored data has it."""
+"""The prefix of a wrapped item. It is part of stored data, and must not change."""
 
 _OVERHEAD_BYTES: Final = 31 * 1024
 """What encoding may add to the largest item. A method's answer has room for 32 KiB beyond `ITEM_BYTES_MAX`."""
 
 
-def wrapped(item: Any, data: Data) -> Any:
-    """The item itself if `data` can send it, and else its encoding.
+def wrapped(item: object, codec: DataCodec) -> object:
+    """Returns the item itself if `codec` can encode it, and otherwise the wrapped item.
 
     Raises:
         TypeError: a queue would not take it either.
@@ -31,21 +33,24 @@ def wrapped(item: Any, data: Data) -> Any:
 
     """
     with contextlib.suppress(NotPlain):
-        if MARK not in _checked(data.dumps(item)):
+        # Plain data that contains the mark is wrapped too, or `unwrapped` would mistake it for a wrapped item.
+        if MARK not in _within_limit(codec.dumps(item)):
             return item
-    return MARK + _checked(encode_item(item))
+    return MARK + _within_limit(encode_item(item))
 
 
-def _checked(encoded: bytes) -> bytes:
+def _within_limit(encoded: bytes) -> bytes:
     if len(encoded) > ITEM_BYTES_MAX + _OVERHEAD_BYTES:
         raise LimitExceeded(f"an item of {len(encoded)} bytes exceeds ITEM_BYTES_MAX = {ITEM_BYTES_MAX}")
     return encoded
 
 
-def unwrapped(result: Any) -> Any:
+def unwrapped(result: object) -> object:
     """The result of a method, with the items in it decoded."""
     if type(result) is bytes and result.startswith(MARK):
         return decode_item(result.removeprefix(MARK))
-    if type(result) in {list, tuple}:
+    if type(result) is list or type(result) is tuple:
         return type(result)(map(unwrapped, result))
-    return {key: unwrapped(one) for key, one in result.items()} if type(result) is dict else result
+    if type(result) is dict:
+        return {key: unwrapped(value) for key, value in result.items()}
+    return result

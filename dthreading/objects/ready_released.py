@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The ready-made classes that have changed since version 0.2.0, as that version has them. Do not edit them.
 
-A user's subclass is bundled with the source of its base, so its digest changes with that source. These give the digest
-under which a group knows a subclass that an operator has added with 0.2.0.
+A user's subclass is bundled with the source of its base, so its digest changes with that source. These copies give the
+digest under which a group knows a subclass that an operator has added with 0.2.0.
 """
 
 from __future__ import annotations

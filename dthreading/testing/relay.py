@@ -7,37 +7,43 @@ import contextlib
 import socket
 import threading
 from collections.abc import Callable
+from typing import Final
+
+from dthreading.wire.sockets.unix_sockets import AF_UNIX
 
 __all__ = ["Relay", "copy_both_ways"]
+
+READ_BYTES: Final = 65536
 
 
 class Relay:
     """Forwards each connection to `listener` to a socket that `connect` returns, using threads of this process."""
 
     def __init__(self, listener: socket.socket, connect: Callable[[], socket.socket]) -> None:
-        self.port: int = listener.getsockname()[1]
+        _, port, *_ = listener.getsockname()
+        self.port: int = port
         self._listener = listener
         self._connect = connect
-        self._open: set[socket.socket] = set()
+        self._clients: set[socket.socket] = set()
         threading.Thread(target=self._accept, name="dthreading-relay", daemon=True).start()
 
     def close(self) -> None:
         """Stops listening, and shuts down all connections."""
-        for one in (self._listener, *self._open):
-            _shut_down(one, socket.SHUT_RDWR)
+        for sock in (self._listener, *self._clients):
+            _shut_down(sock, socket.SHUT_RDWR)
         self._listener.close()
 
     def _accept(self) -> None:
-        with contextlib.suppress(OSError):  # it was closed
+        with contextlib.suppress(OSError):  # the listener was closed
             while True:
                 client, _ = self._listener.accept()
-                self._open.add(client)
+                self._clients.add(client)
                 threading.Thread(target=self._serve, args=(client,), name="dthreading-relay", daemon=True).start()
 
     def _serve(self, client: socket.socket) -> None:
         with client, contextlib.suppress(OSError), self._connect() as server:
             copy_both_ways(client, server)
-        self._open.discard(client)
+        self._clients.discard(client)
 
 
 def copy_both_ways(one: socket.socket, other: socket.socket) -> None:
@@ -49,16 +55,17 @@ def copy_both_ways(one: socket.socket, other: socket.socket) -> None:
 
 
 def _copy(source: socket.socket, target: socket.socket) -> None:
+    """Copies one direction. The end of the data is passed on as a half-close, and an error ends both directions."""
     try:
-        if target.family != socket.AF_UNIX:
+        if target.family != AF_UNIX:
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while data := source.recv(65536):
+        while data := source.recv(READ_BYTES):
             target.sendall(data)
         _shut_down(target, socket.SHUT_WR)
     except OSError:
         _shut_down(target, socket.SHUT_RDWR)
 
 
-def _shut_down(one: socket.socket, how: int) -> None:
-    with contextlib.suppress(OSError):  # the other end was faster
-        one.shutdown(how)
+def _shut_down(sock: socket.socket, how: int) -> None:
+    with contextlib.suppress(OSError):  # the connection has ended already
+        sock.shutdown(how)

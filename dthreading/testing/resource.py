@@ -29,17 +29,21 @@ from typing import Any, Final, NamedTuple
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding.holds import Holds
 from dthreading._client.proxies.process_records import outliving
+from dthreading._system.platforms import IS_POSIX
+from dthreading.testing import NotHere
 from dthreading.testing.history.recorded import from_plain, to_plain
 from dthreading.testing.local import current_client
 from dthreading.testing.story import Event
 
 __all__ = ["Outdated", "Resource", "in_use"]
 
-_instances: Final = itertools.count(1)
+_instance_numbers: Final = itertools.count(1)
 _alive: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDictionary()
 
 LOST_MAX: Final = 10
 """How many lost writes are reported."""
+
+READ_BYTES: Final = 1 << 20
 
 
 class Outdated(PermissionError):
@@ -53,57 +57,88 @@ class _Line(NamedTuple):
     """PID.OBJECT.NUMBER, unique in the file."""
     who: str
     fence: int | None
-    written: list[Any]
-    """The new value; empty for a read."""
+    written: list[object]
+    """A list of the one new value, which may be None; empty for a read."""
     held: int | None = None
     """The fence that the caller held, whether it passed it or not."""
     at: float = 0.0
+    """The caller's `time.monotonic()`."""
+
+    @property
+    def is_write(self) -> bool:
+        return bool(self.written)
 
     @property
     def pid(self) -> int:
         return int(self.id.partition(".")[0])
 
 
+class _Seen(NamedTuple):
+    """The version that a client last read or wrote, and the fence that it passed then."""
+
+    version: int
+    fence: int | None
+
+
+class _Answer(NamedTuple):
+    """Whether a line was accepted, and the state after it."""
+
+    accepted: bool
+    value: object
+    highest_fence: int
+
+
 @dataclass
 class _State:
     """The result of the lines up to some point."""
 
-    value: Any
-    highest: int = 0
-    """The highest fence that was seen."""
+    value: object
+    highest_fence: int = 0
     version: int = 0
     """How many writes were accepted."""
     writer: str = ""
-    known: dict[str, tuple[int, int | None]] = field(default_factory=dict)
-    """By client, the last version that it saw, and the fence that it used then."""
+    """Who wrote the present value."""
+    writers_fence: int | None = None
+    last_seen: dict[str, _Seen] = field(default_factory=dict)
     lost: list[str] = field(default_factory=list)
+    """A description of each lost write."""
     refused: int = 0
     """How many reads and writes had a stale fence."""
-
-    writers_fence: int | None = None
     reading: dict[int, bool] = field(default_factory=dict)
     """By process id, whether its last operation was a read."""
 
     def apply(self, line: _Line) -> bool:
         """Applies one line. Returns whether it was accepted."""
-        _, who, fence, written, held, _ = line
-        self.reading[line.pid] = not written
-        if fence is not None and fence < self.highest:
-            self.refused += 1
-            return False
-        self.highest = max(self.highest, fence or 0)
-        if written:
-            value = from_plain(written[0])
-            version, with_fence = self.known.get(who, (self.version, fence))
-            if version != self.version and with_fence in {fence, None}:  # else it read under an earlier grant
-                lost = f"{who} wrote {value!r} over {self.value!r} of {self.writer}, which it had never seen"
-                if held is not None and held < (self.writers_fence or 0):
-                    lost += f": the fence went back from {self.writers_fence} to {held}"
-                self.lost.append(lost)
-            self.version += 1
-            self.value, self.writer, self.writers_fence = value, who, held
-        self.known[who] = self.version, fence
+        self.reading[line.pid] = not line.is_write
+        if line.fence is not None:
+            if line.fence < self.highest_fence:
+                self.refused += 1
+                return False
+            self.highest_fence = line.fence
+        if line.is_write:
+            self._write(line)
+        self.last_seen[line.who] = _Seen(self.version, line.fence)
         return True
+
+    def _overwrites_unseen(self, line: _Line) -> bool:
+        """Whether the write is based on a value that another client has replaced since."""
+        seen = self.last_seen.get(line.who)
+        if seen is None or seen.version == self.version:
+            return False
+        # What the client saw under another fence belongs to an earlier hold, and is not the basis of this write.
+        return seen.fence in {line.fence, None}
+
+    def _write(self, line: _Line) -> None:
+        (value,) = map(from_plain, line.written)
+        if self._overwrites_unseen(line):
+            lost = f"{line.who} wrote {value!r} over {self.value!r} of {self.writer}, which it had never seen"
+            if line.held is not None and self.writers_fence is not None and line.held < self.writers_fence:
+                lost += f": the fence went back from {self.writers_fence} to {line.held}"
+            self.lost.append(lost)
+        self.version += 1
+        self.value = value
+        self.writer = line.who
+        self.writers_fence = line.held
 
 
 class Resource:
@@ -116,20 +151,22 @@ class Resource:
     """
 
     def __init__(self, path: str | os.PathLike[str], initial: Any = None) -> None:
+        if not hasattr(os, "pread"):
+            raise NotHere("a fenced resource needs the atomic appends of Linux or macOS")
         self.path = Path(path)
-        self._file = os.open(path, os.O_CREAT | os.O_RDWR | os.O_APPEND | os.O_CLOEXEC, 0o666)
-        weakref.finalize(self, os.close, self._file).atexit = False  # daemon threads may write to the last
+        self._file = os.open(path, os.O_CREAT | os.O_RDWR | os.O_APPEND, 0o666)
+        weakref.finalize(self, os.close, self._file).atexit = False  # daemon threads may write during the exit
         self._initial = initial
         self._state = _State(initial)
         self._offset = 0
         self._numbers = itertools.count(1)
-        self._instance = next(_instances)
-        self._answers: dict[str, tuple[bool, Any]] = {}
-        """By the id of a line of this object: whether it was accepted, and the value or highest fence at that point."""
-        self._reading = threading.Lock()
+        self._instance = next(_instance_numbers)
+        self._answers: dict[str, _Answer] = {}
+        """The answers to this object's lines, by their ids, until their callers take them."""
+        self._state_lock = threading.Lock()
         _alive[self._instance] = self
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return Resource, (self.path.absolute(), self._initial)
 
     def read(self, fence: int | None = None, *, who: str = "") -> Any:
@@ -143,11 +180,11 @@ class Resource:
             Outdated: a larger fence was seen here before.
 
         """
-        return self._do(fence, who, [])
+        return self._append_line(fence, who, written=[])
 
     def write(self, value: Any, fence: int | None = None, *, who: str = "") -> None:
         """Stores `value`, which must be plain data. `fence`, `who` and the errors are as for `read`."""
-        self._do(fence, who, [to_plain(value)])
+        self._append_line(fence, who, written=[to_plain(value)])
 
     @property
     def refused(self) -> int:
@@ -170,77 +207,97 @@ class Resource:
         """
         self._catch_up()
         if lost := self._state.lost:
-            more = [f"and {len(lost) - LOST_MAX} more"] if len(lost) > LOST_MAX else []
-            raise AssertionError(f"{self.path.name}: " + "\n    ".join([*lost[:LOST_MAX], *more]))
+            lines = lost[:LOST_MAX]
+            if len(lost) > LOST_MAX:
+                lines.append(f"and {len(lost) - LOST_MAX} more")
+            raise AssertionError(f"{self.path.name}: " + "\n    ".join(lines))
 
     def readers(self) -> dict[int, bool]:
         """Maps the id of each process that has used it to whether that process has read it and not written since."""
         self._catch_up()
-        with self._reading:
+        with self._state_lock:
             return dict(self._state.reading)
 
     def events(self) -> Iterator[Event]:
         """All reads and writes, as events for the timeline of a test."""
         state = _State(self._initial)
-        lines = _parse(self._whole_lines(0))
-        at = 0.0
-        for line, following in itertools.pairwise([*lines, *lines[-1:]]):
-            # A process that was paused between reading the clock and writing is dated just before the next line.
-            at = line.at if line.at >= at else max(at, following.at)
-            lost = len(state.lost)
+        for at, line in _dated(_parse(self._read_whole_lines(0))):
+            lost_before = len(state.lost)
             accepted = state.apply(line)
             process = f"process {line.pid}"
             if not accepted:
-                yield Event(at, process, f"is refused by {self.path.name}: fence {line.fence} after {state.highest}")
-            elif lost < min(len(state.lost), LOST_MAX):
+                yield Event(
+                    at, process, f"is refused by {self.path.name}: fence {line.fence} after {state.highest_fence}"
+                )
+            elif len(state.lost) > lost_before and lost_before < LOST_MAX:
                 what = state.lost[-1].removeprefix(f"{line.who} ")
                 yield Event(at, process, f"LOST WRITE in {self.path.name}: {what}")
             else:
-                what = f"{'writes' if line.written else 'reads'} {self.path.name} = {state.value!r:.80}"
-                yield Event(at, process, what + (f", holding fence {line.held}" if line.held else ""), routine=True)
+                verb = "writes" if line.is_write else "reads"
+                what = f"{verb} {self.path.name} = {state.value!r:.80}"
+                if line.held:
+                    what += f", holding fence {line.held}"
+                yield Event(at, process, what, routine=True)
 
     @property
     def _prefix(self) -> str:
         """How this object's lines begin. A forked child inherits the object, so the process id is not kept."""
         return f"{os.getpid()}.{self._instance}"
 
-    def _do(self, fence: int | None, who: str, written: list[Any]) -> Any:
+    def _append_line(self, fence: int | None, who: str, written: list[object]) -> object:
+        """Appends an operation, and applies the file to learn its outcome. Returns the value, or raises Outdated."""
         who = who or f"{threading.current_thread().name} of {current_client.known_as()}"
-        line = _Line(
-            f"{self._prefix}.{next(self._numbers)}", who, fence, written, fence or _fence_held(), time.monotonic()
-        )
+        held = fence or _fence_held()
+        line = _Line(f"{self._prefix}.{next(self._numbers)}", who, fence, written, held, time.monotonic())
         os.write(self._file, json.dumps(line).encode() + b"\n")
         self._catch_up()
-        accepted, value = self._answers.pop(line.id)
-        if not accepted:
-            raise Outdated(f"{self.path.name}: fence {fence} is out of date, since fence {value} has been seen")
-        return value
+        answer = self._answers.pop(line.id)
+        if not answer.accepted:
+            raise Outdated(
+                f"{self.path.name}: fence {fence} is out of date, since fence {answer.highest_fence} has been seen"
+            )
+        return answer.value
 
     def _catch_up(self) -> None:
         """Applies the lines that any process has appended since the last time."""
-        with self._reading:
-            data = self._whole_lines(self._offset)
+        with self._state_lock:
+            data = self._read_whole_lines(self._offset)
             self._offset += len(data)
             own = f"{self._prefix}."
             for line in _parse(data):
                 accepted = self._state.apply(line)
                 if line.id.startswith(own):
-                    self._answers[line.id] = accepted, self._state.value if accepted else self._state.highest
+                    self._answers[line.id] = _Answer(accepted, self._state.value, self._state.highest_fence)
 
-    def _whole_lines(self, start: int) -> bytes:
+    def _read_whole_lines(self, start: int) -> bytes:
+        """The file from offset `start` on, without a last line that is still being written."""
+        assert IS_POSIX  # tells type checkers that `os.pread` exists
         data = b""
-        while part := os.pread(self._file, 1 << 20, start + len(data)):
+        while part := os.pread(self._file, READ_BYTES, start + len(data)):
             data += part
         return data[: data.rfind(b"\n") + 1]
 
 
 def in_use() -> list[Resource]:
     """The resources of this process, one for each file."""
-    return list({one.path: one for one in list(_alive.values())}.values())
+    by_path = {resource.path: resource for resource in list(_alive.values())}
+    return list(by_path.values())
 
 
 def _parse(text: bytes) -> list[_Line]:
     return [_Line(*json.loads(line)) for line in text.splitlines()]
+
+
+def _dated(lines: list[_Line]) -> Iterator[tuple[float, _Line]]:
+    """Yields each line with a time that never goes back."""
+    at = 0.0
+    for line, following in itertools.zip_longest(lines, lines[1:]):
+        if line.at >= at:
+            at = line.at
+        elif following is not None:
+            # A process that was paused between reading the clock and writing is dated just before the next line.
+            at = max(at, following.at)
+        yield at, line
 
 
 def _fence_held() -> int | None:

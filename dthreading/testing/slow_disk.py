@@ -1,53 +1,69 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server` whose disk may become slow: `python -m dthreading.testing.slow_disk --data-dir DIR OPTIONS`.
 
-Each sync first sleeps for the number of seconds in a file beside DIR, if that exists. So a test sees how a replica
-behaves on a busy, worn or remote disk. No data is lost.
+Each sync first sleeps for the number of seconds in the file DIR.delay, if it exists. So a test sees how a replica
+behaves on a busy, worn or remote disk. No data is lost. `--embedded DIR` works in the same way.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
+import signal
 import sys
+import threading
 import time
 from pathlib import Path
+
+from dthreading.testing.pipes import wait_readable
 
 __all__ = ["set_delay"]
 
 
 def set_delay(data_dir: Path, seconds: float) -> None:
-    """Delays each write to that directory by `seconds` from now on."""
-    file = _file(data_dir)
+    """Delays each sync of the replica in `data_dir` by `seconds` from now on. 0 removes the delay."""
+    file = _delay_file(data_dir)
     if seconds:
-        written = file.with_suffix(".new")
-        written.write_text(str(seconds))
-        written.replace(file)  # atomically: the replica may be reading it
+        temporary = file.with_suffix(".new")
+        temporary.write_text(str(seconds))
+        temporary.replace(file)  # atomically: the replica may be reading it
     else:
         file.unlink(missing_ok=True)
 
 
-def _file(data_dir: Path) -> Path:
+def _delay_file(data_dir: Path) -> Path:
     return data_dir.with_name(f"{data_dir.name}.delay")
 
 
+def _terminate_at_end_of_input() -> None:
+    """Lets a test stop the replica on Windows, where no other process can send it SIGTERM."""
+    wait_readable(sys.stdin.fileno(), math.inf)
+    signal.raise_signal(signal.SIGTERM)
+
+
 def _main() -> int:
+    """Runs the server with its sync function patched, so that the server itself needs no hook for tests."""
     from replicas import cli  # noqa: PLC0415 - a client never imports replicas by itself
     from replicas.storage import direct, disk  # noqa: PLC0415
 
-    if "--data-dir" not in sys.argv:
-        return cli.main()  # it writes nothing
-    file = _file(Path(sys.argv[sys.argv.index("--data-dir") + 1]))
+    option = "--embedded" if "--embedded" in sys.argv else "--data-dir"
+    if option not in sys.argv:
+        return cli.main()  # there is no disk to slow down
+    data_dir = sys.argv[sys.argv.index(option) + 1]
+    file = _delay_file(Path(data_dir))
     sync = disk._sync_file  # noqa: SLF001 - every write ends in this
 
     def sync_slowly(descriptor: int) -> None:
-        with contextlib.suppress(FileNotFoundError):
+        with contextlib.suppress(FileNotFoundError, PermissionError):  # the latter: Windows is replacing the file
             time.sleep(float(file.read_text()))
         sync(descriptor)
 
     disk._sync_file = sync_slowly  # type: ignore[misc]  # noqa: SLF001
-    direct.TRUSTED = frozenset()  # type: ignore[misc]  # direct writes would need no sync
+    direct.TRUSTED = frozenset()  # type: ignore[misc]  # turns off direct writes, which would bypass the sync
     return cli.main()
 
 
 if __name__ == "__main__":
+    if sys.platform == "win32":
+        threading.Thread(target=_terminate_at_end_of_input, daemon=True).start()
     sys.exit(_main())

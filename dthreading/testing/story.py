@@ -5,46 +5,56 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import groupby
 from typing import Final, NamedTuple
 
-__all__ = ["LAST_LINES", "Event", "tell"]
+__all__ = ["LAST_LINES", "Event", "format_timeline"]
 
 LAST_LINES: Final = 20
 """How much of the end of a program's output is shown; enough for a traceback."""
 
+RUN_MAX: Final = 3
+"""The longest run of routine events that is shown whole. A shortened run also takes three lines."""
+
 
 class Event(NamedTuple):
-    """One line of the story."""
+    """One line of the timeline."""
 
     at: float
     """By `time.monotonic`, which all processes of a host share."""
     who: str
+    """The party that the event concerns, such as a program or a machine."""
     what: str
     routine: bool = False
-    """There may be thousands like it. Of a run of them, only each party's first and last are shown."""
+    """Whether the event may be omitted. Of consecutive routine events, each party's first and last are shown."""
 
 
-def tell(events: Iterable[Event], began: float) -> str:
-    """One line for each event, with the seconds since `began`."""
+def format_timeline(events: Iterable[Event], began: float) -> str:
+    """Returns one line for each event, with the seconds since `began`."""
     shown: list[Event] = []
-    between: dict[str, list[Event]] = defaultdict(list)
-
-    def shorten() -> None:
-        for who, alike in between.items():
-            if len(alike) > 3:
-                alike[1:-1] = [Event(alike[1].at, who, f"... {len(alike) - 2} more")]
-            shown.extend(alike)
-        between.clear()
-
-    for event in sorted(events, key=_time):
-        if event.routine:
-            between[event.who].append(event)
+    for is_routine, run in groupby(sorted(events, key=_time), key=lambda event: event.routine):
+        if is_routine:
+            shown += _shorten(run)
         else:
-            shorten()
-            shown.append(event)
-    shorten()
+            shown += run
+    shown.sort(key=_time)  # `_shorten` has grouped the events by party
     width = max((len(event.who) for event in shown), default=0)
-    return "\n".join(f"{one.at - began:7.2f} s  {one.who:{width}}  {one.what}" for one in sorted(shown, key=_time))
+    return "\n".join(f"{event.at - began:7.2f} s  {event.who:{width}}  {event.what}" for event in shown)
+
+
+def _shorten(run: Iterable[Event]) -> Iterable[Event]:
+    """Yields each party's first and last event, and a count in place of those between them."""
+    by_party: dict[str, list[Event]] = defaultdict(list)
+    for event in run:
+        by_party[event.who].append(event)
+    for who, events in by_party.items():
+        if len(events) <= RUN_MAX:
+            yield from events
+        else:
+            first, *omitted, last = events
+            yield first
+            yield Event(omitted[0].at, who, f"... {len(omitted)} more")
+            yield last
 
 
 def _time(event: Event) -> float:

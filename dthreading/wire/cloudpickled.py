@@ -6,6 +6,8 @@ globals that they use, and no module holds these. Items still name what they nee
 copies: in the globals of the functions on the stack, and among the classes that cloudpickle has made. For a worker that
 has no copy, the sender adds a *definition* to the item, which is its own cloudpickle of the class or function.
 
+A *sentinel* is a bare `object()`, which programs compare by identity, so the worker must get exactly its own copy.
+
 Nothing here imports cloudpickle: a process that has not loaded it neither writes nor reads definitions.
 """
 
@@ -36,7 +38,7 @@ __all__ = [
 ]
 
 _PACKAGES: Final = ("ray.cloudpickle", "pyspark.cloudpickle", "joblib.externals.cloudpickle", "cloudpickle")
-"""cloudpickle itself, and the frameworks' own editions of it."""
+"""The names of cloudpickle itself, and of the versions that frameworks vendor."""
 
 DEFINITION_BYTES_MAX: Final = 64 * 1024
 """A longer definition is left out, since every item carries it. It would be a class whose methods use large globals."""
@@ -44,32 +46,41 @@ DEFINITION_BYTES_MAX: Final = 64 * 1024
 DEFINED_MAX: Final = 256
 """How many loaded definitions are cached, so that a stream of items loads each of its classes once."""
 
-_definitions: Final[weakref.WeakKeyDictionary[type, bytes]] = weakref.WeakKeyDictionary()
+_definition_by_class: Final[weakref.WeakKeyDictionary[type, bytes]] = weakref.WeakKeyDictionary()
 """By class, the definition that was made for its first item."""
 
-_defined: Final[weakref.WeakKeyDictionary[Any, MainModule]] = weakref.WeakKeyDictionary()
+_script_by_copy: Final[weakref.WeakKeyDictionary[object, MainModule]] = weakref.WeakKeyDictionary()
 """The copies that were made from definitions, and the script of each."""
 
 
-def _editions() -> list[ModuleType]:
-    return [module for name in _PACKAGES if (module := sys.modules.get(name)) and hasattr(module, "CloudPickler")]
+def _loaded_packages() -> list[ModuleType]:
+    """Returns those of `_PACKAGES` that are completely imported."""
+    modules = map(sys.modules.get, _PACKAGES)
+    return [module for module in modules if module and hasattr(module, "CloudPickler")]
 
 
 def is_loaded() -> bool:
     """Whether this process has imported cloudpickle."""
-    return bool(_editions())
+    return bool(_loaded_packages())
 
 
 # --- copies
 
 
-def _script_in(names: Mapping[str, Any]) -> MainModule | None:
-    """The script, if these are the globals of a copied function. Those of a real module have a loader."""
+def _script_in(names: Mapping[str, object]) -> MainModule | None:
+    """Returns the script whose copied function has the globals `names`; None for any other globals.
+
+    The globals of a real `__main__` module are recognised by their `__loader__`, which cloudpickle does not copy.
+    """
     if names.get("__name__") != "__main__" or "__loader__" in names:
         return None
-    name, package = module_name(dict(names)) or "__main__", names.get("__package__")
+    name = module_name(dict(names)) or "__main__"
+    if package := names.get("__package__"):
+        name = f"{package}.{name}"
     file = str(names.get("__file__") or "")
-    return MainModule(f"{package}.{name}" if package else name, "" if file.startswith("<") else readable(file))
+    if file.startswith("<"):  # such as "<stdin>"
+        return MainModule(name, "")
+    return MainModule(name, readable(file))
 
 
 def _frames() -> Iterator[tuple[FrameType, MainModule | None]]:
@@ -80,55 +91,79 @@ def _frames() -> Iterator[tuple[FrameType, MainModule | None]]:
         frame = frame.f_back
 
 
-def _lookup(names: Mapping[str, Any], dotted: str) -> Any:
+def _lookup(names: Mapping[str, object], dotted: str) -> object:
     first, *rest = dotted.split(".")
-    return functools.reduce(lambda owner, name: getattr(owner, name, None), rest, names.get(first))
+    value = names.get(first)
+    for name in rest:
+        value = getattr(value, name, None)
+    return value
 
 
-def _tracked() -> list[type]:
+def _tracked_classes() -> list[type]:
     """The classes that cloudpickle has sent or made in this process, the oldest first."""
-    modules = [sys.modules.get(f"{edition.__name__}.cloudpickle") for edition in _editions()]
-    tables = [getattr(module, "_DYNAMIC_CLASS_TRACKER_BY_ID", None) for module in modules]
-    return [cls for table in tables if table for ref in table.valuerefs() if (cls := ref()) is not None]
+    references: list[weakref.ref[type]] = []
+    for package in _loaded_packages():
+        module = sys.modules.get(f"{package.__name__}.cloudpickle")
+        # cloudpickle has no public way to list these classes. Without its private table, none are found.
+        if table := getattr(module, "_DYNAMIC_CLASS_TRACKER_BY_ID", None):
+            references += table.valuerefs()
+    classes = [reference() for reference in references]
+    return [cls for cls in classes if cls is not None]
 
 
 def is_copy(value: type | FunctionType) -> bool:
-    """Whether it is a copy of a class or function that a script has under its qualified name."""
-    if value.__module__ != "__main__" or "<" in value.__qualname__:
+    """Whether `value` is a copy of a class or function that can be found in its script by its qualified name."""
+    if value.__module__ != "__main__" or "<" in value.__qualname__:  # as in "<lambda>" and "<locals>"
         return False
     if isinstance(value, FunctionType):
         return _script_in(value.__globals__) is not None
-    is_own = _lookup(getattr(sys.modules.get("__main__"), "__dict__", {}), value.__qualname__) is value
-    return not is_own and any(cls is value for cls in _tracked())
+    main_globals = getattr(sys.modules.get("__main__"), "__dict__", {})
+    is_own = _lookup(main_globals, value.__qualname__) is value
+    return not is_own and any(cls is value for cls in _tracked_classes())
 
 
 def _script_of_code(value: type | FunctionType) -> MainModule | None:
-    """The script that its functions come from; None for a class that has none."""
-    members = [value] if isinstance(value, FunctionType) else list(vars(value).values())
+    """Returns the script of a copied function, or of a class's copied methods; None if there are none."""
+    if isinstance(value, FunctionType):
+        return _script_in(value.__globals__)
+    members = list(vars(value).values())
     scripts = (_script_in(member.__globals__) for member in members if type(member) is FunctionType)
     return next(filter(None, scripts), None)
 
 
 def script_of(copy: type | FunctionType) -> MainModule | None:
-    """The script that a copy comes from, if that can be told."""
-    return _defined.get(copy) or _script_of_code(copy) or next((script for _, script in _frames() if script), None)
+    """Returns the script that `copy` comes from; None if it cannot be determined.
+
+    A class without methods does not reveal its script. The script of the innermost running copy is assumed then.
+    """
+    if origin := _script_by_copy.get(copy):
+        return origin
+    if origin := _script_of_code(copy):
+        return origin
+    return next((script for _, script in _frames() if script), None)
 
 
-def find_copy(script: MainModule, name: str, *, anywhere: bool) -> Any:
+def find_copy(script: MainModule, name: str, *, anywhere: bool) -> object:
     """The copy of a script's class or function that the running code uses; None if there is none.
 
     Args:
-        script: defines it.
+        script: the script that defines the class or function.
         name: its qualified name.
         anywhere: whether to accept the newest class of that name that the framework has sent to this process.
 
     """
     for frame, origin in _frames():
-        if origin and origin.name == script.name and (found := _lookup(frame.f_globals, name)) is not None:
-            return found
-    for cls in reversed(_tracked()) if anywhere else ():
-        is_named = cls.__qualname__ == name and cls not in _defined
-        if is_named and is_copy(cls) and (_script_of_code(cls) or script).name == script.name:
+        if origin and origin.name == script.name:
+            copy = _lookup(frame.f_globals, name)
+            if copy is not None:
+                return copy
+    if not anywhere:
+        return None
+    for cls in reversed(_tracked_classes()):
+        if cls.__qualname__ != name or cls in _script_by_copy or not is_copy(cls):
+            continue
+        origin = _script_of_code(cls)
+        if origin is None or origin.name == script.name:
             return cls
     return None
 
@@ -137,47 +172,62 @@ def find_copy(script: MainModule, name: str, *, anywhere: bool) -> Any:
 
 
 def name_of_sentinel(sentinel: object) -> tuple[MainModule, str] | None:
-    """The script and the name there, if `sentinel` is a copy that the running code uses."""
+    """Returns the script and the dotted name under which a running copy knows `sentinel`; None if no copy does."""
     for frame, script in _frames():
-        for name, value in list(frame.f_globals.items()) if script else ():
-            assert script is not None
+        if script is None:
+            continue
+        for name, value in list(frame.f_globals.items()):
             if value is sentinel:
                 return script, name
-            if isinstance(value, type) and value.__module__ == "__main__":
-                for attribute, inner in list(vars(value).items()):
-                    if inner is sentinel:
-                        return script, f"{name}.{attribute}"
+            attribute = _attribute_holding(value, sentinel)
+            if attribute is not None:
+                return script, f"{name}.{attribute}"
+    return None
+
+
+def _attribute_holding(owner: object, sentinel: object) -> str | None:
+    """Returns the name of the attribute whose value is `sentinel`, if `owner` is a script's class and has one."""
+    if isinstance(owner, type) and owner.__module__ == "__main__":
+        for attribute, value in list(vars(owner).items()):
+            if value is sentinel:
+                return attribute
     return None
 
 
 def find_sentinel(defined_in: str, name: str, original: object) -> object:
-    """The object that the running code knows as that sentinel: its copy, or else `original`.
+    """Returns the object that the running code will compare a received sentinel with: a copy, or else `original`.
+
+    The innermost frame whose globals have the sentinel under `name` decides.
 
     Args:
-        defined_in: the module or script that makes it.
-        name: its name there.
-        original: its value there; None if that is not loaded here.
+        defined_in: the module or script that defines the sentinel.
+        name: the sentinel's dotted name in that module.
+        original: the sentinel in that module; None if this process has not loaded the module.
 
     Raises:
         TypeError: the running code may know it as a copy under another name, which would compare unequal.
 
     """
-    is_doubtful = False
+    may_have_unknown_copy = False
+    _, _, last_name = name.rpartition(".")
     for frame, script in _frames():
-        held = _lookup(frame.f_globals, name) if script or original is not None else None
-        if held is not None and held is original:
-            break
+        if script is None and original is None:
+            continue  # this frame can have neither a copy nor the original
+        candidate = _lookup(frame.f_globals, name)
+        if candidate is not None and candidate is original:
+            break  # this code uses the original
         if script is None:
             continue
         is_scripts_own = script.name == defined_in
-        if type(held) is object and (is_scripts_own or original is not None):
-            return held
+        if type(candidate) is object and (is_scripts_own or original is not None):
+            return candidate  # a copy of the script's global, or of a name that the script has imported
         if is_scripts_own:
-            is_doubtful = True
-        elif original is not None and name.rpartition(".")[2] not in frame.f_code.co_names:
-            values = (*frame.f_globals.values(), *frame.f_locals.values())
-            is_doubtful |= any(type(value) is object and value is not original for value in values)
-    if is_doubtful:
+            # The defining script's function lacks the global, but may have got a copy as an argument.
+            may_have_unknown_copy = True
+        elif original is not None and last_name not in frame.f_code.co_names:
+            # The function does not use `module.NAME`, so any other sentinel that it has may be a renamed copy.
+            may_have_unknown_copy |= _has_other_sentinel(frame, original)
+    if may_have_unknown_copy:
         raise TypeError(
             f"the item is the object() that its sender knows as {defined_in}.{name}, and this worker, which got its"
             f" code through cloudpickle, could not recognise it. Use the global {name} in the worker's function, not an"
@@ -186,10 +236,17 @@ def find_sentinel(defined_in: str, name: str, original: object) -> object:
     return original
 
 
+def _has_other_sentinel(frame: FrameType, original: object) -> bool:
+    values = (*frame.f_globals.values(), *frame.f_locals.values())
+    return any(type(value) is object and value is not original for value in values)
+
+
 # --- definitions
 
 
 class _BoundedBuffer(io.BytesIO):
+    """A buffer that aborts the pickling as soon as a definition gets too long."""
+
     def write(self, data: Any) -> int:
         if self.tell() + memoryview(data).nbytes > DEFINITION_BYTES_MAX:
             raise pickle.PicklingError("longer than DEFINITION_BYTES_MAX")
@@ -197,20 +254,20 @@ class _BoundedBuffer(io.BytesIO):
 
 
 def definition_of(value: type | FunctionType) -> bytes:
-    """What `define` makes a copy of; empty if there can be none. Requires that cloudpickle `is_loaded`."""
+    """Returns the definition of a class or function; empty if it cannot be copied. Requires `is_loaded()`."""
     if not isinstance(value, type):
-        return _definition(value)  # not cached: the globals that a function uses are as much data as its arguments
-    if value not in _definitions:
-        _definitions[value] = _definition(value)
-    return _definitions[value]
+        return _dump_definition(value)  # not cached: the globals that a function uses are as much data as its arguments
+    if value not in _definition_by_class:
+        _definition_by_class[value] = _dump_definition(value)
+    return _definition_by_class[value]
 
 
-def _definition(value: object) -> bytes:
+def _dump_definition(value: object) -> bytes:
     with loading():
         import zlib  # noqa: PLC0415 - few items have definitions
 
-    class Pickler(_editions()[0].CloudPickler):  # type: ignore[misc]
-        def reducer_override(self, item: object) -> Any:
+    class Pickler(_loaded_packages()[0].CloudPickler):  # type: ignore[misc]
+        def reducer_override(self, item: object) -> object:
             # A copy of a sentinel would equal nothing, and pickling a private lock or queue would share it.
             if type(item) is object or any(cls.__module__.startswith("dthreading.") for cls in type(item).__mro__):
                 raise pickle.PicklingError("it cannot be copied")
@@ -221,26 +278,27 @@ def _definition(value: object) -> bytes:
         Pickler(buffer).dump(value)
     except Exception:  # noqa: BLE001 - the item does without it, as if cloudpickle were not loaded
         return b""
-    return _python() + zlib.compress(buffer.getvalue())
+    return _version_prefix() + zlib.compress(buffer.getvalue())
 
 
-def _python() -> bytes:
-    """The prefix of a definition. It holds bytecode, which may crash another version of Python."""
+def _version_prefix() -> bytes:
+    """Returns the prefix that ties a definition to this version of Python, since its bytecode may crash another."""
     return f"{sys.implementation.cache_tag}:".encode()
 
 
-def define(script: MainModule, definition: bytes) -> Any:
+def define(script: MainModule, definition: bytes) -> object:
     """The copy that a definition describes; None if it is empty, or was made by another version of Python."""
-    if not definition.startswith(_python()):
+    if not definition.startswith(_version_prefix()):
         return None
-    copy = _load(definition)
-    _defined[copy] = script
+    copy = _load_definition(definition)
+    _script_by_copy[copy] = script
     return copy
 
 
 @functools.lru_cache(maxsize=DEFINED_MAX)
-def _load(definition: bytes) -> Any:
+def _load_definition(definition: bytes) -> object:
     with loading():
         import zlib  # noqa: PLC0415 - few items have definitions
 
-    return pickle.loads(zlib.decompress(definition.removeprefix(_python())))  # noqa: S301 - part of a client's item
+    compressed = definition.removeprefix(_version_prefix())
+    return pickle.loads(zlib.decompress(compressed))  # noqa: S301 - part of a client's item

@@ -28,39 +28,61 @@ LONG_ARRAYS_MAX: Final = 16
 frame is scanned.
 """
 
-_FIXED: Final = (
+_FIXMAP: Final = 0x80
+_FIXARRAY: Final = 0x90
+"""The headers of an empty map and an empty array. Lengths up to 15 are added to them."""
+
+_LONG_ARRAY_HEADERS: Final = b"\xdc\xdd"
+"""The header bytes of "array 16" and "array 32", the formats for more than 15 elements."""
+
+_VARIABLE: Final = -1
+
+_PAYLOAD_BYTES: Final = (
     *(0,) * 0x80,  # small ints
-    *(-1,) * 0x20,  # short maps and arrays
+    *(_VARIABLE,) * 0x20,  # short maps and arrays
     *range(0x20),  # short strings
-    0, 0, 0, 0, -1, -1, -1, -1, -1, -1, 4, 8, 1, 2, 4, 8, 1, 2, 4, 8, 2, 3, 5, 9, 17, -1, -1, -1, -1, -1, -1, -1,
+    0, 0, 0, 0,  # nil, unused, false, true
+    *(_VARIABLE,) * 6,  # bytes and extensions
+    4, 8,  # floats
+    1, 2, 4, 8,  # unsigned ints
+    1, 2, 4, 8,  # signed ints
+    2, 3, 5, 9, 17,  # extensions of a fixed size, with their type
+    *(_VARIABLE,) * 7,  # strings, arrays and maps
     *(0,) * 0x20,  # small negative ints
 )  # fmt: skip
-"""By header byte, the size of the payload; -1 where a length or elements follow."""
+"""By header byte, the size of the payload; `_VARIABLE` where a length or elements follow."""
 
-_BYTES: Final = {
-    0xC4: (1, 0), 0xC5: (2, 0), 0xC6: (4, 0), 0xC7: (1, 1), 0xC8: (2, 1), 0xC9: (4, 1), 0xD9: (1, 0), 0xDA: (2, 0),
-    0xDB: (4, 0),
+_STRING_HEADERS: Final = {
+    0xC4: (1, 0), 0xC5: (2, 0), 0xC6: (4, 0),  # bytes
+    0xC7: (1, 1), 0xC8: (2, 1), 0xC9: (4, 1),  # extensions
+    0xD9: (1, 0), 0xDA: (2, 0), 0xDB: (4, 0),  # strings
 }  # fmt: skip
-"""Headers of bytes, strings and extensions: the width of the length field, and the bytes that it does not count."""
+"""By header byte: the width of the length field, and the bytes that the length leaves out (an extension's type)."""
 
-_CONTAINERS: Final = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
+_CONTAINER_HEADERS: Final = {
+    0xDC: (2, 1), 0xDD: (4, 1),  # arrays
+    0xDE: (2, 2), 0xDF: (4, 2),  # maps
+}  # fmt: skip
 """Headers of arrays and maps: the width of the length field, and the elements per entry."""
 
 
 def _may_have_many_long_arrays(body: bytes) -> bool:
-    """Much cheaper than the scan. `find` is ten times as fast as `count`, and this stops early in binary data."""
-    found = 0
-    for header in b"\xdc\xdd":
-        at = -1
-        while (at := body.find(header, at + 1)) >= 0:
-            found += 1
-            if found > LONG_ARRAYS_MAX:
+    """Whether more than LONG_ARRAYS_MAX bytes of `body` look like the header of a long array.
+
+    This is much cheaper than the scan. It uses `find`, which is ten times as fast as `count` and can stop early.
+    """
+    count = 0
+    for header in _LONG_ARRAY_HEADERS:
+        offset = -1
+        while (offset := body.find(header, offset + 1)) >= 0:
+            count += 1
+            if count > LONG_ARRAYS_MAX:
                 return True
     return False
 
 
-def check_cost(body: bytes, most: int = ELEMENTS_PER_FRAME_MAX) -> None:
-    """Scans a frame above SHORT_BYTES, if it could be costly to unpack. It may have at most `most` elements.
+def check_cost(body: bytes, elements_max: int = ELEMENTS_PER_FRAME_MAX) -> None:
+    """Scans a frame above SHORT_BYTES if it could be costly to unpack, and allows it `elements_max` elements in all.
 
     Raises:
         ProtocolError: its containers claim more elements than it has bytes, or hold too many altogether.
@@ -68,29 +90,33 @@ def check_cost(body: bytes, most: int = ELEMENTS_PER_FRAME_MAX) -> None:
     """
     if len(body) <= LARGE_BYTES and not _may_have_many_long_arrays(body):
         return
-    at, end = 0, len(body)
-    pending, seen = 1, 0
+    offset = 0
+    end = len(body)
+    pending = 1  # the elements that have been announced, and not yet skipped
+    total = 0
     while pending:
-        # Each element takes a byte at least, so what all containers around this place claim never exceeds the frame.
-        if pending > end - at:
+        # Each element takes at least one byte, so a valid frame has no more pending elements than bytes left.
+        if pending > end - offset:
             raise ProtocolError("its containers are longer than itself")
-        head = body[at]
-        at += 1
+        header = body[offset]
+        offset += 1
         pending -= 1
-        size = _FIXED[head]
-        if size >= 0:
-            at += size
-        elif head in _BYTES:
-            width, more = _BYTES[head]
-            at += width + more + int.from_bytes(body[at : at + width], "big")
+        size = _PAYLOAD_BYTES[header]
+        if size != _VARIABLE:
+            offset += size
+        elif header in _STRING_HEADERS:
+            width, uncounted = _STRING_HEADERS[header]
+            offset += width + uncounted + int.from_bytes(body[offset : offset + width], "big")
         else:
-            if head in _CONTAINERS:
-                width, each = _CONTAINERS[head]
-                count = each * int.from_bytes(body[at : at + width], "big")
-                at += width
+            if header in _CONTAINER_HEADERS:
+                width, per_entry = _CONTAINER_HEADERS[header]
+                count = per_entry * int.from_bytes(body[offset : offset + width], "big")
+                offset += width
+            elif header >= _FIXARRAY:
+                count = header - _FIXARRAY
             else:
-                count = head - 0x90 if head >= 0x90 else 2 * (head - 0x80)
+                count = 2 * (header - _FIXMAP)  # a key and a value for each entry
             pending += count
-            seen += count
-            if seen > most:
-                raise ProtocolError(f"more than ELEMENTS_PER_FRAME_MAX = {most} elements")
+            total += count
+            if total > elements_max:
+                raise ProtocolError(f"more than ELEMENTS_PER_FRAME_MAX = {elements_max} elements")

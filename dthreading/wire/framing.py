@@ -15,6 +15,7 @@ from dthreading.wire.limits import FRAME_BYTES_MAX
 __all__ = ["FrameDecoder", "frame"]
 
 _LENGTH: Final = struct.Struct(">I")
+_LENGTH_BYTES: Final = _LENGTH.size
 
 
 def frame(body: bytes) -> bytes:
@@ -29,12 +30,15 @@ class FrameDecoder:
 
     def __init__(self, body_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self.body_bytes_max = body_bytes_max
+        """The limit on a body. The owner may change it between calls, as after authentication."""
         self._buffer = bytearray()
         self.broken: str | None = None
         """Why the stream is unusable, once a bad length was seen; check it after handling what `feed` returned."""
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:
-        """Takes what a socket gave; returns the bodies that are complete now.
+        """Takes bytes from the socket, and returns the bodies that are complete now.
+
+        If valid frames precede a bad length, they are returned, `broken` is set, and the next call raises.
 
         Raises:
             ProtocolError: a length that is zero or above the limit. The connection is of no use after it.
@@ -42,33 +46,38 @@ class FrameDecoder:
         """
         if self.broken is not None:
             raise ProtocolError(self.broken)
-        rest = self._buffer  # the beginning of a frame; nearly always there is none
-        if not rest and len(data) > 4:
+        buffer = self._buffer  # an incomplete frame from earlier calls; nearly always empty
+        if not buffer and len(data) > _LENGTH_BYTES:
             (size,) = _LENGTH.unpack_from(data)
-            if size == len(data) - 4 and size <= self.body_bytes_max:
-                return [bytes(data[4:])]  # exactly one frame: the usual case under light load
-        begun = bool(rest)
-        if begun:
-            rest += data
-            data = rest
+            if size == len(data) - _LENGTH_BYTES and size <= self.body_bytes_max:
+                return [bytes(data[_LENGTH_BYTES:])]  # exactly one frame: the usual case under light load
+
+        # Frames are cut directly from `data` unless it continues a frame, so most bytes are copied only once.
+        is_continued = bool(buffer)
+        if is_continued:
+            buffer += data
+            data = buffer
         bodies: list[bytes] = []
-        most, end = self.body_bytes_max, len(data)
-        start = _LENGTH.size  # of the body
+        limit = self.body_bytes_max
+        end = len(data)
+        start = _LENGTH_BYTES  # where the next body starts, after its length
         while start <= end:
-            (size,) = _LENGTH.unpack_from(data, start - 4)
-            if not 0 < size <= most:
-                self.broken = f"a frame of {size} bytes; at most {most} are allowed here"
+            (size,) = _LENGTH.unpack_from(data, start - _LENGTH_BYTES)
+            if not 0 < size <= limit:
+                self.broken = f"a frame of {size} bytes; at most {limit} are allowed here"
                 if bodies:
                     # The frames before the bad length are valid; the next call raises.
                     break
                 raise ProtocolError(self.broken)
-            after = start + size
-            if after > end:
+            stop = start + size
+            if stop > end:
                 break
-            bodies.append(bytes(data[start:after]))
-            start = after + 4
-        if begun:
-            del rest[: start - 4]
-        elif start - 4 < end:
-            rest += data[start - 4 :]
+            bodies.append(bytes(data[start:stop]))
+            start = stop + _LENGTH_BYTES
+
+        # Keep the incomplete frame at the end, from its length on.
+        if is_continued:
+            del buffer[: start - _LENGTH_BYTES]
+        elif start - _LENGTH_BYTES < end:
+            buffer += data[start - _LENGTH_BYTES :]
         return bodies

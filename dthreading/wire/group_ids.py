@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ids of groups. A group that was recovered or restored from another one's data has that one's id as a prefix."""
+"""The ids of groups.
+
+A group that is recovered or restored from the data of a former group has the former group's id as a prefix of its own.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every limit that both sides of the wire know, with its reason. Nothing else may invent a number of this kind."""
+"""Every limit that both sides of the wire know, with its reason."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ INT_BYTES_MAX: Final = 256
 """
 
 COMMAND_BYTES_MAX: Final = FRAME_BYTES_MAX - 64 * 1024
-"""The size of one call with its arguments. It must fit into a promise or a page of the log."""
+"""The size of one call, except items that travel in parts. It must fit into a promise or a page of the log."""
 
 NAME_BYTES_MAX: Final = 1024
 """The length of an object's name or of a namespace, in UTF-8. A namespace may be a file's path."""
@@ -95,4 +95,4 @@ SESSION_TTL_MS_MIN: Final = 500
 """The shortest lease, in milliseconds. Below it, ordinary scheduling noise on a busy machine would end sessions."""
 
 SESSION_TTL_MS_MAX: Final = 3_600_000
-"""The longest lease, in milliseconds. Nobody should wait longer than an hour for the dead."""
+"""The longest lease, in milliseconds. It bounds the wait for what a dead process has held."""

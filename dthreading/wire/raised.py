@@ -16,79 +16,106 @@ from typing import Any, Final
 
 __all__ = ["give", "reduced", "runs_code_on_load"]
 
+_PROTOCOL: Final = 5
+"""The pickle protocol of items."""
+
 _PICKLE_HOOKS: Final = ("__reduce__", "__reduce_ex__", "__setstate__")
 """The methods by which a class controls its own pickling."""
 
 _SKIPPED: Final = frozenset(
     {"args", "message", "exceptions", "__dict__", "__weakref__", "__traceback__"}
     | {"__cause__", "__context__", "__suppress_context__"}
-    | {"obj"}  # of an AttributeError: anything, sockets and locks too; CPython leaves it out of pickles as well
+    | {"obj"}  # an AttributeError's object may be unpicklable; CPython leaves it out of pickles too
 )
 """Fields of the built-in classes that are not copied one by one."""
 
 
 def runs_code_on_load(cls: type[BaseException]) -> bool:
     """Whether code of the class runs when its pickle is loaded: only a trial can tell whether that works."""
-    return _has_own(cls, *_PICKLE_HOOKS, "__setattr__")
+    return _overrides(cls, *_PICKLE_HOOKS, "__setattr__")
 
 
-def reduced(error: BaseException, *, with_context: bool) -> str | tuple[Any, ...]:
-    """What `__reduce_ex__` would return, plus the cause and, with `with_context`, the context if a traceback would show
-    it.
+def reduced(error: BaseException, *, with_context: bool) -> str | tuple[object, ...]:
+    """Returns a reduction of `error`, in the format of `__reduce_ex__`, that includes its cause.
+
+    With `with_context`, the reduction also includes the context if a traceback would show it.
     """
-    links: dict[str, Any] = {}
+    links = _links(error, with_context=with_context)
+    cls = type(error)
+    if _overrides(cls, *_PICKLE_HOOKS):
+        return _with_links(error, links)
+    state = {"args": error.args, **_fields(error), **vars(error), **links}
+    # A class's own `__new__` is bypassed like its `__init__`. Without one, pickle's usual way to call `__new__` works.
+    make = _builtin_base(cls).__new__
+    if cls.__new__ is make:
+        make = copyreg.__newobj__  # type: ignore[attr-defined]
+    arguments = error.args
+    if isinstance(error, BaseExceptionGroup):
+        # A subclass may have other `args` than the two that the built-in `__new__` requires.
+        arguments = (error.message, error.exceptions)
+    if _overrides(cls, "__setattr__"):  # it may refuse the state, as that of a frozen dataclass does
+        return _with_state_setter(make, (cls, *arguments), own_state=None, attributes=state)
+    return make, (cls, *arguments), state
+
+
+def give(error: BaseException, state: tuple[Any, dict[str, object]]) -> None:
+    """Sets the state of an exception that is being unpickled. Stored pickles name this function.
+
+    `state` is the argument for the class's own `__setstate__`, if any, and the attributes to set directly.
+    """
+    own_state, attributes = state
+    if own_state is not None:
+        error.__setstate__(own_state)
+    for name, value in attributes.items():
+        BaseException.__setattr__(error, name, value)
+
+
+def _links(error: BaseException, *, with_context: bool) -> dict[str, object]:
+    """Returns the attributes that chain `error` to other exceptions, in the order in which they must be set."""
+    links: dict[str, object] = {}
     if error.__cause__ is not None:
         links["__cause__"] = error.__cause__
     if with_context and error.__context__ is not None and not error.__suppress_context__:
         links["__context__"] = error.__context__
+    # Setting `__cause__` also sets `__suppress_context__`, so the true value is restored after it.
     if error.__suppress_context__ or "__cause__" in links:
         links["__suppress_context__"] = error.__suppress_context__
-    cls = type(error)
-    if _has_own(cls, *_PICKLE_HOOKS):
-        return _with_links(error, links)
-    made_by = _builtin(cls).__new__
-    state = {"args": error.args, **_fields(error), **vars(error), **links}
-    make = copyreg.__newobj__ if cls.__new__ is made_by else made_by  # type: ignore[attr-defined]
-    # A group's `args` are what its class was called with, which its own `__new__` may have read in its own way.
-    made_of = (error.message, error.exceptions) if isinstance(error, BaseExceptionGroup) else error.args
-    if _has_own(cls, "__setattr__"):  # a frozen dataclass
-        return make, (cls, *made_of), (None, state), None, None, give
-    return make, (cls, *made_of), state
+    return links
 
 
-def give(error: BaseException, state: tuple[Any, dict[str, Any]]) -> None:
-    """Called when the pickle is loaded. `state`: that for the class's `__setstate__`, and attributes to
-    set directly.
-    """
-    own, given = state
-    if own is not None:
-        error.__setstate__(own)
-    for name, value in given.items():
-        BaseException.__setattr__(error, name, value)
+def _with_state_setter(
+    make: object, arguments: object, *, own_state: object, attributes: dict[str, object]
+) -> tuple[object, ...]:
+    """Returns a reduction that makes the unpickler pass the state to `give`."""
+    list_items = dict_items = None
+    return make, arguments, (own_state, attributes), list_items, dict_items, give
 
 
-def _with_links(error: BaseException, links: dict[str, Any]) -> str | tuple[Any, ...]:
+def _with_links(error: BaseException, links: dict[str, object]) -> str | tuple[object, ...]:
     """The class's own reduction, with cause and context added."""
-    reduction = error.__reduce_ex__(5)
-    has_own_state = _has_own(type(error), "__setstate__")
+    reduction = error.__reduce_ex__(_PROTOCOL)
+    has_own_state = _overrides(type(error), "__setstate__")
     if "__notes__" in vars(error) and not has_own_state:
         links["__notes__"] = error.__notes__
     if isinstance(reduction, str) or not links:
         return reduction
-    make, arguments, state, *rest = (*reduction, None)[: max(3, len(reduction))]
+    if len(reduction) == 2:  # the state is optional
+        reduction = (*reduction, None)
+    make, arguments, state, *rest = reduction
     if any(rest):
-        raise TypeError("its __reduce__ says more than a state, which leaves no place for its cause")
+        raise TypeError("its __reduce__ returns more than a state, which leaves no place for its cause")
     if has_own_state:
-        return make, arguments, (state, links), None, None, give
+        return _with_state_setter(make, arguments, own_state=state, attributes=links)
     return make, arguments, {**(state or {}), **links}
 
 
-def _has_own(cls: type, *names: str) -> bool:
-    base = _builtin(cls)
+def _overrides(cls: type, *names: str) -> bool:
+    """Whether `cls` overrides any of these methods of its built-in base class."""
+    base = _builtin_base(cls)
     return any(getattr(cls, name) is not getattr(base, name) for name in names)
 
 
-def _builtin(cls: type) -> Any:
+def _builtin_base(cls: type) -> Any:
     """The built-in exception that determines the class's memory layout."""
     while cls.__module__ != "builtins":
         assert cls.__base__ is not None
@@ -96,10 +123,10 @@ def _builtin(cls: type) -> Any:
     return cls
 
 
-def _fields(error: BaseException) -> dict[str, Any]:
-    """What it keeps outside of its `__dict__`: an OSError's errno, and `__slots__`."""
-    found: dict[str, Any] = {}
-    for cls in type(error).__mro__[:-1]:  # `object` has but the `__class__`
+def _fields(error: BaseException) -> dict[str, object]:
+    """Returns the attributes that `error` keeps outside its `__dict__`, such as slots and an OSError's `errno`."""
+    fields: dict[str, object] = {}
+    for cls in type(error).__mro__[:-1]:  # `object` has only `__class__`
         for name, field in vars(cls).items():
             if name in _SKIPPED or not isinstance(field, MemberDescriptorType | GetSetDescriptorType):
                 continue
@@ -109,5 +136,5 @@ def _fields(error: BaseException) -> dict[str, Any]:
                 continue
             # Skip None: an OSError prints its `filename` once that is set, even to None.
             if value is not None or cls.__module__ != "builtins":
-                found.setdefault(name, value)
-    return found
+                fields.setdefault(name, value)
+    return fields

@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Encodes queue items as bytes, and decodes them. Servers never look inside; see also `priorities`.
 
-An item's first byte says how the rest was made. msgpack where that keeps every type exactly, as decided by `type() is`
-(a list is no tuple, an IntEnum no int, a bytearray no bytes); pickle elsewhere, which only clients of the group load;
-or the queue's own `serializer=`.
+An item's first byte says how the rest was made:
+
+- PLAIN: by msgpack, for small values whose types it keeps exactly. Subclasses, such as an IntEnum, do not qualify.
+- PICKLED: by pickle, for all other values. Only clients of the group load these.
+- SERIALIZED: by the queue's own `serializer=`.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from dthreading.wire.priorities import Priority, priority_of
 __all__ = ["Priority", "Serializer", "decode_item", "decode_items", "encode_item", "encode_items", "priority_of"]
 
 _global_named = pickles.global_named
-"""Named so in the pickles of sentinels, of all versions."""
+"""The pickles of sentinels, in every release, look the function up under this module and name."""
 
 PLAIN: Final = b"m"
 PICKLED: Final = b"p"
@@ -34,18 +36,21 @@ SERIALIZED: Final = b"s"
 PLAIN_ELEMENTS_MAX: Final = 64
 """The most elements whose types are checked in Python; above it pickle, which is written in C, is faster."""
 
+# Our extension types of msgpack, which has no ints beyond 64 bits, and would turn a tuple into a list.
 _BIG_INT: Final = 1
 _TUPLE: Final = 2
-_ARRAY: Final = b"\xdd"
+
+_ARRAY_HEADER: Final = b"\xdd"
 """msgpack's header of an array whose length follows in four bytes."""
+
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Serializer(Protocol):
-    """What `Queue(serializer=...)` takes: `pickle`, `json` behind two small functions, or a class of yours."""
+    """What `Queue(serializer=...)` takes: `pickle`, `json`, or a class of yours."""
 
-    def dumps(self, item: Any, /) -> bytes:
-        """The item as bytes."""
+    def dumps(self, item: Any, /) -> bytes | str:
+        """The item as bytes, or as text that is then encoded in UTF-8."""
 
     def loads(self, data: bytes, /) -> Any:
         """The item that `dumps` made these bytes of."""
@@ -60,7 +65,7 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
 
     """
     if serializer is not None:
-        body = SERIALIZED + _dump(serializer, item)
+        body = SERIALIZED + _serialize(serializer, item)
     elif type(item) in _SCALARS or _is_flat(item) or _is_plain(item, _Budget(PLAIN_ELEMENTS_MAX), NESTING_MAX):
         body = _pack(item)
     else:
@@ -110,17 +115,31 @@ def encode_items(items: list[Any], serializer: Serializer | None = None) -> list
 
 def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> list[Any]:
     """`decode_item` of each body. Short plain values are unpacked together: see the benchmark `queue_rates`."""
-    count = len(bodies)
-    if count > 1 and max(map(len, bodies)) <= SHORT_BYTES:
-        with suppress(ProtocolError, *_DAMAGED):  # damaged bytes, for which `decode_item` has the error
-            if bytes(map(itemgetter(0), bodies)) == PLAIN * count:
-                # To msgpack, PLAIN is a small int. So the bodies form an array in which every other value is an item.
-                data = b"".join([_ARRAY, (2 * count).to_bytes(4), *bodies])
-                longest, hook = max(2 * count, SHORT_BYTES), _HOOK_AT_DEPTH[NESTING_MAX]
-                found: list[Any] = msgpack.unpackb(data, strict_map_key=False, ext_hook=hook, max_array_len=longest)
-                if bytes(found[::2]) == PLAIN * count:
-                    return found[1::2]
+    if len(bodies) > 1 and max(map(len, bodies)) <= SHORT_BYTES:
+        with suppress(ProtocolError, *_DAMAGE_ERRORS):  # `decode_item` raises the proper error below
+            items = _unpack_together(bodies)
+            if items is not None:
+                return items
     return [decode_item(body, serializer) for body in bodies]
+
+
+def _unpack_together(bodies: list[bytes]) -> list[Any] | None:
+    """Unpacks short bodies with one call of msgpack. Returns None unless each is exactly one plain value.
+
+    To msgpack, the first byte PLAIN is a small int. So the joined bodies are the elements of an array in which that int
+    and the items alternate.
+    """
+    prefixes = PLAIN * len(bodies)
+    if bytes(map(itemgetter(0), bodies)) != prefixes:
+        return None
+    length = 2 * len(bodies)
+    data = b"".join([_ARRAY_HEADER, length.to_bytes(4), *bodies])
+    values: list[Any] = msgpack.unpackb(
+        data, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[NESTING_MAX], max_array_len=max(length, SHORT_BYTES)
+    )
+    if bytes(values[::2]) != prefixes:  # a damaged body has shifted the others
+        return None
+    return values[1::2]
 
 
 # --- plain values --------------------------------------------------------------------------------------------------
@@ -135,20 +154,23 @@ class _Budget:
 
 
 def _is_flat(item: Any) -> bool:
-    """Whether it is a short container of scalars: `_is_plain` for the usual case, without a loop in Python."""
+    """Whether `item` is a short container of scalars. This is a fast path for the usual case of `_is_plain`."""
     kind = type(item)
     if kind is dict:
         return len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, (*item, *item.values())))
-    return (kind is tuple or kind is list) and len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, item))
+    if kind is tuple or kind is list:
+        return len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, item))
+    return False
 
 
-def _is_plain(item: object, budget: _Budget, depth: int) -> bool:
-    """Whether msgpack gives this back with the very same types."""
+def _is_plain(item: Any, budget: _Budget, depth: int) -> bool:
+    """Whether msgpack returns `item` with the same types, and it fits `depth` and `budget`, which it spends."""
     if type(item) in _SCALARS:
         return True
-    if type(item) not in {list, tuple, dict} or depth == 0 or id(item) in budget.seen:
+    if type(item) not in {list, tuple, dict} or depth == 0:
+        return False
+    if id(item) in budget.seen:
         return False  # a list that occurs twice is one list in pickle, and two in msgpack
-    assert isinstance(item, (list, tuple, dict))
     budget.elements -= len(item)
     if budget.elements < 0:
         return False
@@ -162,7 +184,7 @@ def _pack(item: object) -> bytes:
     try:
         return PLAIN + _pack_strictly(item)
     except (UnicodeEncodeError, ValueError):
-        return PICKLED + pickles.dump(item)  # lone surrogates
+        return PICKLED + pickles.dump(item)  # msgpack refuses strings with lone surrogates
 
 
 def _pack_other(item: object) -> msgpack.ExtType:
@@ -176,46 +198,71 @@ def _pack_other(item: object) -> msgpack.ExtType:
 _pack_strictly: Final = packing(_pack_other, strict_types=True)
 
 
-def _unpack_extension(depth: int, code: int, inner: bytes) -> Any:
+class _FromNewerVersion(TypeError):
+    """The bytes are valid, but come from a newer version."""
+
+
+def _unpack_extension(depth: int, code: int, inner: bytes) -> object:
     if code == _BIG_INT:
         return int.from_bytes(inner, "big", signed=True)
     if code != _TUPLE:
-        raise _Newer(f"a value of extension type {code}: it was put by a newer version")
+        raise _FromNewerVersion(f"a value of extension type {code}: it was put by a newer version")
     if depth == 0:
         raise ProtocolError(f"an item with tuples nested deeper than {NESTING_MAX} levels")
     elements = _unpack(inner, depth - 1)
     if type(elements) is not list:
-        raise ProtocolError("an item with a tuple that is none")
+        raise ProtocolError("an item with a tuple that is not an array")
     return tuple(elements)
 
 
-_DAMAGED: Final = (ValueError, TypeError, IndexError, OverflowError, RecursionError, msgpack.UnpackException)
+_DAMAGE_ERRORS: Final = (ValueError, TypeError, IndexError, OverflowError, RecursionError, msgpack.UnpackException)
 """What damaged bytes make msgpack raise. Any other exception, as from a signal handler, must reach the caller."""
 
 _HOOK_AT_DEPTH: Final = [partial(_unpack_extension, depth) for depth in range(NESTING_MAX + 1)]
+"""The `ext_hook` for each number of nested tuples that is still allowed. They are made once, not for each item."""
 
 
-def _unpack(data: bytes, depth: int) -> Any:
-    """Plain values, at most `depth` tuples in each other: each is unpacked inside the one around it, on the C stack."""
+def _unpack(data: bytes, depth: int) -> object:
+    """Unpacks a plain value with at most `depth` nested tuples.
+
+    Each tuple takes a recursive call of msgpack, so unlimited nesting could overflow the C stack.
+    """
     if len(data) > SHORT_BYTES:
         check_cost(data)
     try:
         return msgpack.unpackb(data, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[depth])
-    except (ProtocolError, _Newer):
+    except (ProtocolError, _FromNewerVersion):
         raise
-    except _DAMAGED as error:
+    except _DAMAGE_ERRORS as error:
         raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None
 
 
-class _Newer(TypeError):
-    """The bytes are valid, but come from a newer version."""
+# --- serializers ---------------------------------------------------------------------------------------------------
 
 
-def _dump(serializer: Serializer, item: object) -> bytes:
+def _serialize(serializer: Serializer, item: object) -> bytes:
     try:
         body: object = serializer.dumps(item)
     except Exception as error:
         raise TypeError(f"serializer= cannot serialize a {type(item).__qualname__}: {error}") from error
+    if isinstance(body, str):
+        return _encode_text(serializer, body)
     if not isinstance(body, bytes):
-        raise TypeError(f"serializer.dumps() must return bytes, not {type(body).__name__}")
+        raise TypeError(f"serializer.dumps() must return bytes or str, not {type(body).__name__}")
+    return body
+
+
+def _encode_text(serializer: Serializer, text: str) -> bytes:
+    """Encodes the text that `serializer.dumps` has returned, and checks that `loads` accepts the bytes.
+
+    Readers of every release pass bytes to `loads`, so a serializer that reads only text must be refused before the item
+    is stored.
+    """
+    body = text.encode(errors="surrogatepass")
+    try:
+        serializer.loads(body)
+    except Exception as error:
+        raise TypeError(
+            f"serializer.dumps() must return bytes, or text that loads() takes as UTF-8: {error}"
+        ) from error
     return body

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The worker: a process beside the leader in which the methods of users' classes run, once, as plain Python.
 
-`worker_process` does its I/O, `worker` handles the leader's messages, and `worker_messages` defines them.
-`class_loader` turns a program into classes, with the modules of `library`. `instance` runs one object's calls, which
-`methods` looks up. `images` and `tables` turn its state into bytes. `legacy_objects` converts what machine version 2
-has stored.
+- `worker_process` does its I/O, `worker` gives its objects turns, and `worker_messages` defines the leader's messages.
+- `object_run` handles one object's messages, after `restoring` has made its instance.
+- `class_loader` and `program_modules` turn a program into classes, with the stand-ins of `library`.
+- `instance` runs the calls, which `methods` looks up; `answers` encodes their results, and `batch` collects them.
+- `images` and `tables` turn the state into bytes, and `hunks` finds what has changed in them.
+- `outside_state` finds what a method must not change.
+- `legacy_objects` and `legacy_rows` convert what machine version 2 has stored.
 """

@@ -1,19 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the state that a class's `__init__` always makes. An object that is back in that state can be dropped, since
-making it again changes nothing. That is not so if `__init__` reads the clock, a file or a random number, so it is
-watched while it runs, and stopped before the first call of anything like that.
+"""Finds the state that a class's `__init__` always makes.
+
+An object that is back in its initial state can be dropped, since constructing it again gives the same state. This holds
+only if `__init__` is *pure*: it does not use the clock, a file or a random number. So `__init__` runs under a profile
+function, which stops it before its first call of anything that is not known to be pure.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
-from types import FrameType
-from typing import Any, Final
+from types import BuiltinFunctionType, FrameType
+from typing import Final
 
-from replicas.classes.class_loader import PURE, Loaded
+from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
 from replicas.classes.library import Count, Cycle, constant_copy
+from replicas.classes.program_modules import PURE
 
 __all__ = ["INITIAL_BYTES_MAX", "initial_image"]
 
@@ -21,56 +24,73 @@ INITIAL_BYTES_MAX: Final = 4 * 1024
 """A larger state is not compared with the initial one, since making that again may take long."""
 
 _PURE_MODULES: Final = frozenset({"builtins", "thread", "weakrefset", "sre", "attr", "attrs", "types", *PURE})
+"""The top-level packages whose functions may be called, without leading underscores."""
+
 _IMPURE_BUILTINS: Final = frozenset({"id", "input", "print", "hash"})
-_PURE_STAND_INS: Final = frozenset(one.__code__ for one in (constant_copy, Count.__init__, Cycle.__init__))
+_PURE_STAND_INS: Final = frozenset(function.__code__ for function in (constant_copy, Count.__init__, Cycle.__init__))
+"""The code of those functions in `library.py` that may be called."""
 
 
 class _Impure(BaseException):
-    """Stops `__init__`."""
+    """Stops `__init__`. It is a BaseException, so that the user's `except Exception` does not catch it."""
 
 
-def initial_image(loaded: Loaded, made_of: bytes) -> bytes | None:
-    """The image of a new object with those arguments; None if another new one might differ from it."""
-    calls: list[object] = []
+def initial_image(loaded: LoadedProgram, encoded_arguments: bytes) -> bytes | None:
+    """The pickled state of a new instance; None if its constructor is impure or fails."""
+    is_pure = True  # a flag as well, since `__init__` may catch the exception
 
-    def watch(frame: FrameType, event: str, function: Any) -> None:
-        if (event == "call" and not _is_pure_code(frame, loaded)) or (event == "c_call" and not _is_pure(function)):
-            calls.append(function)
+    def watch(frame: FrameType, event: str, function: BuiltinFunctionType) -> None:
+        nonlocal is_pure
+        calls_impure_python = event == "call" and not _is_pure_code(frame, loaded)
+        calls_impure_c = event == "c_call" and not _is_pure_builtin(function)
+        if calls_impure_python or calls_impure_c:
+            is_pure = False
             raise _Impure
 
-    image, profiler, collects = Image(loaded), sys.getprofile(), gc.isenabled()
+    image = Image(loaded)
+    profiler = sys.getprofile()
+    was_gc_enabled = gc.isenabled()
     try:
-        arguments, named = loaded.data.loads(made_of)
+        arguments, named = loaded.codec.loads(encoded_arguments)
         gc.disable()  # else the finalizers of other objects would be watched too
         sys.setprofile(watch)
         try:
-            image.me = loaded.cls(*arguments, **named)
+            image.user_object = loaded.cls(*arguments, **named)
         finally:
             sys.setprofile(profiler)
-            if collects:
+            if was_gc_enabled:
                 gc.enable()
         image.capture()
     except MemoryError:
         raise
     except (_Impure, Exception):  # noqa: BLE001 - whatever the user's code raises
         return None
-    return None if calls else image.root
+    if not is_pure:
+        return None
+    return image.root
 
 
-def _is_pure_code(frame: FrameType, loaded: Loaded) -> bool:
+def _is_pure_code(frame: FrameType, loaded: LoadedProgram) -> bool:
+    """Whether this Python function may be entered. The user's own always may, since its calls are checked too."""
     module = frame.f_globals.get("__name__") or "builtins"  # a generated method may have none
-    is_users = module in loaded.modules or module.startswith("namedtuple_")
+    is_users = module in loaded.modules.by_name or module.startswith("namedtuple_")
     return is_users or frame.f_code in _PURE_STAND_INS or _is_pure_module(module)
 
 
-def _is_pure(function: Any) -> bool:
-    """The same for a function or method that is written in C."""
-    owner = function.__self__
-    module = function.__module__ or (owner if isinstance(owner, type) else type(owner)).__module__
-    if function is sys.setprofile:
+def _is_pure_builtin(function: BuiltinFunctionType) -> bool:
+    """Whether this function or method, which is written in C, may be called."""
+    if function is sys.setprofile:  # the call that ends the watching
         return True
-    return _is_pure_module(module) and not (module == "builtins" and function.__name__ in _IMPURE_BUILTINS)
+    module = function.__module__
+    if not module:  # a method
+        owner = function.__self__
+        cls = owner if isinstance(owner, type) else type(owner)
+        module = cls.__module__
+    if module == "builtins" and function.__name__ in _IMPURE_BUILTINS:
+        return False
+    return _is_pure_module(module)
 
 
 def _is_pure_module(name: str) -> bool:
-    return name.partition(".")[0].lstrip("_") in _PURE_MODULES
+    package, _, _ = name.partition(".")
+    return package.lstrip("_") in _PURE_MODULES  # `_heapq` is the C part of `heapq`

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives the records in a stored state the defaults of the fields that their classes have gained since."""
+"""Adds new fields to stored records after their class has been edited.
+
+A *record* is an instance of a dataclass, an attrs class or a pydantic model. Unpickling does not run `__init__`, so an
+old record lacks the fields that its class has gained. To *complete* it is to set those fields to their defaults. attrs
+and pydantic are optional, so they are recognised by their attributes and never imported.
+"""
 
 from __future__ import annotations
 
@@ -16,89 +21,110 @@ from replicas.classes.tables import Table
 
 __all__ = ["add_new_fields", "completing_keys"]
 
-Default: TypeAlias = Callable[[Any], Any]
+Default: TypeAlias = Callable[[object], object]
 """Makes a field's default for a record."""
 
 
-def add_new_fields(state: Any) -> None:
-    """Completes the instances of dataclasses, attrs classes and pydantic models that `state` refers to."""
-    defaults_of: Callable[[type], dict[str, Default]] = cache(lambda cls: dict(_defaults(cls)))
-    seen, pending = {id(state): state}, [state]
+def add_new_fields(state: object) -> None:
+    """Completes all records that are reachable from `state`."""
+    defaults_of: Callable[[type], dict[str, Default]] = cache(_defaults)
+    seen = {id(state): state}  # it keeps the objects alive, so that no id is reused
+    pending = [state]
     while pending:
         value = pending.pop()
         _complete(value, defaults_of(type(value)))
         if isinstance(value, Table):
-            value.tracker.touched |= dict.fromkeys(value.tracker.rows)  # so that changed entries are stored again
-        for part in _parts(value):
-            if (
-                type(part) not in ATOMS
-                and id(part) not in seen
-                and not isinstance(part, type | ModuleType | FunctionType)
-            ):
+            value.tracker.touch_all()  # so that changed entries are stored again
+        for part in _referents(value):
+            is_leaf = type(part) in ATOMS or isinstance(part, type | ModuleType | FunctionType)
+            if not is_leaf and id(part) not in seen:
                 seen[id(part)] = part
                 pending.append(part)
 
 
 @contextmanager
 def completing_keys(classes: Iterable[type]) -> Iterator[None]:
-    """While a state is loaded, completes the records of these classes before they are hashed. Otherwise those in sets
-    and those that are keys of dicts would raise, or be filed under a hash that changes afterwards.
+    """Patches the `__hash__` of these classes for the duration of the block, so that it first completes the record.
+
+    Unpickling hashes set members and dict keys before `add_new_fields` can run. An incomplete record would raise then,
+    or be filed under a hash that changes afterwards.
     """
-    defaults_of: Callable[[type], dict[str, Default]] = cache(lambda cls: dict(_defaults(cls)))
-    hashes: dict[Any, Any] = {cls: own for cls in classes if isinstance(own := vars(cls).get("__hash__"), FunctionType)}
+    defaults_of: Callable[[type], dict[str, Default]] = cache(_defaults)
+    hashes = {cls: vars(cls)["__hash__"] for cls in classes if isinstance(vars(cls).get("__hash__"), FunctionType)}
 
-    def completing(own: Callable[[Any], int]) -> Callable[[Any], int]:
-        def hashed(record: Any) -> int:
+    def completing(original: Callable[[object], int]) -> Callable[[object], int]:
+        def complete_and_hash(record: object) -> int:
             _complete(record, defaults_of(type(record)))
-            return own(record)
+            return original(record)
 
-        return hashed
+        return complete_and_hash
 
-    for cls, own in hashes.items():
-        type.__setattr__(cls, "__hash__", completing(own))
+    for cls, original in hashes.items():
+        type.__setattr__(cls, "__hash__", completing(original))
     try:
         yield
     finally:
-        for cls, own in hashes.items():
-            type.__setattr__(cls, "__hash__", own)
+        for cls, original in hashes.items():
+            type.__setattr__(cls, "__hash__", original)
 
 
-def _complete(record: Any, defaults: dict[str, Default]) -> None:
-    held = state_of(record) if defaults else {}
-    for name in [name for name in defaults if name not in held]:
-        object.__setattr__(record, name, defaults[name](record))
+def _complete(record: object, defaults: dict[str, Default]) -> None:
+    if not defaults:
+        return
+    attributes = state_of(record)
+    for name, default in defaults.items():
+        if name not in attributes:
+            object.__setattr__(record, name, default(record))
 
 
-def _parts(value: Any) -> list[Any]:
+def _referents(value: object) -> list[object]:
+    """The objects that `value` refers to. For a table these are its keys and values, without its tracker."""
     if isinstance(value, Table):
         return [part for entry in value.base.items(value) for part in entry]
     return gc.get_referents(value)
 
 
-def _defaults(cls: Any) -> Iterator[tuple[str, Default]]:
-    for field in dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ():
+def _defaults(cls: type) -> dict[str, Default]:
+    """The fields of `cls` that have a default, by name; empty unless it is a class of records."""
+    return dict([*_dataclass_defaults(cls), *_attrs_defaults(cls), *_pydantic_defaults(cls)])
+
+
+def _dataclass_defaults(cls: type) -> Iterator[tuple[str, Default]]:
+    if not dataclasses.is_dataclass(cls):
+        return
+    for field in dataclasses.fields(cls):
         if field.default_factory is not dataclasses.MISSING:
-            yield field.name, partial(_made, field.default_factory)
+            yield field.name, partial(_from_factory, field.default_factory)
         elif field.default is not dataclasses.MISSING:
-            yield field.name, partial(_given, field.default)
+            yield field.name, partial(_from_value, field.default)
+
+
+def _attrs_defaults(cls: type) -> Iterator[tuple[str, Default]]:
     for attribute in getattr(cls, "__attrs_attrs__", ()):
         default = attribute.default
-        if hasattr(default, "takes_self"):  # attrs.Factory
-            yield attribute.name, default.factory if default.takes_self else partial(_made, default.factory)
-        elif type(default).__name__ != "_Nothing":
-            yield attribute.name, partial(_given, default)
+        if type(default).__name__ == "_Nothing":  # attrs.NOTHING
+            continue
+        if not hasattr(default, "takes_self"):  # a plain value, not an attrs.Factory
+            yield attribute.name, partial(_from_value, default)
+        elif default.takes_self:
+            yield attribute.name, default.factory
+        else:
+            yield attribute.name, partial(_from_factory, default.factory)
+
+
+def _pydantic_defaults(cls: type) -> Iterator[tuple[str, Default]]:
     for name, info in getattr(cls, "__pydantic_fields__", {}).items():
         if not info.is_required():
-            yield name, partial(_of_model, info)
+            yield name, partial(_from_field_info, info)
 
 
-def _given(default: Any, _: Any) -> Any:
+def _from_value(default: object, _record: object) -> object:
     return default
 
 
-def _made(factory: Callable[[], Any], _: Any) -> Any:
+def _from_factory(factory: Callable[[], object], _record: object) -> object:
     return factory()
 
 
-def _of_model(info: Any, model: Any) -> Any:
+def _from_field_info(info: Any, model: object) -> object:
     return info.get_default(call_default_factory=True, validated_data=vars(model))

@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Large dicts, stored entry by entry. A *table* tracks which entries were accessed since the last image, and only those
-are pickled again.
+"""Large dicts that are stored entry by entry, so that a call pickles only the entries that it has used.
 
-That works for an entry that shares nothing mutable with the rest of the object. One that does is *resident*: it is
-pickled with the rest, each time. Reference counts tell the two apart, the one thing here that relies on CPython.
+A *table* replaces such a dict in an object's state, and records which entries were *touched* since the last image of
+that state (`images.py`). An entry is stored as a *piece*, the pickle of its key and value, under a *serial* that
+preserves the order of the entries.
+
+Separate pickles would duplicate anything mutable that an entry shares with the rest of the object. Such an entry is
+*resident* instead: it is pickled with the rest, each time. Sharing is detected by CPython's reference counts.
 """
 
 from __future__ import annotations
@@ -11,147 +14,207 @@ from __future__ import annotations
 import gc
 import sys
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, ItemsView, Iterator, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
 from types import FunctionType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.wire.classes.instance_parts import ATOMS, is_immutable
 
-__all__ = ["TABLES", "Table", "Tracker"]
+__all__ = ["TABLES", "Residents", "Table", "Tracker"]
 
-_NOTHING: Final[Any] = object()
+Residents: TypeAlias = Iterable[tuple[int, object, object]]
+"""The serial, key and value of each resident entry."""
+
+_Loads: TypeAlias = Callable[[bytes], tuple[object, object]]
+
+_NO_DEFAULT: Final = object()
+
+_RESIDENT: Final = b""
+"""In place of the piece of a resident entry."""
+
+_NEW: Final = b"?"
+"""The piece of an entry that no image has yet. It differs from every real piece."""
 
 
 class _Row(NamedTuple):
     """An entry as the last image has it."""
 
     serial: int
-    key: Any
+    key: object
     piece: bytes
-    """Key and value, pickled. Empty: it is resident."""
+    """The pickled key and value, or `_RESIDENT`."""
+
+    @property
+    def is_resident(self) -> bool:
+        return self.piece == _RESIDENT
 
 
 class Tracker:
     """Tracks the entries of one table: their last pickles, and which have been accessed or deleted since."""
 
-    def __init__(self, table: Any, base: Any, number: int) -> None:
-        self.table, self.base, self.number = table, base, number
-        self.rows: dict[Any, _Row] = {}
-        self.mutable: set[Any] = set()
+    def __init__(self, table: Table, number: int) -> None:
+        self.table = table
+        self.base = table.base
+        self.number = number
+        self.rows: dict[object, _Row] = {}
+        self.mutable: set[object] = set()
         """Keys whose values can change in place, so that reading one counts as touching it."""
-        self.resident: dict[Any, None] = {}
-        self.touched: dict[Any, None] = {}
+        self.resident: dict[object, None] = {}
+        """The keys of the resident entries, as an ordered set."""
+        self.touched: dict[object, None] = {}
         """Keys of entries that may have changed; new ones are in the order of insertion."""
-        self.gone: set[Any] = set()
-        self._serial = 0
-        self._prepared: dict[Any, _Row] = {}
+        self.deleted: set[object] = set()
+        """Keys that were deleted since the last image. One that is inserted again is also in `touched`."""
+        self._last_serial = 0
+        self._prepared: dict[object, _Row] = {}
+        """The changed rows, between `prepare` and `commit`."""
 
     # --- to an image, in two phases, since pickling the rest of the object may fail in between
 
-    def prepare(self, dumps: Callable[[Any], bytes], root: object) -> int:
-        """Pickles what was touched; returns how many bytes of it are new."""
-        prepared, size = {}, 0
+    def prepare(self, dumps: Callable[[tuple[object, object]], bytes], root: object) -> int:
+        """Pickles the touched entries, and returns the size of those that changed. `root` is the user's instance."""
+        prepared = {}
+        size = 0
         shared: set[int] = set()
         for key in self.touched:
-            row = None if key in self.gone else self.rows.get(key)
-            if row is None:
-                self._serial += 1
-                row = _Row(self._serial, key, b"?")
-            is_alone = is_immutable(key) and self._is_alone(key, root, shared)
-            piece = dumps((row.key, self.base.__getitem__(self.table, key))) if is_alone else b""
+            row = self.rows.get(key)
+            if row is None or key in self.deleted:
+                self._last_serial += 1
+                row = _Row(self._last_serial, key, _NEW)
+            piece = _RESIDENT
+            if is_immutable(key) and self._is_unshared(key, root, shared):
+                piece = dumps((row.key, self.base.__getitem__(self.table, key)))
             if piece != row.piece:
                 prepared[key] = _Row(row.serial, row.key, piece)
                 size += len(piece)
         self._prepared = prepared
         return size
 
-    def residents(self) -> list[tuple[int, Any, Any]]:
-        """Serial, key and value of the resident entries, which the image itself holds."""
-        rows = [self.rows[key] for key in self.resident if key not in self.gone and key not in self._prepared]
-        rows += [row for row in self._prepared.values() if not row.piece]
+    def touch_all(self) -> None:
+        """Has the next `prepare` look at every entry."""
+        self.touched |= dict.fromkeys(self.rows)
+
+    def pieces(self) -> dict[int, bytes]:
+        """The entries of the last image, by serial."""
+        return {row.serial: row.piece for row in self.rows.values()}
+
+    def residents(self) -> Residents:
+        """The resident entries, which the image itself holds."""
+        rows = [self.rows[key] for key in self.resident if key not in self.deleted and key not in self._prepared]
+        rows += [row for row in self._prepared.values() if row.is_resident]
         return [(serial, key, self.base.__getitem__(self.table, key)) for serial, key, _ in sorted(rows)]
 
     def commit(self) -> dict[int, bytes | None]:
-        """The image is taken; returns what has changed, by serial."""
+        """Accepts what `prepare` has pickled. Returns the changed pieces by serial, with None for a deleted entry."""
         changed: dict[int, bytes | None] = {}
-        for key in self.gone:
+        for key in self.deleted:
             if (row := self.rows.pop(key, None)) is not None:
                 changed[row.serial] = None
                 self.mutable.discard(key)
                 self.resident.pop(key, None)
         for row in self._prepared.values():
             changed[row.serial] = row.piece
-            self._enter(row, self.base.__getitem__(self.table, row.key))
-        self.touched, self.gone, self._prepared = {}, set(), {}
+            self._store_row(row, self.base.__getitem__(self.table, row.key))
+        self._forget_changes()
         return changed
 
-    def _enter(self, row: _Row, value: Any) -> None:
+    def _store_row(self, row: _Row, value: object) -> None:
+        """Records the row, and updates `mutable` and `resident` for its key."""
         self.rows[row.key] = row
-        (self.mutable.discard if row.piece and is_immutable(value) else self.mutable.add)(row.key)
-        if row.piece:
-            self.resident.pop(row.key, None)
+        if row.is_resident or not is_immutable(value):
+            self.mutable.add(row.key)
         else:
+            self.mutable.discard(row.key)
+        if row.is_resident:
             self.resident[row.key] = None
+        else:
+            self.resident.pop(row.key, None)
 
-    def _is_alone(self, key: Any, root: object, shared: set[int]) -> bool:
-        """Whether only the table refers to the mutable parts of that value.
+    def _forget_changes(self) -> None:
+        self.touched = {}
+        self.deleted = set()
+        self._prepared = {}
 
-        `shared` collects the ids of the parts of values that are not alone, so that linked entries are walked once.
+    def _is_unshared(self, key: object, root: object, shared: set[int]) -> bool:
+        """Whether nothing but the table refers to the value at `key`, or to any mutable part of that value.
+
+        The references among the parts are subtracted from the parts' reference counts; exactly one must remain.
+        `shared` collects the ids of the parts of shared values, so that linked entries are walked only once.
         """
         if is_immutable(self.base.__getitem__(self.table, key)):
             return True
-        # An empty list shows how many references the counting itself makes, on this interpreter.
-        start: list[Any] = [self.base.__getitem__(self.table, key), []]
-        parts, inside = _parts(start, root, shared)
-        outside = [sys.getrefcount(part) - inside[id(part)] for part in parts]
-        if parts and sum(outside) == len(outside) * outside[0] + 1:
-            return True
-        shared.update(inside.keys() - {id(start[1])})
+        # The empty list is a probe: it shows how many references the counting itself makes, on this interpreter.
+        # Neither it nor the value may be in a local variable, which would be one more reference.
+        start: list[object] = [self.base.__getitem__(self.table, key), []]
+        parts, inside = _mutable_parts(start, root, shared)
+        if parts:
+            overhead, *outside = [sys.getrefcount(part) - inside[id(part)] for part in parts]
+            if sum(outside) - overhead * len(outside) == 1:  # the table's own reference
+                return True
+        _, probe = start
+        shared.update(inside.keys() - {id(probe)})
         return False
 
-    # --- and back
+    # --- from an image
 
-    def fill(self, pieces: dict[int, bytes], residents: Any, loads: Callable[[bytes], Any]) -> None:
+    def fill(self, pieces: dict[int, bytes], residents: Residents, loads: _Loads) -> None:
         """Loads the table from an image."""
-        held = {serial: (key, value) for serial, key, value in residents}
+        resident_entries = {serial: (key, value) for serial, key, value in residents}
         self.base.clear(self.table)
-        self.rows, self.mutable, self.resident, self.touched, self.gone = {}, set(), {}, {}, set()
+        self.rows = {}
+        self.mutable = set()
+        self.resident = {}
+        self._forget_changes()
         for serial, piece in pieces.items():
-            key, value = loads(piece) if piece else held[serial]
+            key, value = resident_entries[serial] if piece == _RESIDENT else loads(piece)
             self.base.__setitem__(self.table, key, value)
-            self._enter(_Row(serial, key, piece), value)
-        self._serial, self._prepared = max(self._serial, max(pieces, default=0)), {}
+            self._store_row(_Row(serial, key, piece), value)
+        self._last_serial = max(self._last_serial, max(pieces, default=0))
 
-    def undo(self, residents: Any, loads: Callable[[bytes], Any]) -> None:
+    def undo(self, residents: Residents, loads: _Loads) -> None:
         """Rolls back to the last image. `residents`: that image's resident entries, freshly loaded."""
-        table, base, rows = self.table, self.base, self.rows
         if not all(map(is_immutable, self.resident)):
-            self.fill({row.serial: row.piece for row in rows.values()}, residents, loads)
+            # A mutable key was loaded as a new object, which may not equal the key that the table has.
+            self.fill(self.pieces(), residents, loads)
             return
-        for key in (*self.touched, *self.gone):
-            row = rows.get(key)
-            if row is not None:
-                _, value = loads(row.piece) if row.piece else (key, None)
-                base.__setitem__(table, key, value)
-            elif key in table:
-                base.__delitem__(table, key)
+        for key in (*self.touched, *self.deleted):
+            self._restore_entry(key, loads)
         for _, key, value in residents:
-            base.__setitem__(table, key, value)
-        if any(key in rows for key in self.gone):  # restore the order of deleted entries
-            values = dict(dict.items(table))
-            base.clear(table)
-            for key in rows:
-                base.__setitem__(table, key, values[key])
-        self.touched, self.gone, self._prepared = {}, set(), {}
+            self.base.__setitem__(self.table, key, value)
+        if any(key in self.rows for key in self.deleted):
+            self._restore_order()
+        self._forget_changes()
+
+    def _restore_entry(self, key: object, loads: _Loads) -> None:
+        """Gives the key its value in the last image, or removes it. A resident entry only gets its place back."""
+        row = self.rows.get(key)
+        if row is None:
+            if key in self.table:
+                self.base.__delitem__(self.table, key)
+        elif row.is_resident:
+            self.base.__setitem__(self.table, key, None)
+        else:
+            _, value = loads(row.piece)
+            self.base.__setitem__(self.table, key, value)
+
+    def _restore_order(self) -> None:
+        """Puts the entries in the order of the last image, since those that were deleted have come back at the end."""
+        values = dict(dict.items(self.table))
+        self.base.clear(self.table)
+        for key in self.rows:
+            self.base.__setitem__(self.table, key, values[key])
 
 
-def _parts(start: list[Any], root: object, shared: set[int]) -> tuple[list[Any], dict[int, int]]:
-    """The mutable objects reachable from the value in `start`, after its probe, and the references to each from among
-    them. No objects if they lead to the instance, a table, a function or one whose id is in `shared`.
+def _mutable_parts(start: list[object], root: object, shared: set[int]) -> tuple[list[object], dict[int, int]]:
+    """Finds the mutable objects that a value consists of. `start` holds the value and a probe.
+
+    Returns the probe followed by those objects, and by id, how often they and `start` refer to each. The list is
+    empty if the value leads to `root`, a table, a function or an object whose id is in `shared`.
     """
     value, probe = start
-    parts, inside = [probe, value], {id(probe): 1, id(value): 1}
-    for part in parts:
+    parts = [probe, value]
+    inside = {id(probe): 1, id(value): 1}
+    for part in parts:  # the list grows meanwhile
         if part is root or id(part) in shared or isinstance(part, Table | FunctionType):
             return [], inside
         for inner in gc.get_referents(part):
@@ -165,101 +228,122 @@ def _parts(start: list[Any], root: object, shared: set[int]) -> tuple[list[Any],
     return parts, inside
 
 
-class _Values(ValuesView[Any]):
+class _Values(ValuesView[object]):
     """Reads each value through `__getitem__`, so that the table sees the access."""
 
-    _mapping: Any
+    _mapping: Table
 
-    def __reversed__(self) -> Iterator[Any]:
+    def __reversed__(self) -> Iterator[object]:
         return map(self._mapping.__getitem__, reversed(self._mapping))
 
 
-class _Items(ItemsView[Any, Any]):
-    _mapping: Any
+class _Items(ItemsView[object, object]):
+    """Like `_Values`, for `items()`."""
 
-    def __reversed__(self) -> Iterator[Any]:
+    _mapping: Table
+
+    def __reversed__(self) -> Iterator[object]:
         return ((key, self._mapping[key]) for key in reversed(self._mapping))
 
 
-class Table:
-    """The base of all tables. A table behaves like the dict that it replaces; only `type()` tells them apart."""
+if TYPE_CHECKING:
+    _Dict = dict[object, Any]
+else:
+    _Dict = object  # the dict class is the second base of each class in `TABLES`
+
+
+class Table(_Dict):
+    """The base of all tables. A table behaves like the dict that it replaces; only `type()` tells them apart.
+
+    The methods of `dict` bypass `__getitem__` and `__setitem__`, so each one that reaches a value is overridden.
+    """
 
     __slots__ = ()
 
     base: Any
+    """The class that it replaces. Its methods reach the entries without tracking."""
     tracker: Tracker
 
-    def __new__(cls, *arguments: Any, **named: Any) -> Any:
-        return cls.base(*arguments, **named)  # a copy is a plain dict
+    def __new__(cls, *arguments: object, **named: object) -> Any:
+        return cls.base(*arguments, **named)  # `type(table)(...)` makes a plain dict; only `empty` makes a table
 
     @classmethod
-    def made(cls, number: int) -> Any:
+    def empty(cls, number: int) -> Self:
         """Makes an empty table."""
-        table = cls.base.__new__(cls)
-        table.tracker = Tracker(table, cls.base, number)
+        table: Self = cls.base.__new__(cls)
+        table.tracker = Tracker(table, number)
         return table
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
         return self.base
 
-    def __reduce_ex__(self: Any, protocol: Any) -> Any:
-        return self.base, (self.default_factory,) if self.base is defaultdict else (), None, None, iter(self.items())
+    def __reduce_ex__(self, protocol: object) -> tuple[object, ...]:
+        arguments = (self.default_factory,) if isinstance(self, defaultdict) else ()
+        return self.base, arguments, None, None, iter(self.items())
 
-    def __iter__(self) -> Any:  # else C code would copy the entries without asking for them
+    def __iter__(self) -> Any:
+        # With `__iter__` overridden, `dict(table)` and `{**table}` read through `__getitem__`.
         return self.base.__iter__(self)
 
-    def __getitem__(self, key: Any) -> Any:
+    def __getitem__(self, key: object) -> Any:
         if key in self.tracker.mutable and self.base.__contains__(self, key):
             self.tracker.touched[key] = None
         return self.base.__getitem__(self, key)
 
-    def __setitem__(self: Any, key: Any, value: Any) -> None:
+    def __setitem__(self, key: object, value: object) -> None:
         if key not in self:
-            self.tracker.touched.pop(key, None)
+            self.tracker.touched.pop(key, None)  # a new entry goes to the end of `touched`
         self.tracker.touched[key] = None
         self.base.__setitem__(self, key, value)
 
-    def __delitem__(self, key: Any) -> None:
+    def __delitem__(self, key: object) -> None:
         self.base.__delitem__(self, key)
-        self.tracker.gone.add(key)
+        self.tracker.deleted.add(key)
         self.tracker.touched.pop(key, None)
 
-    def get(self: Any, key: Any, default: Any = None) -> Any:
-        return self[key] if key in self else default  # noqa: SIM401 - this is `get`
+    def get(self, key: object, default: object = None) -> Any:
+        if key in self:
+            return self[key]
+        return default
 
-    def values(self: Any) -> Any:
-        return _Values(self) if self.tracker.mutable else self.base.values(self)
+    def values(self) -> Any:
+        if self.tracker.mutable:
+            return _Values(self)
+        return self.base.values(self)
 
-    def items(self: Any) -> Any:
-        return _Items(self) if self.tracker.mutable else self.base.items(self)
+    def items(self) -> Any:
+        if self.tracker.mutable:
+            return _Items(self)
+        return self.base.items(self)
 
-    def setdefault(self: Any, key: Any, default: Any = None) -> Any:
+    def setdefault(self, key: object, default: object = None) -> Any:
         if key not in self:
             self[key] = default
         return self[key]
 
-    def pop(self: Any, key: Any, default: Any = _NOTHING) -> Any:
+    def pop(self, key: object, default: object = _NO_DEFAULT) -> Any:
         if key not in self:
-            if default is _NOTHING:
+            if default is _NO_DEFAULT:
                 raise KeyError(key)
             return default
         value = self[key]
         del self[key]
         return value
 
-    def popitem(self: Any, last: bool = True) -> Any:
+    def popitem(self, last: bool = True) -> Any:
         if not self:
             return self.base.popitem(self)
-        key = next(reversed(self) if last else iter(self))
+        keys = reversed(self) if last else iter(self)
+        key = next(keys)
         return key, self.pop(key)
 
-    def clear(self: Any) -> None:
-        self.tracker.gone.update(self)
+    def clear(self) -> None:
+        self.tracker.deleted.update(self)
         self.tracker.touched.clear()
         self.base.clear(self)
 
-    def update(self: Any, /, *others: Any, **named: Any) -> None:
+    def update(self, /, *others: Any, **named: Any) -> None:
         if self.base is Counter:
             for key, count in Counter(*others, **named).items():
                 self[key] += count
@@ -267,32 +351,41 @@ class Table:
             for key, value in dict(*others, **named).items():
                 self[key] = value
 
-    def __ior__(self: Any, other: Any) -> Any:
+    def __ior__(self: Any, other: Any) -> Any:  # type: ignore[misc]  # as for dict itself
         if self.base is Counter:
             return Counter.__ior__(self, other)
         self.update(other)
         return self
 
 
-def _move_to_end(self: Any, key: Any, last: bool = True) -> None:
+def _move_to_end(self: Any, key: object, last: bool = True) -> None:
+    """`OrderedDict.move_to_end` for a table."""
     OrderedDict.move_to_end(self, key, last)
-    for moved in (key,) if last else self:  # entries come back in the order of their serials
-        self.tracker.gone.add(moved)
+    # Entries are loaded in the order of their serials, so those that are now at the end need new ones.
+    renumbered = (key,) if last else self
+    for moved in renumbered:
+        self.tracker.deleted.add(moved)
         self.tracker.touched.pop(moved, None)
         self.tracker.touched[moved] = None
 
 
-def _missing(self: Any, key: Any) -> Any:
-    """Newer interpreters insert the default without calling `__setitem__`."""
+def _missing(self: defaultdict[object, object], key: object) -> object:
+    """`defaultdict.__missing__` for a table. The original bypasses `__setitem__` in newer interpreters."""
     if self.default_factory is None:
         raise KeyError(key)
-    value = self[key] = self.default_factory()
+    value = self.default_factory()
+    self[key] = value
     return value
 
 
-def _table_class(base: type) -> Any:
-    own: dict[type, Any] = {OrderedDict: {"move_to_end": _move_to_end}, defaultdict: {"__missing__": _missing}}
-    return type(base.__name__, (Table, base), {"__slots__": ("tracker",), "base": base, **own.get(base, {})})
+def _table_class(base: type) -> type[Table]:
+    """Makes the table class for a dict class. It has the same name, so that reprs and messages do not change."""
+    namespace: dict[str, object] = {"__slots__": ("tracker",), "base": base}
+    if base is OrderedDict:
+        namespace["move_to_end"] = _move_to_end
+    elif base is defaultdict:
+        namespace["__missing__"] = _missing
+    return type(base.__name__, (Table, base), namespace)
 
 
 TABLES: Final = {base.__name__: _table_class(base) for base in (dict, defaultdict, Counter, OrderedDict)}

@@ -2,25 +2,26 @@
 """Supervises the process that keeps the group's DNS names (`replicas/dns`).
 
 This binds the sockets, starts the process, sends it the members as the log has them, and restarts it when it dies.
+Each line on the child's standard input is a `View` of the members; each line of its output is a log level and a text.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import logging
 import os
 import socket
 import subprocess
 import sys
+from collections.abc import Callable
 from typing import Final
 
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.domain import DomainOptions
-from replicas.daemon.sockets.listener import bind
+from replicas.daemon.sockets.bound_sockets import bind_service
 from replicas.dns.view import ReachableMember, View
 from replicas.paxos.consensus import Role
 
@@ -30,12 +31,15 @@ POLL_S: Final = 1.0
 """How often the members are checked for changes. Resolvers cache the old answer for longer anyway."""
 
 BACKOFF_S_MIN: Final = 1.0
-"""The first pause before a restart; doubled each time."""
+"""The first pause before a restart. It doubles with each further restart."""
 
 BACKOFF_S_MAX: Final = 60.0
 """The longest pause. A process that has lived for longer resets the pause."""
 
-MAIN: Final = (
+READ_BYTES: Final = 65536
+"""The capacity of a pipe."""
+
+CHILD_SOURCE: Final = (
     "import json, sys; sys.path[:] = json.loads(sys.argv.pop(1)); from replicas.dns.dns_main import main;"
     " main(sys.argv[1:])"
 )
@@ -43,7 +47,7 @@ MAIN: Final = (
 
 
 class DnsProcess:
-    """The supervisor of that process.
+    """Keeps the DNS process running and up to date.
 
     Args:
         options: the operator's options.
@@ -57,17 +61,19 @@ class DnsProcess:
     def __init__(self, options: DomainOptions, daemon: Daemon) -> None:
         self._options = options
         self._daemon = daemon
-        self._sockets = _bind_both(self._options.listen) if self._options.listen is not None else ()
+        self._sockets: tuple[socket.socket, ...] = ()
+        """Bound here, so that the port stays ours while the child restarts. Empty if only Route 53 is used."""
+        if options.listen is not None:
+            self._sockets = _bind_udp_and_tcp(options.listen)
         self._loop = daemon.loop
-        self._process: subprocess.Popen[bytes] | None = None
-        self._partial_line = b""
-        self._sent_view: View | None = None
+        self._child: _Child | None = None
         self._backoff_s = BACKOFF_S_MIN
-        self._restart_at = 0.0
-        self._spawned_at = 0.0
+        self._restart_at_s = 0.0
+        self._spawned_at_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
+        """Starts the child, and polls until `close`."""
         if self._sockets:
             host, port, *_ = self._sockets[0].getsockname()
             log.info("answers questions of DNS for %s at %s", self._options.domain, Address(host, port))
@@ -82,15 +88,12 @@ class DnsProcess:
             bound.close()
 
     def _poll(self) -> None:
-        if self._process is None and self._loop.time() >= self._restart_at:
+        """Starts the child if that is due, and sends it the members if they have changed."""
+        if self._child is None and self._loop.time() >= self._restart_at_s:
             self._spawn()
         view = self._view()
-        if self._process is not None and view is not None and view != self._sent_view:
-            assert self._process.stdin is not None
-            # A view's line is shorter than PIPE_BUF, so it is written whole or not at all.
-            with contextlib.suppress(OSError):
-                os.write(self._process.stdin.fileno(), view.line())
-                self._sent_view = view
+        if self._child is not None and view is not None:
+            self._child.send(view)
         self._timer = self._loop.call_later(POLL_S, self._poll)
 
     def _view(self) -> View | None:
@@ -98,38 +101,83 @@ class DnsProcess:
         core = self._daemon.core
         if core is None or core.paxos.role is Role.LEARNER:
             return None
-        addresses = ((member.id, Address.parse(member.address)) for member in core.machine.roster.members.values())
-        nodes = tuple(
-            ReachableMember(member, address.host, address.port) for member, address in addresses if not address.path
-        )
-        return View(core.paxos.configuration.cluster, core.machine.configuration_epoch, nodes, core.paxos.ready)
+        members = []
+        for member in core.machine.roster.members.values():
+            address = Address.parse(member.address)
+            if not address.path:  # a Unix socket has no DNS record
+                members.append(ReachableMember(member.id, address.host, address.port))
+        paxos = core.paxos
+        return View(paxos.configuration.cluster, core.machine.configuration_epoch, tuple(members), leads=paxos.ready)
 
     def _spawn(self) -> None:
-        self._spawned_at = self._loop.time()
-        command = [sys.executable, "-P", "-c", MAIN, json.dumps(sys.path), "--domain", self._options.domain]
-        command += ["--sockets", *(str(bound.fileno()) for bound in self._sockets)] if self._sockets else []
-        command += [f"--route53={self._options.route53}"] if self._options.route53 else []
+        self._spawned_at_s = self._loop.time()
+        command = [sys.executable, "-P", "-c", CHILD_SOURCE, json.dumps(sys.path), "--domain", self._options.domain]
+        descriptors = [bound.fileno() for bound in self._sockets]
+        if descriptors:
+            command += ["--sockets", *map(str, descriptors)]
+        if self._options.route53:
+            command.append(f"--route53={self._options.route53}")
         try:
-            self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-                command,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                pass_fds=[bound.fileno() for bound in self._sockets],
-            )
+            self._child = _Child(command, descriptors, self._loop, on_exit=lambda: self._restart_later("has ended"))
         except OSError as error:
             self._restart_later(f"cannot be started: {error.strerror}")
-            return
+
+    def _restart_later(self, why: str) -> None:
+        if self._loop.time() - self._spawned_at_s > BACKOFF_S_MAX:
+            self._backoff_s = BACKOFF_S_MIN
+        log.warning("the process that answers for %s %s: again in %g s", self._options.domain, why, self._backoff_s)
+        self._kill()
+        self._restart_at_s = self._loop.time() + self._backoff_s
+        self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
+
+    def _kill(self) -> None:
+        if self._child is not None:
+            self._child.kill()
+            self._child = None
+
+
+class _Child:
+    """One run of the DNS process, which inherits the `descriptors`. Raises OSError if it cannot be started."""
+
+    def __init__(
+        self, command: list[str], descriptors: list[int], loop: asyncio.AbstractEventLoop, on_exit: Callable[[], None]
+    ) -> None:
+        self._loop = loop
+        self._on_exit = on_exit
+        self._sent_view: View | None = None
+        self._partial_line = b""
+        self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=descriptors
+        )
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        os.set_blocking(self._process.stdin.fileno(), False)
-        os.set_blocking(self._process.stdout.fileno(), False)
-        self._loop.add_reader(self._process.stdout.fileno(), self._log_output)
+        self._input = self._process.stdin
+        self._output = self._process.stdout
+        os.set_blocking(self._input.fileno(), False)
+        os.set_blocking(self._output.fileno(), False)
+        loop.add_reader(self._output.fileno(), self._log_output)
+
+    def send(self, view: View) -> None:
+        """Sends the view unless the child has it already. If the write fails, the next call tries again."""
+        if view == self._sent_view:
+            return
+        try:
+            os.write(self._input.fileno(), view.line())  # shorter than PIPE_BUF, so it is written whole or not at all
+        except OSError:
+            return
+        self._sent_view = view
+
+    def kill(self) -> None:
+        self._loop.remove_reader(self._output.fileno())
+        self._process.kill()
+        self._input.close()
+        self._output.close()
+        self._process.wait()
 
     def _log_output(self) -> None:
-        assert self._process is not None
-        assert self._process.stdout is not None
+        """Copies the child's output to our log. The end of that output means that the child has exited."""
         try:
-            data = os.read(self._process.stdout.fileno(), 65536)
+            data = os.read(self._output.fileno(), READ_BYTES)
         except BlockingIOError:
             return
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
@@ -137,34 +185,17 @@ class DnsProcess:
             level, _, text = line.decode(errors="replace").partition(" ")
             log.log(logging.getLevelNamesMapping().get(level, logging.WARNING), "%s", text)
         if not data:
-            self._restart_later("has ended")
-
-    def _restart_later(self, why: str) -> None:
-        if self._loop.time() - self._spawned_at > BACKOFF_S_MAX:
-            self._backoff_s = BACKOFF_S_MIN
-        log.warning("the process that answers for %s %s: again in %g s", self._options.domain, why, self._backoff_s)
-        self._kill()
-        self._restart_at = self._loop.time() + self._backoff_s
-        self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
-
-    def _kill(self) -> None:
-        process, self._process, self._sent_view, self._partial_line = self._process, None, None, b""
-        if process is not None:
-            assert process.stdin is not None
-            assert process.stdout is not None
-            self._loop.remove_reader(process.stdout.fileno())
-            process.kill()
-            process.stdin.close()
-            process.stdout.close()
-            process.wait()
+            self._on_exit()
 
 
-def _bind_both(listen: Address) -> tuple[socket.socket, socket.socket]:
+def _bind_udp_and_tcp(listen: Address) -> tuple[socket.socket, socket.socket]:
     """Binds a UDP and a TCP socket to the same port."""
-    tcp = bind("--domain", listen)
+    tcp = bind_service("--domain", listen)
     try:
         tcp.listen()  # only `listen` detects another listener
-        return bind("--domain", Address(listen.host, tcp.getsockname()[1]), socket.SOCK_DGRAM), tcp
+        _, port, *_ = tcp.getsockname()
+        udp = bind_service("--domain", Address(listen.host, port), socket.SOCK_DGRAM)
+        return udp, tcp
     except BaseException:
         tcp.close()
         raise

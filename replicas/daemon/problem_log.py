@@ -1,73 +1,97 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Logs each of a replica's problems once when it begins, and once when it is over.
+"""Decides which lines to log about a replica's problems: one when a problem begins, and one when it ends.
 
-So an outage of a day is a few lines, and a moment's delay is none.
+An outage of a day thus takes a few lines, and a brief interruption takes none.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from dthreading.wire.admin.problems import Problem, ProblemKind
 
-__all__ = ["ProblemLog"]
+__all__ = ["ProblemLines", "ProblemLog"]
 
 GRACE_MS: Final = 3000
 """A transient problem is logged only if it lasts this long: several elections, or a restart on an idle machine."""
 
 TRANSIENT: Final = (ProblemKind.NO_GROUP, ProblemKind.NO_LEADER, ProblemKind.MEMBER_SILENT, ProblemKind.DATABASE_AWAY)
-"""The kinds that get that grace, since every start has them."""
+"""The kinds of problems to which `GRACE_MS` applies, since every start has them briefly."""
 
 
 @dataclass(slots=True)
-class _LoggedProblem:
+class _ProblemRecord:
+    """A current problem, and when it was first seen."""
+
     problem: Problem
     since_ms: int
     logged: set[str] = field(default_factory=set)
+    """The texts that were logged for it."""
 
     def is_due(self, now_ms: int) -> bool:
+        """Whether the problem's text should be logged now."""
         kind = self.problem.kind
         if kind in TRANSIENT and now_ms - self.since_ms < GRACE_MS:
             return False
-        # A new reason for being kept out of the group needs another remedy, so it is logged too.
-        return self.problem.text not in self.logged if kind is ProblemKind.NO_GROUP else not self.logged
+        if kind is ProblemKind.NO_GROUP:
+            # A new reason for being kept out of the group needs another remedy, so it is logged too.
+            return self.problem.text not in self.logged
+        return not self.logged
+
+
+class ProblemLines(NamedTuple):
+    """The lines to log after one update."""
+
+    begun: list[str]
+    ended: list[str]
 
 
 class ProblemLog:
-    """The problems that last. `update` is called once a second."""
+    """The current problems. `update` is called once a second."""
 
     def __init__(self) -> None:
-        self._lasting: dict[tuple[ProblemKind, tuple[int, str]], _LoggedProblem] = {}
+        self._records: dict[tuple[ProblemKind, tuple[int, str]], _ProblemRecord] = {}
+        """The records by `Problem.kind` and `Problem.about`."""
 
     def has_logged(self, kind: ProblemKind, about: tuple[int, str]) -> bool:
-        """Whether that problem lasts and has been logged."""
-        lasting = self._lasting.get((kind, about))
-        return lasting is not None and bool(lasting.logged)
+        """Whether such a problem exists and has been logged. For a member, `about` is its id and address."""
+        record = self._records.get((kind, about))
+        return record is not None and bool(record.logged)
 
-    def update(self, now_ms: int, problems: list[Problem], members: Collection[int]) -> tuple[list[str], list[str]]:
-        """The lines to log now: of problems that have begun, and of those that ended. `members`: the members' ids."""
+    def update(self, now_ms: int, problems: list[Problem], members: Collection[int]) -> ProblemLines:
+        """Replaces the current problems. Returns the lines to log for those that have begun, and those that ended.
+
+        `members` has the ids of the group's members, so that a removed member is not reported as having recovered.
+        """
         begun: list[str] = []
-        former, self._lasting = self._lasting, {}
+        former, self._records = self._records, {}
         for problem in problems:
             key = problem.kind, problem.about
-            lasting = self._lasting[key] = former.pop(key, _LoggedProblem(problem, now_ms))
-            lasting.problem = problem
-            if lasting.is_due(now_ms):
-                lasting.logged.add(problem.text)
+            record = former.pop(key, _ProblemRecord(problem, now_ms))
+            self._records[key] = record
+            record.problem = problem
+            if record.is_due(now_ms):
+                record.logged.add(problem.text)
                 begun.append(problem.text)
-        untrue = {problem.over for problem in problems}  # a problem that has only turned into a worse one is not over
-        ended = [lasting for lasting in former.values() if lasting.logged and lasting.problem.over not in untrue]
-        return begun, [_over(lasting, now_ms, members) for lasting in ended]
+        # A problem that has only turned into a worse one has not ended. Both have the same closing message, `over`.
+        continuing = {problem.over for problem in problems}
+        ended = [record for record in former.values() if record.logged and record.problem.over not in continuing]
+        return ProblemLines(begun, [_closing_line(record, now_ms, members) for record in ended])
 
 
-def _over(lasting: _LoggedProblem, now_ms: int, members: Collection[int]) -> str:
-    replica, address = lasting.problem.about
-    has_left = replica and replica not in members
-    what = f"replica {replica} at {address} is no member any more" if has_left else lasting.problem.over
-    seconds = (now_ms - lasting.since_ms) // 1000
-    for size, unit in ((86400, "d"), (3600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{what}, after {seconds // size} {unit}"
-    return f"{what}, after {seconds} s"
+def _closing_line(record: _ProblemRecord, now_ms: int, members: Collection[int]) -> str:
+    replica, address = record.problem.about
+    duration = _format_duration((now_ms - record.since_ms) // 1000)
+    if replica and replica not in members:  # the id is 0 if the problem is not about a member
+        return f"replica {replica} at {address} is no member any more, after {duration}"
+    return f"{record.problem.over}, after {duration}"
+
+
+def _format_duration(seconds: int) -> str:
+    """Formats the duration in the largest unit of which it has at least two."""
+    for unit_s, unit in ((86400, "d"), (3600, "h"), (60, "min")):
+        if seconds >= 2 * unit_s:
+            return f"{seconds // unit_s} {unit}"
+    return f"{seconds} s"

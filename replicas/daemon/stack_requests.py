@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Forwards an operator's request for the stacks of a program's threads to that program, and the answer back."""
+"""Forwards an operator's request for the stacks of a program's threads to that program, and the answer back.
+
+The operator sends the query "where". Its answer has one stack for each thread. It is empty if the program has not
+replied in time, and None if the program is not connected to this replica.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +18,25 @@ from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackReques
 __all__ = ["StackRequests"]
 
 ANSWER_S: Final = 1.0
-"""How long a program may take to answer. One that is stopped or hangs in C code stays silent, which is reported too."""
+"""How long a program may take to reply. A program that is stopped, or hangs in C code, never does."""
 
 THREADS_MAX: Final = 100
 """The most threads in one request: one holder, and as many waiters as are listed."""
 
 
 class _Request(NamedTuple):
+    """A query that waits for the program's reply."""
+
     operator: int
-    number: int
-    """The number of the operator's query."""
+    """The operator's connection."""
+    query_number: int
     program: int
+    """The program's connection."""
     timer: asyncio.TimerHandle
+
+
+def _is_thread_number(value: object) -> bool:
+    return type(value) is int and value >= 0
 
 
 class StackRequests:
@@ -39,32 +50,36 @@ class StackRequests:
     def __init__(self, send: Callable[[int, ToClient], None]) -> None:
         self._send = send
         self._numbers = itertools.count(1)
-        self._asked: dict[int, _Request] = {}
+        self._requests: dict[int, _Request] = {}
 
     def ask(self, operator: int, query: Query, program: int | None) -> None:
-        """`program` is the connection of the session that the query names; None if that is not connected here.
+        """Forwards a query whose arguments are a session and its threads.
+
+        `program` is the connection of that session; None if it is not connected here.
 
         Raises:
-            ProtocolError: it names no threads.
+            ProtocolError: the threads are missing, too many, or not numbers.
 
         """
         threads = query.arguments[1:]
-        if not 0 < len(threads) <= THREADS_MAX or any(type(one) is not int or one < 0 for one in threads):
+        if not 0 < len(threads) <= THREADS_MAX or not all(map(_is_thread_number, threads)):
             raise ProtocolError(f"where takes a session and the numbers of 1 to {THREADS_MAX} threads")
         if program is None:
             self._send(operator, QueryAnswer(query.number, None))
             return
         number = next(self._numbers)
-        timer = asyncio.get_running_loop().call_later(ANSWER_S, self._answer, number, ())
-        self._asked[number] = _Request(operator, query.number, program, timer)
+        no_stacks = ()
+        timer = asyncio.get_running_loop().call_later(ANSWER_S, self._answer, number, no_stacks)
+        self._requests[number] = _Request(operator, query.number, program, timer)
         self._send(program, StackRequest(number, tuple(threads)))
 
     def answered(self, program: int, message: StackReply) -> None:
-        asked = self._asked.get(message.number)
-        if asked is not None and asked.program == program:
-            asked.timer.cancel()
+        """Passes a program's reply on to the operator. A late reply, or one from another connection, is ignored."""
+        request = self._requests.get(message.number)
+        if request is not None and request.program == program:
+            request.timer.cancel()
             self._answer(message.number, message.places[:THREADS_MAX])
 
     def _answer(self, number: int, places: tuple[tuple[str, ...], ...]) -> None:
-        asked = self._asked.pop(number)
-        self._send(asked.operator, QueryAnswer(asked.number, places))
+        request = self._requests.pop(number)
+        self._send(request.operator, QueryAnswer(request.query_number, places))

@@ -13,19 +13,26 @@ from replicas.machine.core import Machine
 __all__ = ["warning_for"]
 
 
-def warning_for(machine: Machine, wanted: Attach) -> str | None:
-    """The warning for the session that is attaching to that Event, if one is due."""
-    found = machine.registry.find(wanted.namespace, wanted.name)
-    if found is None or found.run in machine.registry.owners.finished:  # it is reset, or the process is older
+def warning_for(machine: Machine, attach: Attach) -> str | None:
+    """Returns the warning for the session that sends `attach`, or None if the object is not such an Event."""
+    event = machine.registry.find(attach.namespace, attach.name)
+    if event is None:
         return None
-    setter: bytes = getattr(found, "setter", b"")
-    session = machine.sessions.get(wanted.session)
-    if not setter or session is None or machine.sessions.opened_with(setter) is not None:
+    if event.run in machine.registry.owners.finished:
+        return None  # attaching resets the Event, unless the attaching process took part in the finished run
+    # The nonce of the session that has set the Event. The name may also belong to an object of another kind, and
+    # the daemon's layer may not import the classes of the kinds.
+    setter: bytes = getattr(event, "setter", b"")
+    session = machine.sessions.get(attach.session)
+    if not setter or session is None:
         return None
-    if is_no_younger(session.nonce, setter):  # as a parent that waits for its child's result
+    if machine.sessions.opened_with(setter) is not None:  # the setter still runs
+        return None
+    # A process that is as old as the setter may expect the Event, like a parent that waits for its child.
+    if is_no_younger(session.nonce, setter):
         return None
     return (
-        f"the Event {wanted.name!r} was set by a process that has exited: an Event made at module level is shared by"
+        f"the Event {attach.name!r} was set by a process that has exited: an Event made at module level is shared by"
         " all processes. If it is meant for one process, as a shutdown event is, write Event(private=True); if it is"
         " meant for all, give it a name="
     )

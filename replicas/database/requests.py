@@ -3,15 +3,21 @@
 
 Requests go over one connection, and each is answered before the next is sent. So no answer can be mistaken for
 another's, and all answers between two `ConnectionLost` come from the same database.
+
+A *term* numbers a leadership, like a ballot's round. The database stores the present term and its leader, and every
+write is conditional on the term. `database_log.py` has the protocol.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from dthreading.wire.group_ids import descends
 from replicas.paxos.values import Member
+
+NO_LEADER: Final = 0
+"""Stands for the leader's id in a term that has no leader."""
 
 
 def are_related(one: str, other: str) -> bool:
@@ -20,8 +26,9 @@ def are_related(one: str, other: str) -> bool:
 
 
 class Doubt(IntEnum):
-    """What may have happened to the log since its last leader began. It stays in the database until a leader has dealt
-    with it, so it outlives the replica that noticed it.
+    """What may have happened to the log since its last leader began, in order of severity.
+
+    The doubt stays in the database until a leader has dealt with it, so it outlives the replica that noticed it.
     """
 
     NONE = 0
@@ -30,25 +37,27 @@ class Doubt(IntEnum):
     LOSS = 2
     """The end of the log may be gone. The last leader writes it back; any other replica ends all sessions."""
     COPIED = 3
-    """It is another database altogether, and the first one may live on: the group takes a descendant's id, too."""
+    """Like LOSS, but in another database system. The original may still run, so the group also takes a new id."""
 
 
 class Location(NamedTuple):
     """Which database this is."""
 
     system: str
+    """PostgreSQL's system identifier, which a primary shares with its physical standbys."""
     timeline: str
     """Changes with each failover."""
 
 
 class EntryBatch(NamedTuple):
-    """Entries that are durable as one."""
+    """The entries of the slots `first` to `last`, which are written in one transaction."""
 
     first: int
     last: int
     chain: int
     """The hash chain over the whole log up to `last`."""
     entries: bytes
+    """A msgpack array of (kind, value) pairs."""
 
 
 # --- requests
@@ -61,13 +70,12 @@ class Read(NamedTuple):
 
 
 class Take(NamedTuple):
-    """If the term is still `former`, makes it `term`, with that leader (0: none). Records the doubt, and the database's
-    location.
-    """
+    """Starts the term `term`, if the present one is still `former`. Records the doubt and the database's location."""
 
     former: int
     term: int
     leader: int
+    """The id of the new term's leader, or NO_LEADER."""
     doubt: Doubt
 
 
@@ -81,8 +89,9 @@ class Append(NamedTuple):
 
 
 class Confirm(NamedTuple):
-    """Checks that it is still this term. As durable as an append: a primary that was replaced, and does not know it,
-    would go on answering plain reads.
+    """Checks that `term` is still the present term.
+
+    This is a write, as durable as an append, since a primary that was replaced would go on answering plain reads.
     """
 
     term: int
@@ -101,22 +110,26 @@ class Found(NamedTuple):
     term: int
     leader: int
     beat: int
-    """Grows with each `Read` of the leader's."""
+    """The leader's heartbeat: a counter that each of its `Read` requests increments."""
     busy: bool
-    """Whether the database is running a statement of the leader: then it is not the leader that is slow."""
+    """Whether the database is running a statement of the leader, whose silence is then the database's fault."""
     doubt: Doubt
     recorded: Location
-    """The database's location as the last `Take` recorded it; `here` is the present one."""
+    """The database's location at the last `Take`."""
     here: Location
+    """The database's present location."""
     synchronous: bool
-    """Whether commits waited for a standby then; `waits` is whether they do now."""
+    """Whether commits waited for a standby at the last `Take`."""
     waits: bool
+    """Whether commits wait for a standby now."""
     servers: tuple[tuple[Member, int], ...]
-    """Those that are connected, by their ids, each with the newest machine version that it knows."""
+    """The connected replicas in the order of their ids, each with the newest machine version that it knows."""
     snapshot: int
+    """The slot of the database's snapshot."""
     last: int
-    """The end of the log, or of the snapshot if that reaches further; with its chain."""
+    """The last slot of the log, or the snapshot's slot if that is higher."""
     chain: int
+    """The hash chain over the log up to `last`."""
     batches: tuple[EntryBatch, ...]
     """The first few batches that end after the slot that was asked for; the first may begin at or before it."""
 
@@ -125,7 +138,7 @@ class Written(NamedTuple):
     """The answer to the other requests: the transaction has committed."""
 
     done: bool
-    """False: its condition did not hold, and nothing is changed."""
+    """False if the request's condition did not hold, so that nothing was changed."""
 
 
 class ConnectionLost(NamedTuple):
@@ -137,7 +150,7 @@ class ConnectionLost(NamedTuple):
 Answer: TypeAlias = Found | Written | ConnectionLost
 
 
-# --- snapshot tasks, one at a time beside the requests; `DatabaseLog.finished` follows each, even if it failed
+# --- snapshot tasks, one at a time beside the requests; `DatabaseLog.on_task_finished` follows each, even if it failed
 
 
 class Save(NamedTuple):
@@ -145,13 +158,11 @@ class Save(NamedTuple):
 
     term: int
     doubt: Doubt
-    """From `LOSS` on, a fresh state is stored instead, made from that snapshot as by `--restore`. That clears the
-    doubt.
-    """
+    """With LOSS or COPIED, the snapshot is first converted as by `--restore`, and storing it clears the doubt."""
 
 
 class Load(NamedTuple):
-    """Fetch the database's snapshot, and install it."""
+    """Fetches the database's snapshot, and installs it."""
 
 
 SnapshotTask: TypeAlias = Save | Load

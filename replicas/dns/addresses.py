@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Resolves the host names of members, periodically."""
+"""Resolves the host names of members to the addresses that their DNS records are to have."""
 
 from __future__ import annotations
 
@@ -18,61 +18,96 @@ LOOK_UP_S: Final = 5.0
 """How long one look-up may delay the other members' records. A slow one is tried again the next time."""
 
 NO_SUCH_NAME: Final = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)})
+"""The errors which mean that a name has no address. Not every system has EAI_NODATA."""
+
+DISCARD_PORT: Final = 9
+"""An arbitrary port for finding a route. Nothing is sent to it."""
 
 
 class HostResolver:
-    """Caches the last result: a name that cannot be looked up for a moment keeps its address."""
+    """Resolves host names and caches the results, so that a name keeps its addresses while look-ups fail."""
 
     def __init__(self) -> None:
-        self._found: dict[str, tuple[str, ...]] = {}
+        self._cache: dict[str, tuple[str, ...]] = {}
         self.private: set[str] = set()
         """Names that resolve only here: from /etc/hosts, or by this machine's search domains."""
 
     def addresses(self, host: str) -> Sequence[str]:
         """The host's numeric addresses, as far as they are known."""
-        return (host,) if is_numeric(host) else self._found.get(host, ())
+        if is_numeric(host):
+            return (host,)
+        return self._cache.get(host, ())
 
     async def look_up(self, nodes: Sequence[ReachableMember]) -> None:
         """Resolves all nodes that have a host name."""
-        named = [node.host for node in nodes if not is_numeric(node.host)]
-        answers = await asyncio.gather(*map(_resolve, named), *(_resolve(f"{host}.") for host in named))
-        own = []
-        for host, found, found_absolute in zip(named, answers, answers[len(named) :], strict=False):
-            if found_absolute:
-                self.private.discard(host)
-            elif found_absolute is not None:
-                self.private.add(host)
-            # Many systems give a machine's own name an address that it alone can reach (127.0.1.1).
-            routable = tuple(
-                one for one in found or () if host == "localhost" or not ipaddress.ip_address(one).is_loopback
-            )
-            if routable:
-                self._found[host] = routable
-            elif found:
-                own.append(host)
-        others = [address for node in nodes if node.host not in own for address in self.addresses(node.host)]
-        self._found.update(dict.fromkeys(own, _source_address(others)))
+        hosts = [node.host for node in nodes if not is_numeric(node.host)]
+        resolving = asyncio.gather(*map(_resolve, hosts))
+        updating_private = asyncio.gather(*map(self._update_private, hosts))
+        results, _ = await asyncio.gather(resolving, updating_private)
+        own_names = []
+        for host, addresses in zip(hosts, results, strict=True):
+            if not addresses:
+                continue
+            if usable := _usable_addresses(host, addresses):
+                self._cache[host] = usable
+            else:
+                own_names.append(host)
+        self._replace_loopback(own_names, nodes)
+
+    def _replace_loopback(self, own_names: list[str], nodes: Sequence[ReachableMember]) -> None:
+        """Gives this machine's names the address from which it reaches the other members.
+
+        Many systems resolve the machine's own name to loopback (127.0.1.1), which is useless to others.
+        """
+        others: list[str] = []
+        for node in nodes:
+            if node.host not in own_names:
+                others += self.addresses(node.host)
+        self._cache.update(dict.fromkeys(own_names, _source_address(others)))
+
+    async def _update_private(self, host: str) -> None:
+        """Notes whether the name resolves only on this machine. If the resolver fails, the last result stands."""
+        addresses = await _resolve(f"{host}.")  # with a final dot, no search domain is tried
+        if addresses:
+            self.private.discard(host)
+        elif addresses is not None:
+            self.private.add(host)
+
+
+def _usable_addresses(host: str, addresses: list[str]) -> tuple[str, ...]:
+    """Drops loopback addresses, except for `localhost`, where they are intended."""
+    if host == "localhost":
+        return tuple(addresses)
+    return tuple(address for address in addresses if not ipaddress.ip_address(address).is_loopback)
 
 
 async def _resolve(host: str) -> list[str] | None:
-    """The host's addresses; None if the resolver failed."""
+    """The host's addresses: an empty list if the name does not exist, and None if the resolver failed."""
     try:
         async with asyncio.timeout(LOOK_UP_S):
-            found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+            results = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except socket.gaierror as error:
-        return [] if error.errno in NO_SUCH_NAME else None
+        if error.errno in NO_SUCH_NAME:
+            return []
+        return None
     except (OSError, UnicodeError):
         return None
-    return [str(place[0]).partition("%")[0] for *_, place in found]
+    addresses = []
+    for _family, _kind, _protocol, _name, (scoped, *_) in results:
+        address, _percent, _scope = str(scoped).partition("%")
+        addresses.append(address)
+    return addresses
 
 
 def _source_address(others: Sequence[str]) -> tuple[str, ...]:
     """The local address from which this machine reaches the others. Connecting a UDP socket sends nothing."""
     for other in others:
-        with socket.socket(socket.AF_INET6 if ":" in other else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        family = socket.AF_INET6 if ":" in other else socket.AF_INET
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
             try:
-                probe.connect((other, 9))
+                probe.connect((other, DISCARD_PORT))
             except OSError:
                 continue
-            return (str(probe.getsockname()[0]),)
+            host, *_ = probe.getsockname()
+            return (host,)
     return ()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
 import logging
 import os
 import signal
@@ -32,8 +31,8 @@ def main(argv: Sequence[str]) -> None:
     """Serves and syncs the records until standard input ends."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--domain", required=True)
-    parser.add_argument("--sockets", type=int, nargs=2)
-    parser.add_argument("--route53")
+    parser.add_argument("--sockets", type=int, nargs=2, metavar=("UDP", "TCP"), help="descriptors of bound sockets")
+    parser.add_argument("--route53", metavar="ZONE", help="the hosted zone to keep the records in")
     arguments = parser.parse_args(argv)
     logging.basicConfig(stream=sys.stdout, format="%(levelname)s %(message)s")
     logging.getLogger("dthreading").setLevel(logging.INFO)
@@ -43,16 +42,18 @@ def main(argv: Sequence[str]) -> None:
     asyncio.run(_run(dns.name.from_text(arguments.domain), arguments.sockets, arguments.route53))
 
 
-async def _run(domain: dns.name.Name, sockets: list[int] | None, hosted: str | None) -> None:
-    server = sync = None
+async def _run(domain: dns.name.Name, sockets: list[int] | None, hosted_zone: str | None) -> None:
+    """Builds the zone for each view, and passes it to the name server and to Route 53, where those are enabled."""
+    server = None
     if sockets is not None:
         udp, tcp = (socket.socket(fileno=number) for number in sockets)
-        server = NameServer(udp, tcp, Responder(domain, None))
+        server = NameServer(udp, tcp, Responder(domain, zone=None))
         await server.start()
-    if hosted is not None:
-        sync = Route53Sync(hosted)
+    sync = None
+    if hosted_zone is not None:
+        sync = Route53Sync(hosted_zone)
         task = asyncio.create_task(sync.run())
-        task.add_done_callback(asyncio.Task.result)
+        task.add_done_callback(asyncio.Task.result)  # raises the task's error, so the loop logs it at once
     hosts = HostResolver()
     async for view in _views():
         await hosts.look_up(view.nodes)
@@ -69,11 +70,15 @@ async def _views() -> AsyncIterator[View]:
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     view: View | None = None
     while True:
-        with contextlib.suppress(TimeoutError):  # a cancelled `readline` leaves a partial line in the buffer
+        try:
             async with asyncio.timeout(TTL_S):
                 line = await lines.readline()
+        except TimeoutError:
+            pass  # a cancelled `readline` leaves a partial line in the buffer, so nothing is lost
+        else:
             if not line:
-                os._exit(0)  # a thread may be in the middle of a look-up, or wait for Amazon
+                # The replica has exited. A normal exit would wait for threads that are blocked in DNS or Route 53.
+                os._exit(0)
             view = View.of_line(line)
         if view is not None:
             yield view

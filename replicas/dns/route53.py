@@ -4,14 +4,16 @@
 One change batch deletes exactly the records that were read, and creates the wanted ones. Route 53 rejects the whole
 batch if any has changed meanwhile, so a deposed leader cannot undo what its successor wrote.
 
-Existing records are compared as text and passed back unparsed: other people's records may look like anything.
+Existing records are compared as text and passed back unparsed: other people's records may look like anything. Below,
+`existing` is what Route 53 has under the domain, `ours` is the part of it that the group may change, and `wanted` is
+what the group should have. `client` is typed `Any` because boto3 generates its class at run time.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypedDict
 
 import dns.name
 
@@ -28,9 +30,10 @@ ATTEMPTS: Final = 8
 """How often botocore tries a throttled request, with growing pauses."""
 
 TIMEOUT_S: Final = 20.0
+"""How long each attempt may take to connect, and to read."""
 
-GROUP: Final = re.compile(r'"group=([0-9a-f.]+) epoch=([0-9]+)"')
-REPLICA: Final = re.compile(r'"replica=([0-9]+) address=.+"')
+GROUP_TXT: Final = re.compile(r'"group=([0-9a-f.]+) epoch=([0-9]+)"')
+REPLICA_TXT: Final = re.compile(r'"replica=(?P<id>[0-9]+) address=.+"')
 """The TXT records that a group writes (see `zone`). They tell which of the other records are its own."""
 
 
@@ -39,10 +42,17 @@ class ZoneConflict(Exception):
 
 
 Key: TypeAlias = tuple[str, str]
-"""A name and a type."""
+"""Identifies a record set: its absolute name in lower case, and its type."""
 
-Entry: TypeAlias = dict[str, Any]
-"""The records of a key, as Amazon writes them."""
+
+class RecordSet(TypedDict, total=False):
+    """The records of one name and type, in the format of Amazon's API. Foreign ones may have further fields."""
+
+    Name: str
+    Type: str
+    TTL: int
+    ResourceRecords: list[dict[str, str]]
+    SetIdentifier: str
 
 
 def connect() -> Any:
@@ -64,50 +74,80 @@ def connect() -> Any:
 
 
 def sync(client: Any, hosted: str, zone: Zone, view: View) -> int:
-    """Makes the records in the hosted zone of this name or id match `zone`. Returns the number of changes.
+    """Makes the records in Route 53 match `zone`, and returns the number of changes.
+
+    `hosted` is the hosted zone's name or id. Nothing is changed if the records are of a later epoch than `view`.
 
     Raises:
-        ZoneConflict: they are somebody else's, or there is no such zone.
+        ZoneConflict: somebody else's records are in the way, or there is no such hosted zone.
         BotoCoreError, ClientError: Amazon cannot be reached, or refuses.
 
     """
-    zone_id = _id_of(client, hosted)
+    zone_id = _zone_id(client, hosted)
     domain = zone.domain.to_text().lower()
-    text = (domain, "TXT")
-    existing = {(entry["Name"].lower(), entry["Type"]): entry for entry in _listed(client, zone_id, domain)}
-    wanted = {
-        (name.to_text().lower(), kind.name): _entry(name.to_text(), kind.name, records.ttl, set(map(str, records)))
-        for name, kinds in zone.names.items()
-        for kind, records in kinds.items()
-        if kind.name in KINDS
-    }
-    texts = _values(existing.get(text))
+    existing = {(entry["Name"].lower(), entry["Type"]): entry for entry in _list_records(client, zone_id, domain)}
+    wanted = _record_sets(zone)
+    texts = _values(existing.get((domain, "TXT")))
     if _is_outdated(view, domain, texts):
         return 0
-    # ConCoord's alias is optional, so a foreign record there stays. Ours shares a target with our main SRV record.
-    alias, members = f"_concoord._tcp.{domain}", _values(existing.get((f"_dthreading._tcp.{domain}", "SRV")))
-    if any(name == alias and kind != "TXT" and not _values(one) & members for (name, kind), one in existing.items()):
+    # The SRV record is repeated under the name that ConCoord's users look up, unless somebody else uses that name.
+    alias = f"_concoord._tcp.{domain}"
+    if _has_foreign_alias(existing, alias, domain):
         wanted.pop((alias, "SRV"), None)
-    found = _ours(existing, wanted, domain)
-    if others := {value for value in texts if not GROUP.fullmatch(value) and not REPLICA.fullmatch(value)}:
-        wanted[text] = _entry(*text, found[text]["TTL"], _values(wanted[text]) | others)
-    changes = []
-    for key in sorted(found.keys() | wanted.keys()):
-        old, new = found.get(key, {}), wanted.get(key, {})
-        if (old.get("TTL"), _values(old)) != (new.get("TTL"), _values(new)):
-            changes += [_change("DELETE", old)] if key in found else []
-            changes += [_change("CREATE", new)] if key in wanted else []
+    ours = _own_records(existing, wanted, domain)
+    _keep_foreign_texts(wanted, ours, domain, texts)
+    changes = list(_changes(ours, wanted))
     if changes:
         client.change_resource_record_sets(HostedZoneId=zone_id, ChangeBatch={"Changes": changes})
     return len(changes)
 
 
-def _id_of(client: Any, hosted: str) -> str:
+def _record_sets(zone: Zone) -> dict[Key, RecordSet]:
+    """The zone's records of the types that we manage."""
+    entries = {}
+    for dns_name, kinds in zone.names.items():
+        name = dns_name.to_text()
+        for kind, records in kinds.items():
+            if kind.name in KINDS:
+                entries[name.lower(), kind.name] = _record_set(name, kind.name, records.ttl, set(map(str, records)))
+    return entries
+
+
+def _has_foreign_alias(existing: dict[Key, RecordSet], alias: str, domain: str) -> bool:
+    """Whether somebody else has a record of that name. Ours shares a target with our main SRV record."""
+    members = _values(existing.get((f"_dthreading._tcp.{domain}", "SRV")))
+    entries = [entry for (name, kind), entry in existing.items() if name == alias and kind != "TXT"]
+    return any(members.isdisjoint(_values(entry)) for entry in entries)
+
+
+def _keep_foreign_texts(wanted: dict[Key, RecordSet], ours: dict[Key, RecordSet], domain: str, texts: set[str]) -> None:
+    """Adds to `wanted` those of the domain's `texts` that others have written: all TXT records form one set."""
+    foreign = {text for text in texts if not GROUP_TXT.fullmatch(text) and not REPLICA_TXT.fullmatch(text)}
+    if foreign:
+        key = (domain, "TXT")
+        wanted[key] = _record_set(domain, "TXT", ours[key]["TTL"], _values(wanted[key]) | foreign)
+
+
+def _changes(ours: dict[Key, RecordSet], wanted: dict[Key, RecordSet]) -> Iterator[dict[str, object]]:
+    """Yields the deletions and creations that turn `ours` into `wanted`."""
+    for key in sorted(ours.keys() | wanted.keys()):
+        old = ours.get(key, {})
+        new = wanted.get(key, {})
+        if old.get("TTL") == new.get("TTL") and _values(old) == _values(new):
+            continue
+        if key in ours:
+            yield {"Action": "DELETE", "ResourceRecordSet": old}
+        if key in wanted:
+            yield {"Action": "CREATE", "ResourceRecordSet": new}
+
+
+def _zone_id(client: Any, hosted: str) -> str:
+    """The id of the hosted zone with this name or id. Only names contain a dot."""
     if "." not in hosted:
         return hosted
     name = dns.name.from_text(hosted).to_text().lower()
     zones = client.list_hosted_zones_by_name(DNSName=name)["HostedZones"]
-    ids = [zone["Id"].rpartition("/")[2] for zone in zones if zone["Name"].lower() == name]
+    ids = [zone["Id"].split("/")[-1] for zone in zones if zone["Name"].lower() == name]  # from "/hostedzone/ID"
     if not ids:
         raise ZoneConflict(f"Route 53 has no hosted zone {hosted}")
     if len(ids) > 1:  # a public one and a private one, say
@@ -115,17 +155,19 @@ def _id_of(client: Any, hosted: str) -> str:
     return str(ids[0])
 
 
-def _listed(client: Any, zone_id: str, domain: str) -> Iterator[Entry]:
+def _list_records(client: Any, zone_id: str, domain: str) -> Iterator[RecordSet]:
     """The records of the domain and of all names below it, which Route 53 lists right after it."""
     start = {"StartRecordName": domain}
-    while start:
+    while start:  # where the next page begins
         page = client.list_resource_record_sets(HostedZoneId=zone_id, **start)
         for entry in page["ResourceRecordSets"]:
             if not f".{entry['Name']}".lower().endswith(f".{domain}"):
                 return
             yield entry
+        if not page["IsTruncated"]:
+            return
         parts = [part for part in ("Name", "Type", "Identifier") if f"NextRecord{part}" in page]
-        start = {f"StartRecord{part}": page[f"NextRecord{part}"] for part in parts} if page["IsTruncated"] else {}
+        start = {f"StartRecord{part}": page[f"NextRecord{part}"] for part in parts}
 
 
 def _is_outdated(view: View, domain: str, texts: set[str]) -> bool:
@@ -135,52 +177,68 @@ def _is_outdated(view: View, domain: str, texts: set[str]) -> bool:
         ZoneConflict: the records are of another group.
 
     """
-    for group, epoch in (owner.groups() for value in texts if (owner := GROUP.fullmatch(value))):
+    for text in texts:
+        match = GROUP_TXT.fullmatch(text)
+        if match is None:
+            continue
+        group, epoch = match.groups()
         if group != view.group and not descends(view.group, group):
             raise ZoneConflict(
-                f"{domain} is the name of the group {group} in Route 53, and this one is {view.group}: take its"
-                " records out if it is no more"
+                f"{domain} is the name of the group {group} in Route 53, and this one is {view.group}: delete the"
+                " records if that group no longer exists"
             )
         if group == view.group and int(epoch) > view.epoch:
             return True
     return False
 
 
-def _ours(existing: dict[Key, Entry], wanted: dict[Key, Entry], domain: str) -> dict[Key, Entry]:
+def _own_records(existing: dict[Key, RecordSet], wanted: dict[Key, RecordSet], domain: str) -> dict[Key, RecordSet]:
     """What the group has written, and the TXT records of the domain, which it shares.
 
     Raises:
         ZoneConflict: foreign records are in the place of ours.
 
     """
-    text, service = (domain, "TXT"), (f"_dthreading._tcp.{domain}", "SRV")
-    texts, keys = _values(existing.get(text)), {text}
-    if any(map(GROUP.fullmatch, texts)):
-        named = {f"replica-{member[1]}.{domain}" for value in texts if (member := REPLICA.fullmatch(value))}
-        # A member with a full name of its own has none here.
-        used = {value.split()[-1] for value in _values(existing.get(service))} | {name for name, _ in wanted}
-        keys |= {(name, kind) for name, kind in wanted if kind == "SRV"}
-        keys |= {service, *((name, kind) for name in (domain, *named & used) for kind in ("A", "AAAA"))}
+    keys = _own_keys(existing, wanted, domain)
     ours = {}
     names = {name for name, _ in wanted}
     for (name, kind), entry in existing.items():
-        if (name, kind) in keys and "ResourceRecords" in entry and "SetIdentifier" not in entry:
+        is_simple = "ResourceRecords" in entry and "SetIdentifier" not in entry  # no alias, and no routing policy
+        if (name, kind) in keys and is_simple:
             ours[name, kind] = entry
         elif (name, kind) in wanted or (name in names and kind in {"A", "AAAA", "CNAME"}):
             raise ZoneConflict(
-                f"{name} has {kind} records in Route 53 that no group made: take them out, or another --domain"
+                f"{name} has {kind} records in Route 53 that no group made: delete them, or choose another --domain"
             )
     return ours
 
 
-def _values(entry: Entry | None) -> set[str]:
-    return {record["Value"] for record in (entry or {}).get("ResourceRecords", ())}
+def _own_keys(existing: dict[Key, RecordSet], wanted: dict[Key, RecordSet], domain: str) -> set[Key]:
+    """The keys under which the group may have written, going by its TXT records."""
+    keys = {(domain, "TXT")}
+    texts = _values(existing.get((domain, "TXT")))
+    if not any(map(GROUP_TXT.fullmatch, texts)):
+        return keys
+    service = (f"_dthreading._tcp.{domain}", "SRV")
+    keys.add(service)
+    keys.update((name, kind) for name, kind in wanted if kind == "SRV")
+
+    replica_names = {f"replica-{match['id']}.{domain}" for match in map(REPLICA_TXT.fullmatch, texts) if match}
+    # A member with a fully qualified host name gets no `replica-N` record, so such a record is ours only if it is
+    # wanted now, or is the target (the last field) of one of our SRV records.
+    used_names = {value.split()[-1] for value in _values(existing.get(service))}
+    used_names.update(name for name, _ in wanted)
+    for name in {domain} | (replica_names & used_names):
+        keys |= {(name, "A"), (name, "AAAA")}
+    return keys
 
 
-def _entry(name: str, kind: str, ttl_s: int, values: set[str]) -> Entry:
+def _values(entry: RecordSet | None) -> set[str]:
+    if entry is None:
+        return set()
+    return {record["Value"] for record in entry.get("ResourceRecords", ())}
+
+
+def _record_set(name: str, kind: str, ttl_s: int, values: set[str]) -> RecordSet:
     records = [{"Value": value} for value in sorted(values)]
     return {"Name": name, "Type": kind, "TTL": ttl_s, "ResourceRecords": records}
-
-
-def _change(action: str, entry: Entry) -> dict[str, Any]:
-    return {"Action": action, "ResourceRecordSet": entry}

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import Any, Final
+from typing import Final
 
 from replicas.dns import route53
 from replicas.dns.view import View
@@ -30,14 +30,18 @@ class Route53Sync:
     """Keeps the records in one hosted zone.
 
     Args:
-        hosted: its name or id.
+        hosted: the hosted zone's name or id.
 
     """
 
     def __init__(self, hosted: str) -> None:
         self._hosted = hosted
         self._wanted: tuple[Zone, View] | None = None
+        """The zone to publish and the view that it was made from; None while this replica does not lead."""
         self._changed = asyncio.Event()
+        self._client: object = None
+        """The boto3 client; None before the first sync and after a failure."""
+        self._backoff_s = INTERVAL_MIN_S
 
     def update(self, zone: Zone, view: View) -> None:
         """Takes the present zone and view. Only the leader syncs them."""
@@ -47,25 +51,29 @@ class Route53Sync:
             self._changed.set()
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
-        client: Any = None
-        backoff_s = INTERVAL_MIN_S
+        """Syncs after each change and at intervals, until it is cancelled."""
         while True:
             self._changed.clear()
             pause_s = CHECK_S
-            wanted = self._wanted
-            if wanted is not None:
-                zone, view = wanted
-                try:
-                    client = client or await asyncio.to_thread(route53.connect)
-                    count = await asyncio.to_thread(route53.sync, client, self._hosted, zone, view)
-                    backoff_s = INTERVAL_MIN_S
-                    if count:
-                        log.info("Route 53 has the members of epoch %d now", view.epoch)
-                except Exception as error:  # noqa: BLE001 - any error is logged and retried
-                    client = None  # it looks for credentials only once, and they may have appeared since
-                    pause_s = backoff_s = min(2 * backoff_s, BACKOFF_MAX_S)
-                    log.warning("the records in Route 53 are not kept: %s; again in %g s", error, backoff_s)
+            if self._wanted is not None:
+                zone, view = self._wanted
+                pause_s = await self._sync(zone, view)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), pause_s)
             await asyncio.sleep(INTERVAL_MIN_S)
+
+    async def _sync(self, zone: Zone, view: View) -> float:
+        """Syncs once. Returns the seconds until the next sync is due if nothing changes."""
+        try:
+            if self._client is None:
+                self._client = await asyncio.to_thread(route53.connect)
+            change_count = await asyncio.to_thread(route53.sync, self._client, self._hosted, zone, view)
+        except Exception as error:  # noqa: BLE001 - boto3's errors have no common base, and all are retried
+            self._client = None  # a client looks for credentials only once, and they may have appeared since
+            self._backoff_s = min(2 * self._backoff_s, BACKOFF_MAX_S)
+            log.warning("the records in Route 53 cannot be synced: %s; again in %g s", error, self._backoff_s)
+            return self._backoff_s
+        self._backoff_s = INTERVAL_MIN_S
+        if change_count:
+            log.info("Route 53 has the members of epoch %d now", view.epoch)
+        return CHECK_S

@@ -18,14 +18,16 @@ class ReachableMember(NamedTuple):
     port: int
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        if ":" in self.host:
+            return f"[{self.host}]:{self.port}"
+        return f"{self.host}:{self.port}"
 
 
 class View(NamedTuple):
     """The members of one epoch."""
 
     group: str
-    """Its id."""
+    """The group's id."""
     epoch: int
     """Grows with each change of the members."""
     nodes: tuple[ReachableMember, ...]

@@ -6,8 +6,9 @@
     _concoord._tcp.locks.example.org.     SRV: the same, where ConCoord's users look for it
     replica-3.locks.example.org.          A, AAAA: member 3, if it has no full name of its own
 
-A member that the group knows by a full name (`one.example.org`) is called by that: its certificate names it, and the
-zone of that name says where it is. Any other (an address, or `one`, which only its neighbours know) gets a name here.
+If a member has a fully qualified host name (`one.example.org`), the SRV and NS records point to that name, since its
+certificate has it and another zone resolves it. A member with a numeric address or a local name (`one`) gets a name
+`replica-N` in this zone.
 """
 
 from __future__ import annotations
@@ -28,17 +29,20 @@ from dns.rdatatype import RdataType
 from dns.rrset import RRset
 
 from dthreading._system.text import is_numeric
-from replicas.dns.view import View
+from replicas.dns.view import ReachableMember, View
 
 __all__ = ["TTL_S", "Zone", "zone_of"]
 
 TTL_S: Final = 30
 """How long an answer may be cached, and so how long a new program may be sent to former members."""
 
+SOA_TIMERS: Final = "3600 600 86400"
+"""Refresh, retry and expiry, in seconds. They matter only to secondary servers, and no zone is transferred."""
+
 SERVICES: Final = ("_dthreading", "_concoord")
 
 TEXT_BYTES_MAX: Final = 255
-"""Of one string in a TXT record."""
+"""The longest string in a TXT record. A longer text is split into several."""
 
 _Records: TypeAlias = dict[RdataType, RRset]
 
@@ -48,7 +52,7 @@ class Zone(NamedTuple):
 
     domain: Name
     names: dict[Name, _Records]
-    """By name, and by type. A name may have no records, only others below it."""
+    """The records by name and type. A name that exists only as the parent of others has no records."""
 
 
 def zone_of(
@@ -57,9 +61,9 @@ def zone_of(
     """The zone for that view.
 
     Args:
-        domain: its name.
+        domain: the zone's name.
         view: the members.
-        addresses: the numeric ones of a host, as far as they are known; none is as good as any.
+        addresses: returns a host's numeric addresses. A host without any gets no A or AAAA record.
         private: hosts whose names look fully qualified, but resolve only locally.
 
     """
@@ -71,29 +75,36 @@ def zone_of(
             names.setdefault(name, {})[kind] = dns.rrset.from_text_list(name, TTL_S, "IN", kind, distinct)
 
     def add_addresses(name: Name, hosts: Iterable[str]) -> None:
-        found = [ipaddress.ip_address(address) for host in hosts for address in addresses(host)]
-        add(name, RdataType.A, (str(address) for address in found if address.version == 4))
-        add(name, RdataType.AAAA, (str(address) for address in found if address.version == 6))
+        parsed = [ipaddress.ip_address(address) for host in hosts for address in addresses(host)]
+        add(name, RdataType.A, (str(address) for address in parsed if address.version == 4))
+        add(name, RdataType.AAAA, (str(address) for address in parsed if address.version == 6))
 
-    targets = {}
-    for node in view.nodes:
-        full = _full_name(node.host) if node.host not in private else None
-        targets[node] = full or dns.name.Name([f"replica-{node.id}".encode(), *domain.labels])
-        if targets[node].is_subdomain(domain):
-            add_addresses(targets[node], [node.host])
+    targets = {node: _target_name(node, domain, private) for node in view.nodes}
+    for node, target in targets.items():
+        if target.is_subdomain(domain):
+            add_addresses(target, [node.host])
     add_addresses(domain, [node.host for node in view.nodes])
     add(domain, RdataType.NS, map(str, targets.values()))
-    first = next(iter(targets.values()), domain)
-    add(domain, RdataType.SOA, [f"{first} {_below(domain, 'hostmaster')} {view.epoch} 3600 600 86400 {TTL_S}"])
+    primary = next(iter(targets.values()), domain)
+    add(domain, RdataType.SOA, [f"{primary} {_subdomain(domain, 'hostmaster')} {view.epoch} {SOA_TIMERS} {TTL_S}"])
     names[domain][RdataType.TXT] = _texts(domain, view)
-    names[_below(domain, "_tcp")] = {}
-    places = [f"0 0 {node.port} {target}" for node, target in targets.items()]
+    names[_subdomain(domain, "_tcp")] = {}  # NXDOMAIN for this name would deny the names below it too
+    endpoints = [f"0 0 {node.port} {target}" for node, target in targets.items()]  # equal priorities and weights
     for service in SERVICES:
-        add(_below(domain, service, "_tcp"), RdataType.SRV, places)
+        add(_subdomain(domain, service, "_tcp"), RdataType.SRV, endpoints)
     return Zone(domain, names)
 
 
-def _below(domain: Name, *labels: str) -> Name:
+def _target_name(node: ReachableMember, domain: Name, private: Container[str]) -> Name:
+    """The name by which SRV and NS records refer to the member."""
+    if node.host not in private:
+        full_name = _full_name(node.host)
+        if full_name is not None:
+            return full_name
+    return _subdomain(domain, f"replica-{node.id}")
+
+
+def _subdomain(domain: Name, *labels: str) -> Name:
     return dns.name.Name([*(label.encode() for label in labels), *domain.labels])
 
 
@@ -112,6 +123,6 @@ def _texts(domain: Name, view: View) -> RRset:
     texts = [f"group={view.group} epoch={view.epoch}", *(f"replica={node.id} address={node}" for node in view.nodes)]
     records = []
     for text in map(str.encode, texts):
-        parts = [text[at : at + TEXT_BYTES_MAX] for at in range(0, len(text), TEXT_BYTES_MAX)]
+        parts = [text[start : start + TEXT_BYTES_MAX] for start in range(0, len(text), TEXT_BYTES_MAX)]
         records.append(dns.rdtypes.ANY.TXT.TXT(dns.rdataclass.IN, dns.rdatatype.TXT, parts))
     return dns.rrset.from_rdata_list(domain, TTL_S, records)

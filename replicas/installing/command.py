@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading-server install` and `uninstall`: turns the arguments and this host's state into steps, and runs them.
 
-All checks come before the first step.
+All checks come before the first step. Below, `root` is the prefix of all paths that `--root` gives, or "" for the
+running system. Dictionaries of options hold parsed values by `Option.key`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import sys
 import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dthreading._system.text import rows_of
 from dthreading.errors import NotAuthenticated
@@ -34,11 +35,40 @@ __all__ = ["run"]
 HIDDEN_FOLDERS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - named, not used
 """The unit's sandbox hides these from the service."""
 
-INSTALL: Final = f"""Make a replica a service that starts with this machine. Its options are those of dthreading-server,
+UNSAFE_CHARACTERS: Final = frozenset("\\'*?[")
+"""systemd would take these in a path for escapes or patterns."""
+
+PRIVILEGED_PORTS: Final = range(1, 1024)
+
+INSTALL_HELP: Final = f"""\
+Make a replica a service that starts with this machine. Its options are those of dthreading-server,
 and are added to {CONFIG}. The group's secret is copied from --secret-file (which may be /dev/stdin); the
 first member of a group makes one. With --restore FILE the group begins with that backup."""
 
-UNINSTALL: Final = "Stop the service and remove it. Its data, secret, options and user stay, unless --purge is given."
+UNINSTALL_HELP: Final = (
+    "Stop the service and remove it. Its data, secret, options and user stay, unless --purge is given."
+)
+
+
+class _InstallPlan(NamedTuple):
+    """What `install` or `uninstall` will do."""
+
+    steps: list[InstallStep]
+    closing: str
+    """The message to print after the last step."""
+    programs: tuple[str, ...] = ()
+    """The paths that the service will execute."""
+
+
+class _Request(NamedTuple):
+    """What the operator asks `install` for."""
+
+    values: dict[str, Any]
+    """The options for the service's file."""
+    secret_source: str | None
+    """The file to copy the secret from, if any."""
+    backup: str
+    """The absolute path of a backup to restore, or "" for none."""
 
 
 def run(verb: str, words: Sequence[str]) -> None:
@@ -49,39 +79,67 @@ def run(verb: str, words: Sequence[str]) -> None:
         FatalError: a step has failed.
 
     """
-    about = INSTALL if verb == "install" else UNINSTALL
-    parser = argparse.ArgumentParser(prog=f"dthreading-server {verb}", description=about, allow_abbrev=False)
-    parser.add_argument("--dry-run", action="store_true", help="only say what would be done")
-    parser.add_argument("--root", metavar="DIR", help="work in this folder as if it were /, and start or stop nothing")
-    if verb == "uninstall":
-        parser.add_argument("--purge", action="store_true", help=f"delete {DATA}, the secret, options and user, too")
-    arguments, others = parser.parse_known_args(words) if verb == "install" else (parser.parse_args(words), [])
-    if arguments.root is not None and not (arguments.root and Path(arguments.root).is_dir()):
-        raise BadOptions(f"--root {arguments.root!r} is no folder")
-    root = str(Path(arguments.root).resolve()) if arguments.root else ""
+    arguments = _PARSERS[verb](words)
+    root = _resolve_root(arguments.root)
     if os.geteuid() != 0 and not arguments.dry_run:
         raise BadOptions(f"{verb} takes root; --dry-run says what it would do")
     try:
-        steps, closing = _install(others, root) if verb == "install" else _uninstall(root, purge=arguments.purge)
+        plan: _InstallPlan = arguments.make_plan(arguments, root)
     except OSError as error:
         raise BadOptions(f"{error.filename}: {error.strerror}") from None
-    for number, step in enumerate(steps, 1):
+    for number, step in enumerate(plan.steps, 1):
         print(f"{number}. {step}", flush=True)
     if arguments.dry_run:
         return
     if not root:
-        _check_host(verb)
+        _check_host(plan.programs)
     try:
-        perform(steps, run_locally)
+        perform(plan.steps, run_locally)
     except StepFailed as error:
-        raise FatalError(ExitCode.FAILED, f"{error}\nThe steps before it are done; it can be given again") from None
-    print(closing)
+        raise FatalError(
+            ExitCode.FAILED, f"{error}\nThe steps before it are done; the command can be repeated"
+        ) from None
+    print(plan.closing)
 
 
-def _check_host(verb: str) -> None:
+def _common_parser(verb: str, description: str) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog=f"dthreading-server {verb}", description=description, allow_abbrev=False)
+    parser.add_argument("--dry-run", action="store_true", help="only say what would be done")
+    parser.add_argument("--root", metavar="DIR", help="work in this folder as if it were /, and start or stop nothing")
+    return parser
+
+
+def _parse_install(words: Sequence[str]) -> argparse.Namespace:
+    parser = _common_parser("install", INSTALL_HELP)
+    parser.set_defaults(make_plan=_plan_install)
+    arguments, server_words = parser.parse_known_args(words)
+    arguments.server_words = server_words
+    return arguments
+
+
+def _parse_uninstall(words: Sequence[str]) -> argparse.Namespace:
+    parser = _common_parser("uninstall", UNINSTALL_HELP)
+    parser.set_defaults(make_plan=_plan_uninstall)
+    parser.add_argument("--purge", action="store_true", help=f"delete {DATA}, the secret, options and user, too")
+    return parser.parse_args(words)
+
+
+_PARSERS: Final = {"install": _parse_install, "uninstall": _parse_uninstall}
+
+
+def _resolve_root(folder: str | None) -> str:
+    if folder is None:
+        return ""
+    if not folder or not Path(folder).is_dir():
+        raise BadOptions(f"--root {folder!r} is no folder")
+    return str(Path(folder).resolve())
+
+
+def _check_host(programs: Sequence[str]) -> None:
+    """Refuses a host without systemd, and programs that the service's sandbox would hide."""
     if not Path("/run/systemd/system").is_dir():
         raise BadOptions("systemd does not run here, so nothing was done; `--root /` prepares an image for it")
-    for path in (_program(), sys.executable) if verb == "install" else ():
+    for path in programs:
         if _is_hidden(path) or _is_hidden(os.path.realpath(path)):
             raise BadOptions(
                 f"the service could not see {os.path.realpath(path)}, so nothing was done: install dthreading with the"
@@ -89,63 +147,106 @@ def _check_host(verb: str) -> None:
             )
 
 
-def _install(words: Sequence[str], root: str) -> tuple[list[InstallStep], str]:
-    """The steps, and the message to print after them."""
-    typed = {key: value for key, value in vars(option_table.parser().parse_args(words)).items() if value is not None}
-    source, backup = typed.pop("secret_file", None), typed.pop("restore", "")
-    present = option_table.read_file(root + CONFIG) if Path(root + CONFIG).exists() else {}
-    values = _merged(option_table.read_file(typed.pop("config")) if "config" in typed else present, typed)
-    if source is None and values.get("secret_file", SECRET) != SECRET:
-        source = values["secret_file"]
-    if source is not None or "tls_cert" not in values:
-        values["secret_file"] = SECRET
-    if not values.get("memory") and "database" not in values:
-        values.setdefault("data_dir", DATA)
-    if options.PASSWORD.search(values.get("database", "")):
-        raise BadOptions(f"--database has a password, and all may read {CONFIG}: put it in {DATA}/.pgpass")
-    if backup and "database" in values:
-        raise BadOptions("a database is restored once: run `dthreading-server --restore FILE --database URL` first")
-    parsed = systemd_service.parsed(values)
-    _check(parsed, values, root)
-    secret = _secret_to_write(source, parsed, Path(root + SECRET)) if "secret_file" in values else None
-    places = (parsed.listen, parsed.metrics, parsed.page, parsed.names and parsed.names.listen)
-    wanted = SystemdService(
+def _plan_install(arguments: argparse.Namespace, root: str) -> _InstallPlan:
+    """Combines the given options of the server with those that are installed, checks them, and plans the steps."""
+    namespace = option_table.parser().parse_args(arguments.server_words)
+    installed_values = {}
+    if Path(root + CONFIG).exists():
+        installed_values = option_table.read_file(root + CONFIG)
+    request = _make_request(namespace, installed_values)
+    values = request.values
+    parsed = systemd_service.parse_options(values)
+    _check_options(parsed, values, root)
+
+    uses_secret = "secret_file" in values
+    secret = None
+    if uses_secret:
+        secret = _secret_to_write(request.secret_source, parsed, Path(root + SECRET))
+    new_values = None if values == installed_values else values  # None leaves the installed file as it is
+    service = SystemdService(
         _program(),
-        options=None if values == present else values,
+        options=new_values,
         secret=secret,
         data=values.get("data_dir", DATA),
-        has_low_port=any(0 < place.port < 1024 for place in places if place),
-        backup=backup and str(Path(backup).absolute()),
+        has_low_port=any(address.port in PRIVILEGED_PORTS for address in (parsed.listen, *parsed.service_addresses)),
+        backup=request.backup,
     )
-    closing = f"The replica at {parsed.address} {'will start with that system' if root else 'runs'}."
-    if secret is not None and source is None and len(parsed.cluster) > 1:
-        closing += f" Give the other members a copy of {SECRET}, by --secret-file."
+    is_new_secret = secret is not None and request.secret_source is None
+    closing = _next_steps(parsed, root, uses_secret=uses_secret, is_new_secret=is_new_secret)
+    return _InstallPlan(
+        list(systemd_service.install(service, root)), closing, programs=(service.program, sys.executable)
+    )
+
+
+def _make_request(namespace: argparse.Namespace, installed_values: dict[str, Any]) -> _Request:
+    """Adds the server's arguments to the options of `--config`, or else the installed ones, and fills in defaults."""
+    arguments = {key: value for key, value in vars(namespace).items() if value is not None}
+    secret_source = arguments.pop("secret_file", None)
+    backup = arguments.pop("restore", "")
+    if backup:
+        backup = str(Path(backup).absolute())
+    base = installed_values
+    if "config" in arguments:
+        base = option_table.read_file(arguments.pop("config"))
+    values = _merge_options(base, arguments)
+
+    # The service reads its secret only from SECRET. Any other secret file is the source of a copy.
+    if secret_source is None and values.get("secret_file", SECRET) != SECRET:
+        secret_source = values["secret_file"]
+    if secret_source is not None or "tls_cert" not in values:
+        values["secret_file"] = SECRET
+    if "database" in values:
+        _check_database(values["database"], backup)
+    elif not values.get("memory"):
+        values.setdefault("data_dir", DATA)
+    return _Request(values, secret_source, backup)
+
+
+def _check_database(url: str, backup: str) -> None:
+    if options.PASSWORD.search(url):
+        raise BadOptions(f"--database has a password, and all may read {CONFIG}: put it in {DATA}/.pgpass")
+    if backup:
+        raise BadOptions("a database is restored once: run `dthreading-server --restore FILE --database URL` first")
+
+
+def _next_steps(parsed: options.Options, root: str, *, uses_secret: bool, is_new_secret: bool) -> str:
+    """The message after an installation, which tells the operator how to use the group."""
+    state = "will start with that system" if root else "runs"
+    summary = f"The replica at {parsed.address} {state}."
+    if is_new_secret and len(parsed.cluster) > 1:
+        summary += f" Give the other members a copy of {SECRET}, by --secret-file."
     servers = ",".join(map(str, parsed.join or parsed.cluster))
-    secret_option = f" --secret-file {SECRET}" if "secret_file" in values else ""
-    closing += f" On each host that runs programs:\n    dthreading use {servers}"
-    closing += " --secret-file COPY_OF_THE_SECRET" if secret_option else " --tls-cert CERTIFICATE --tls-ca AUTHORITY"
-    closing += f"\nTo see its group:\n    dthreading status --servers {servers}{secret_option}"
-    return list(systemd_service.install(wanted, root)), closing
+    use = f"dthreading use {servers}"
+    status = f"dthreading status --servers {servers}"
+    if uses_secret:
+        use += " --secret-file COPY_OF_THE_SECRET"
+        status += f" --secret-file {SECRET}"
+    else:
+        use += " --tls-cert CERTIFICATE --tls-ca AUTHORITY"
+    return f"{summary} On each host that runs programs:\n    {use}\nTo see its group:\n    {status}"
 
 
-def _merged(written: dict[str, Any], typed: dict[str, Any]) -> dict[str, Any]:
-    """The options for the service's file: the typed ones over the existing ones."""
+def _merge_options(from_file: dict[str, Any], arguments: dict[str, Any]) -> dict[str, Any]:
+    """The options for the service's file, with absolute paths. The command line overrides the existing file.
+
+    `cluster` and `join` exclude each other, so giving one removes the other from the file.
+    """
     for option in option_table.OPTIONS:
-        if option.key in typed and not option.in_file:
+        if option.key in arguments and not option.in_file:
             raise BadOptions(f"--{option.name} is no option of a service")
-    if "cluster" in typed:
-        written = {key: value for key, value in written.items() if key not in {"join", "replace"}}
-    elif "join" in typed and "cluster" in written:
-        written = for_rejoining(written)
-    values = {**written, **typed}
+    if "cluster" in arguments:
+        from_file = {key: value for key, value in from_file.items() if key not in {"join", "replace"}}
+    elif "join" in arguments and "cluster" in from_file:
+        from_file = for_rejoining(from_file)
+    values = {**from_file, **arguments}
     return values | {key: str(Path(values[key]).absolute()) for key in options.PATHS if values.get(key)}
 
 
-def _check(parsed: options.Options, values: dict[str, Any], root: str) -> None:
+def _check_options(parsed: options.Options, values: dict[str, Any], root: str) -> None:
     """Refuses options that would keep the service from starting, or do harm."""
     for key in options.PATHS:
-        if key in values and (_is_hidden(values[key]) or not values[key].isprintable() or {*"\\'*?["} & {*values[key]}):
-            raise BadOptions(f"--{key.replace('_', '-')} {values[key]!r} is a place that the service cannot have")
+        if key in values and not _is_usable(values[key]):
+            raise BadOptions(f"{options.flag(key)} {values[key]!r} is a place that the service cannot have")
     if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
         raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")
     if not parsed.address.is_local and importlib.util.find_spec("cryptography") is None:
@@ -159,47 +260,73 @@ def _check(parsed: options.Options, values: dict[str, Any], root: str) -> None:
             raise BadOptions(f"{data} holds other files, which the service's user would be given: name an empty folder")
 
 
-def _secret_to_write(source: str | None, parsed: options.Options, path: Path) -> bytes | None:
+def _secret_to_write(secret_source: str | None, parsed: options.Options, path: Path) -> bytes | None:
     """The text for the secret file at `path`; None if the right one is there already."""
-    if source is None:
-        if path.exists():
-            return None
-        # Only the first member generates the secret; all members need the same one.
-        if parsed.replica != 1:
-            whose = parsed.join[0] if parsed.join else f"the first member, {parsed.cluster[0]}"
-            raise BadOptions(f"this replica needs the group's secret: give --secret-file a copy of {SECRET} of {whose}")
-        return f"{secrets.token_hex(SECRET_BYTES)}\n".encode()
-    with Path(source).open("rb") as file:
+    if secret_source is not None:
+        return _copy_of_secret(secret_source, path)
+    if path.exists():
+        return None
+    # Only the first member generates the secret; all members need the same one.
+    if parsed.replica != 1:
+        whose = parsed.join[0] if parsed.join else f"the first member, {parsed.cluster[0]}"
+        raise BadOptions(f"this replica needs the group's secret: give --secret-file a copy of {SECRET} of {whose}")
+    return f"{secrets.token_hex(SECRET_BYTES)}\n".encode()
+
+
+def _copy_of_secret(secret_source: str, path: Path) -> bytes | None:
+    """Returns the checked text of `secret_source`; None if the file at `path` has the same secret."""
+    with Path(secret_source).open("rb") as file:
         text = file.read(FILE_BYTES_MAX + 1)
     try:
-        keys = read_keys(text, source)
-        there = read_keys(path.read_bytes(), str(path)) if path.exists() else None
+        keys = read_keys(text, secret_source)
+        installed = read_keys(path.read_bytes(), str(path)) if path.exists() else None
     except NotAuthenticated as error:
         raise BadOptions(str(error)) from None
     if any(key.grant for key in keys.all):
-        raise BadOptions(f"{source} holds a grant, which is for clients: a replica needs the group's secret itself")
-    if there not in {None, keys}:
-        raise BadOptions(f"{path} holds another secret than {source}: remove it first, if no group needs it any more")
-    return None if there else text
+        raise BadOptions(
+            f"{secret_source} holds a grant, which is for clients: a replica needs the group's secret itself"
+        )
+    if installed is None:
+        return text
+    if installed != keys:
+        raise BadOptions(
+            f"{path} holds another secret than {secret_source}: remove it first, if no group needs it any more"
+        )
+    return None
 
 
-def _uninstall(root: str, *, purge: bool) -> tuple[list[InstallStep], str]:
-    user, group = (
-        any(row[0].startswith("dthreading:") for row in rows_of(f"{root}/etc/{name}")) for name in ("passwd", "group")
+def _plan_uninstall(arguments: argparse.Namespace, root: str) -> _InstallPlan:
+    purge: bool = arguments.purge
+    steps = list(
+        systemd_service.uninstall(
+            root,
+            purge=purge,
+            has_user=_has_account(f"{root}/etc/passwd"),
+            has_group=_has_account(f"{root}/etc/group"),
+            has_unit=Path(root + UNIT).exists(),
+        )
     )
-    unit = Path(root + UNIT).exists()
-    steps = list(systemd_service.uninstall(root, purge=purge, has_unit=unit, has_user=user, has_group=group))
     if not steps:
-        return steps, "There is no service."
+        return _InstallPlan(steps, "There is no service.")
     stays = "A data directory elsewhere stays" if purge else "Its data, secret and options stay, for `install`"
-    return steps, f"The service is gone. {stays}. Its group counts it until `dthreading members remove`."
+    return _InstallPlan(steps, f"The service is gone. {stays}. Its group counts it until `dthreading members remove`.")
+
+
+def _has_account(path: str) -> bool:
+    """Whether the file of users or groups at `path` lists the service's account."""
+    return any(entry.startswith(f"{systemd_service.NAME}:") for entry, *_ in rows_of(path))
 
 
 def _program() -> str:
+    """The absolute path of `dthreading-server`, for the unit to start."""
     started = Path(sys.argv[0]).absolute()
     if started.name == "dthreading-server":
         return str(started)
     return str(Path(sysconfig.get_path("scripts"), "dthreading-server"))
+
+
+def _is_usable(path: str) -> bool:
+    return path.isprintable() and UNSAFE_CHARACTERS.isdisjoint(path) and not _is_hidden(path)
 
 
 def _is_hidden(path: str) -> bool:

@@ -11,7 +11,9 @@ from typing import Final, NamedTuple, TypeAlias
 __all__ = ["InstallStep", "Runner", "StepFailed", "output_of", "perform", "run_locally", "write"]
 
 
-# `install` gets a regular file: not every implementation reads /dev/stdin, and not every login may open that.
+# Writes standard input to the path $2 with the mode $1, by way of a file that only its owner can read.
+# `tail -c +1` copies the whole input to that file. `install` cannot take /dev/stdin instead: not every implementation
+# reads from it, and not every login may open it.
 _WRITE: Final = (
     'test -d "${2%/*}" || install -d "${2%/*}" || exit; (umask 077; tail -c +1 > "$2.new")'
     ' && install -m "$1" "$2.new" "$2" && rm "$2.new"'
@@ -19,20 +21,23 @@ _WRITE: Final = (
 
 
 class InstallStep(NamedTuple):
-    """One command."""
+    """One command that changes a host."""
 
     what: str
     """A description, in the imperative."""
     command: tuple[str, ...]
     stdin: bytes = b""
-    """Never shown: it may be the secret."""
+    """The command's standard input. It is never shown, since it may be the group's secret."""
 
     def __str__(self) -> str:
         return f"{self.what}\n    {shlex.join(self.command)}"
 
 
 def write(what: str, path: str, mode: str, text: bytes) -> InstallStep:
-    """The step that writes a file, and makes its parent folders."""
+    """Returns the step that writes a file with the octal `mode`, and makes its parent folders.
+
+    `what` names the file in the description of the step.
+    """
     return InstallStep(f"write {what}", ("sh", "-c", _WRITE, "sh", mode, path), text)
 
 
@@ -41,7 +46,7 @@ Runner: TypeAlias = Callable[[Sequence[str], bytes], "subprocess.CompletedProces
 
 
 class StepFailed(Exception):
-    """The text names the command, and has its output."""
+    """A command on a host has failed. The message says which, and includes its output."""
 
 
 def run_locally(command: Sequence[str], stdin: bytes) -> subprocess.CompletedProcess[bytes]:
@@ -49,24 +54,23 @@ def run_locally(command: Sequence[str], stdin: bytes) -> subprocess.CompletedPro
     return subprocess.run(command, input=stdin, capture_output=True, check=False)  # noqa: S603
 
 
-def output_of(done: subprocess.CompletedProcess[bytes]) -> str:
+def output_of(result: subprocess.CompletedProcess[bytes]) -> str:
     """Both outputs of a command that has failed, for a message."""
-    return "\n".join(
-        filter(None, (text.decode(errors="replace").strip() for text in (done.stdout, done.stderr) if text))
-    )
+    texts = [output.decode(errors="replace").strip() for output in (result.stdout, result.stderr) if output]
+    return "\n".join(text for text in texts if text)
 
 
 def perform(steps: Iterable[InstallStep], runner: Runner) -> None:
     """Runs the steps in order, and stops at the first that fails.
 
     Raises:
-        StepFailed: the steps before it are done.
+        StepFailed: a step has failed. The earlier steps are not undone.
 
     """
     for step in steps:
         try:
-            done = runner(step.command, step.stdin)
+            result = runner(step.command, step.stdin)
         except OSError as error:
             raise StepFailed(f"{step.command[0]} cannot be run: {error.strerror}") from None
-        if done.returncode:
-            raise StepFailed(f"`{shlex.join(step.command)}` has failed: {output_of(done)}")
+        if result.returncode:
+            raise StepFailed(f"`{shlex.join(step.command)}` has failed: {output_of(result)}")

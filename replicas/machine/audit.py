@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Audit digests: hashes of parts of the state at one slot, which replicas compare to detect divergence.
 
-A part is an object, a session, or the head (the global records). Its digest covers the records that a snapshot would
-hold, read from memory each time, so it also detects memory corruption in a part that no command has touched. The
-leader's `Audit` entry names the parts. It goes through them in pieces of a fixed size, so the cost of an entry does not
-grow with their number.
+A *part* is an object, a session, or the head (the global records). Its digest covers its *image*, the records that a
+snapshot would hold. Images are read from memory each time, so an audit also detects memory corruption in a part that no
+command has touched.
+
+The leader's `Audit` entry names the parts to compare. Each entry covers the next *piece* of the state, which has a
+fixed size, so the cost of an entry does not grow with the state.
 """
 
 from __future__ import annotations
@@ -13,12 +15,13 @@ import struct
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dthreading.wire.codec import pack_state
 from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
-from replicas.machine.snapshot import Image, image_of_head, image_of_object, image_of_session, weight
+from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_session
+from replicas.machine.snapshot_records import weight
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
 
@@ -28,19 +31,28 @@ if TYPE_CHECKING:
 __all__ = ["FORM", "HEAD", "PART_BYTES", "AuditCursor", "AuditDigester", "digests"]
 
 FORM: Final = 3
-"""Raised whenever an image changes its shape within a machine version. Replicas with different forms are not compared,
-or the first one to be upgraded would look corrupt.
+"""The version of the images. Increase it whenever an image changes its shape within a machine version.
+
+Replicas with different forms are not compared, or the first one to be upgraded would look corrupt.
 """
 
 PIECE: Final = 256
 """How many objects, and how many sessions and handles of sessions, one audit looks at: about a millisecond's work."""
 
 HEAD: Final = 0
-"""The key of the head. An object's key is its number, a session's is minus its id."""
+"""The key of the head.
+
+Replicas send each other one signed integer as the key of a part: an object's number, or minus a session's id. Both
+count from 1, so no keys collide.
+"""
 
 _DIGEST_BYTES: Final = 8
 _PART: Final = struct.Struct(f">q{_DIGEST_BYTES}s")
+"""The key and the digest of one part, as they are sent."""
 PART_BYTES: Final = _PART.size
+
+_SessionPiece: TypeAlias = tuple[int, tuple[int, ...]]
+"""A session's id and some of its handles, as in `Audit.sessions`."""
 
 
 class AuditDigester:
@@ -55,25 +67,28 @@ class AuditDigester:
         self.slot = machine.applied
         self.is_whole = len(audit.objects) >= len(machine.registry.numbers)
         """Whether the audit covers all objects."""
-        self._names: dict[int, tuple[str, ...]] = {}
-        self._images: dict[int, Image] = {HEAD: _try_image(_head, machine)}
-        for id, handles in audit.sessions:
-            session = machine.sessions.get(id)
+        self._labels: dict[int, str] = {}
+        """The labels of the sessions, by id."""
+        self._names: dict[int, tuple[str, str, str]] = {}
+        """The kind, name and namespace of each object, by number. They are formatted only if a digest differs."""
+        self._images: dict[int, Image] = {HEAD: _try_image(_head_image, machine)}
+        for session_id, handles in audit.sessions:
+            session = machine.sessions.get(session_id)
             if session is not None:
-                self._images[-id] = _try_image(_session, machine, session, handles)
-                self._names[-id] = (session.label,)
+                self._images[-session_id] = _try_image(_session_image, machine, session, handles)
+                self._labels[session_id] = session.label
         for number in audit.objects:
             obj = machine.registry.numbers.get(number)
             if obj is not None:
                 self._images[number] = _try_image(image_of_object, obj)
                 self._names[number] = (obj.kind, obj.name, obj.namespace)
         self.weight = 0
-        """Of all that was hashed so far."""
+        """The `weight` of all records that were hashed so far."""
         self._parts: list[bytes] = []
         self._hash = blake2b(digest_size=_DIGEST_BYTES)
 
     def step(self, budget: int) -> bool:
-        """Hashes images of about `budget` in `weight`. True when all are done."""
+        """Hashes records until their `weight` reaches `budget`. Returns whether all parts are done."""
         until = self.weight + budget
         while self._images:
             key, image = next(iter(self._images.items()))
@@ -101,15 +116,17 @@ class AuditDigester:
 
     def name(self, key: int) -> str:
         """Describes that part, for a log message."""
-        match key, self._names.get(key):
-            case _, (kind, name, namespace):
-                return f"{kind} {name!r} of namespace {namespace!r}"
-            case _, (label,):
-                return f"session {-key} ({label})" if label else f"session {-key}"
-            case 0, _:
-                return "the counters, the members, or the answers that it has given so far"
-            case _:
-                return f"object number {key}" if key > 0 else f"session {-key}"
+        if key == HEAD:
+            return "the counters, the members, or the answers that it has given so far"
+        if key < HEAD:
+            session = -key
+            if label := self._labels.get(session):
+                return f"session {session} ({label})"
+            return f"session {session}"
+        if key not in self._names:
+            return f"object number {key}"
+        kind, name, namespace = self._names[key]
+        return f"{kind} {name!r} of namespace {namespace!r}"
 
 
 def digests(parts: bytes) -> dict[int, bytes]:
@@ -117,9 +134,10 @@ def digests(parts: bytes) -> dict[int, bytes]:
     return dict(_PART.iter_unpack(parts))
 
 
-def _try_image(image: Callable[..., Image], *of: Any) -> Image:
+def _try_image(take_image: Callable[..., Image], *arguments: object) -> Image:
+    """Calls `take_image`. If the part is too corrupt to read, its image is the name of the error."""
     try:
-        return image(*of)
+        return take_image(*arguments)
     except MemoryError:
         raise
     except Exception as error:  # noqa: BLE001 - as in `AuditDigester.step`
@@ -130,7 +148,8 @@ def _unreadable(error: Exception) -> bytes:
     return b"cannot be read: " + type(error).__name__.encode()
 
 
-def _head(machine: Machine) -> Image:
+def _head_image(machine: Machine) -> Image:
+    """The global records, and the totals that reveal a missing or surplus part."""
     registry = machine.registry
     counts = (len(machine.sessions), len(registry.objects), len(registry.owners))
     return iter([counts, *image_of_head(machine)])
@@ -140,7 +159,8 @@ def _is_alive(obj: Replicated) -> bool:
     return obj.fault is not GONE
 
 
-def _session(machine: Machine, session: Session, handles: tuple[int, ...]) -> Image:
+def _session_image(machine: Machine, session: Session, handles: tuple[int, ...]) -> Image:
+    """A session's records with only these handles, its totals, and the counters of its namespaces."""
     owners = machine.registry.owners
     uses = [(name, owners[name].sessions, owners[name].epoch) for name in session.namespaces]
     counts = (len(session.handles), len(session.holdings), *uses)
@@ -151,19 +171,19 @@ class AuditCursor:
     """A leader's position in its round-robin through the whole state."""
 
     def __init__(self) -> None:
-        self._sessions: Iterator[tuple[int, tuple[int, ...]]] | None = None
+        self._sessions: Iterator[_SessionPiece] | None = None
         self._objects: Iterator[int] | None = None
 
     def next(self, machine: Machine, piece: int = PIECE) -> Audit:
         """The next piece. Parts that ended during this pass are skipped; new ones wait for the next pass."""
         return Audit(tuple(self._next_sessions(machine, piece)), self._next_objects(machine, piece))
 
-    def _next_sessions(self, machine: Machine, piece: int) -> Iterator[tuple[int, tuple[int, ...]]]:
+    def _next_sessions(self, machine: Machine, piece: int) -> Iterator[_SessionPiece]:
         if self._sessions is None:
-            self._sessions = _pieces(machine)
+            self._sessions = _session_pieces(machine)
         size = 0
-        for id, handles in self._sessions:
-            yield id, handles
+        for session_id, handles in self._sessions:
+            yield session_id, handles
             size += 1 + len(handles)
             if size >= piece:
                 return
@@ -179,11 +199,11 @@ class AuditCursor:
         return numbers
 
 
-def _pieces(machine: Machine) -> Iterator[tuple[int, tuple[int, ...]]]:
+def _session_pieces(machine: Machine) -> Iterator[_SessionPiece]:
     """Each session with its handles, repeated if it has more than PIECE."""
-    for id in list(machine.sessions):
-        session = machine.sessions.get(id)
+    for session_id in list(machine.sessions):
+        session = machine.sessions.get(session_id)
         if session is not None:
             handles = list(session.handles)
-            for first in range(0, max(1, len(handles)), PIECE):
-                yield id, tuple(handles[first : first + PIECE])
+            for first in range(0, max(1, len(handles)), PIECE):  # once even if it has no handles
+                yield session_id, tuple(handles[first : first + PIECE])

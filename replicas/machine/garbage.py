@@ -16,18 +16,21 @@ BATCHES_MAX: Final = 8
 
 
 class Garbage:
-    """Not part of the replicated state."""
+    """The dicts that wait to be freed. They are not part of the replicated state."""
 
     def __init__(self) -> None:
         self._batches: deque[list[dict[Any, Any]]] = deque(maxlen=BATCHES_MAX)
 
     def add(self, *dicts: dict[Any, Any]) -> None:
-        """Keeps them if they are large together. A dict of up to FREED_AT_ONCE items is dropped, but never changed."""
+        """Takes dicts that the state no longer needs, as one batch. A small batch is left for Python to free at once.
+
+        Only a dict of more than FREED_AT_ONCE items is emptied, so the caller may still share a smaller one.
+        """
         if sum(map(len, dicts)) > FREED_AT_ONCE:
             self._batches.append(list(dicts))
 
     def free_some(self) -> None:
-        """To be called often."""
+        """Frees up to FREED_AT_ONCE items. To be called often."""
         if not self._batches:
             return
         batch = self._batches[0]

@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rejects, before they are proposed, the commands that apply would refuse in any state."""
+"""Checks commands before they are proposed, so that those which could never succeed stay out of the log."""
 
 from __future__ import annotations
-
-from typing import Any
 
 from dthreading.wire import limits, messages
 from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
@@ -15,28 +13,43 @@ __all__ = ["refusal_reason"]
 
 
 def refusal_reason(command: messages.Command) -> str | None:
-    """Why a command is not worth proposing (a code of `dthreading.errors`); None if apply must decide."""
+    """The code of `dthreading.errors` with which to refuse the command at once; None if it may be proposed."""
     if type(command) is Call:
         if command.operation not in OPERATION_NAMES:
             return "type"
-        return "limit" if len(command.arguments) > limits.ARGUMENTS_MAX else None
-    if type(command) is messages.Attach:
-        # A Condition's arguments are names as well, and an error that names them has to fit a frame.
-        values = (command.namespace, command.name, *command.arguments)
-        if command.kind == UserObject.kind:
-            values = tuple([value for value in values if isinstance(value, str)])
-            if _longest(*command.arguments) > BEGINNING_BYTES_MAX:
-                return "limit"
-        return "limit" if _longest(*values) > limits.NAME_BYTES_MAX else None
-    if type(command) is messages.Open:
-        is_long = _longest(command.nonce, command.namespace) > limits.NAME_BYTES_MAX
-        return "limit" if is_long or _longest(command.label) > limits.LABEL_BYTES_MAX else None
+        if len(command.arguments) > limits.ARGUMENTS_MAX:
+            return "limit"
+        return None
+    if type(command) is messages.Attach and _is_attach_too_long(command):
+        return "limit"
+    if type(command) is messages.Open and _is_open_too_long(command):
+        return "limit"
     return None
 
 
-def _longest(*values: Any) -> int:
+def _is_attach_too_long(attach: messages.Attach) -> bool:
+    # A Condition's arguments are the names of its lock. Errors quote the arguments, and have to fit a frame.
+    names = [attach.namespace, attach.name, *attach.arguments]
+    if attach.kind == UserObject.kind:
+        # A user's object also has the encoded arguments of its constructor. Those are bytes, with a higher limit.
+        if _longest(*attach.arguments) > BEGINNING_BYTES_MAX:
+            return True
+        names = [name for name in names if isinstance(name, str)]
+    return _longest(*names) > limits.NAME_BYTES_MAX
+
+
+def _is_open_too_long(opening: messages.Open) -> bool:
+    if _longest(opening.nonce, opening.namespace) > limits.NAME_BYTES_MAX:
+        return True
+    return _longest(opening.label) > limits.LABEL_BYTES_MAX
+
+
+def _longest(*values: object) -> int:
     """The size in bytes of the longest str or bytes among the values."""
-    sizes = [
-        len(value.encode() if isinstance(value, str) else value) for value in values if isinstance(value, str | bytes)
-    ]
-    return max(sizes, default=0)
+    longest = 0
+    for value in values:
+        if isinstance(value, str):
+            longest = max(longest, len(value.encode()))
+        elif isinstance(value, bytes):
+            longest = max(longest, len(value))
+    return longest

@@ -1,40 +1,51 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A handle that was refused with ObjectMismatch keeps its `Attach`, so that each call on it can try again: the object
-may have gone since, or its limit may be free to change.
+"""Lets a handle whose `Attach` was refused with ObjectMismatch try again at each call.
+
+The mismatch may pass: the existing object may be dropped, or its limit may become free to change. So the fields of the
+`Attach` are stored as the `details` of the handle's refusal, and thereby also in snapshots.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from dthreading.wire.handles import FLAGS_SINCE
-from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Attach
+from dthreading.wire.versions import FLAGS_SINCE, RESIZE_SINCE
 from replicas.objects import KINDS
-from replicas.objects.base import Refused
+from replicas.objects.base import Refused, Replicated
 from replicas.objects.resizable import Resizable
 
 __all__ = ["attach_to_retry", "stored_refusal"]
 
 ARGUMENTS_KEPT_MAX: Final = 3
-"""No primitive has more. The arguments are sent with each refusal, which has to fit a frame."""
+"""The most arguments of a stored `Attach`, unless its kind is resizable. No other primitive has more."""
 
-_NUMBERS: Final = frozenset({int, bool, float, type(None)})
+_RESIZABLE_ARGUMENT_TYPES: Final = frozenset({int, bool, float, type(None)})
+_OTHER_ARGUMENT_TYPES: Final = frozenset({int, bool, str})
 
 
 def stored_refusal(refusal: Refused, attach: Attach, machine_version: int) -> Refused:
-    """What the session keeps for the handle. Containers and users' objects, whose arguments may be large, are not tried
-    again here.
+    """The refusal for the session to keep under the handle. It includes the `Attach`, if that is to be retried."""
+    if refusal.code == "mismatch" and machine_version >= RESIZE_SINCE and _has_small_arguments(attach, machine_version):
+        return Refused(refusal.code, refusal.message, *attach)
+    return refusal.fresh()
+
+
+def _has_small_arguments(attach: Attach, machine_version: int) -> bool:
+    """Whether the arguments are small enough to be sent with each refusal, which has to fit a frame.
+
+    Those of containers and users' objects may be large. From FLAGS_SINCE on, resizable kinds have further numeric
+    options. Earlier versions keep the narrower rule, so that their logs are replayed to the same state.
     """
-    arguments = attach.arguments
-    is_small = len(arguments) <= ARGUMENTS_KEPT_MAX and all(type(one) in {int, bool, str} for one in arguments)
-    if machine_version >= FLAGS_SINCE and issubclass(KINDS.get(attach.kind, object), Resizable):
-        is_small = len(arguments) <= len(KINDS[attach.kind].parameter_names) and {*map(type, arguments)} <= _NUMBERS
-    if refusal.code != "mismatch" or machine_version < RESIZE_SINCE or not is_small:
-        return refusal.fresh()
-    return Refused(refusal.code, refusal.message, *attach)
+    types = {type(argument) for argument in attach.arguments}
+    cls = KINDS.get(attach.kind, Replicated)  # a client may name an unknown kind
+    if machine_version >= FLAGS_SINCE and issubclass(cls, Resizable):
+        return len(attach.arguments) <= len(cls.parameter_names) and types <= _RESIZABLE_ARGUMENT_TYPES
+    return len(attach.arguments) <= ARGUMENTS_KEPT_MAX and types <= _OTHER_ARGUMENT_TYPES
 
 
 def attach_to_retry(refusal: Refused) -> Attach | None:
     """The `Attach` in a `stored_refusal`, if it has one."""
-    return Attach(*refusal.details) if refusal.code == "mismatch" and refusal.details else None
+    if refusal.code == "mismatch" and refusal.details:
+        return Attach(*refusal.details)
+    return None

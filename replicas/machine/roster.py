@@ -7,7 +7,8 @@ Configuration entries alone decide who votes; a learner has only an id, an addre
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 from replicas.machine.log_commands import Admit
 from replicas.paxos.values import Configuration, Member
@@ -22,40 +23,45 @@ GONE_MAX: Final = 256
 
 
 class Learner(NamedTuple):
-    """A learner that becomes a member once it has caught up."""
+    """A replica that receives the log without voting, and becomes a member once it has caught up."""
 
     id: int
     address: str
     incarnation: bytes
+    """Identifies its data directory."""
     replaces: int
     """The member whose place it takes, or 0."""
     asked: bool
-    """Whether an operator has named it; otherwise it joined by itself."""
+    """Whether an operator has asked for this replica; otherwise it joined by itself."""
 
 
 class Roster:
+    """The members and learners by id. Part of the replicated state."""
+
     def __init__(self, configuration: Configuration | None = None) -> None:
         self.top = 0
         """The highest id ever assigned."""
         self.members: dict[int, Member] = {}
         self.learners: dict[int, Learner] = {}
         self.unasked: dict[int, None] = {}
-        """Members that joined by themselves and that no operator has named since."""
+        """The members that joined by themselves, and that no operator has asked for since. A dict, for its order."""
         self.gone: dict[int, str] = {}
+        """The addresses of the latest replicas that have left."""
         self.changes = 0
         """Counts changes, so that observers notice them. Local to this replica."""
         if configuration is not None:
             self.configure(configuration)
 
     def configure(self, configuration: Configuration) -> None:
-        """Makes these the members."""
+        """Takes the members from a configuration. Learners among them are promoted."""
         members = {member.id: member for member in configuration.members}
         for former in self.members.values():
             if former.id not in members:
                 self._record_gone(former.id, former.address)
-        for learner in [self.learners.pop(replica) for replica in members if replica in self.learners]:
-            if not learner.asked:
-                self.unasked[learner.id] = None
+        for replica in members:
+            learner = self.learners.pop(replica, None)
+            if learner is not None and not learner.asked:
+                self.unasked[replica] = None
         self.unasked = {replica: None for replica in self.unasked if replica in members}
         self.members = members
         self.top = max((self.top, *members))
@@ -64,23 +70,36 @@ class Roster:
     def admit(self, request: Admit) -> None:
         """Assigns an id to a new replica; for a known one, updates its request."""
         self.changes += 1
-        known = self.find(request.incarnation)
-        if known in self.members:
+        replica = self.find(request.incarnation)
+        if replica in self.members:
+            # The replica has joined by itself before the operator's request arrived. That fulfils a request to add it,
+            # but not one to replace a member, which still has to be removed.
             if request.asked and not request.replaces:
-                # Otherwise it joined by itself just before, and the member that it was to replace must still go.
-                self.unasked.pop(known, None)
-            return
-        if known:
-            learner = self.learners[known]
-            replaces, asked = request.replaces or learner.replaces, request.asked or learner.asked
-            self.learners[known] = learner._replace(replaces=replaces, asked=asked)
-            return
-        for other in [other for other in self.learners.values() if other.address == request.address]:
-            # The directory at that address was replaced, so this learner will not come back.
-            self.dismiss(other.id)
+                self.unasked.pop(replica, None)
+        elif replica:
+            self._update_learner(self.learners[replica], request)
+        else:
+            self._add_learner(request)
+
+    def _update_learner(self, learner: Learner, request: Admit) -> None:
+        """Adds to what earlier requests have asked for. A later request never takes anything back."""
+        if request.replaces:
+            learner = learner._replace(replaces=request.replaces)
+        if request.asked:
+            learner = learner._replace(asked=True)
+        self.learners[learner.id] = learner
+
+    def _add_learner(self, request: Admit) -> None:
+        """Gives the replica the next id, unless there are LEARNERS_MAX learners."""
+        for other in list(self.learners.values()):
+            if other.address == request.address:
+                # The directory at that address was replaced, so this learner will not come back.
+                self.dismiss(other.id)
         if len(self.learners) < LEARNERS_MAX:
             self.top += 1
-            self.learners[self.top] = Learner(self.top, *request)
+            self.learners[self.top] = Learner(
+                self.top, request.address, request.incarnation, request.replaces, request.asked
+            )
 
     def dismiss(self, replica: int) -> None:
         """Removes a learner. Its id stays used up."""
@@ -90,7 +109,7 @@ class Roster:
             self.changes += 1
 
     def find(self, incarnation: bytes) -> int:
-        """The id of the member or learner with this directory; 0 when there is none."""
+        """The id of the member or learner whose data directory has this incarnation; 0 if there is none."""
         members = {member.incarnation: member.id for member in self.members.values()}
         learners = {learner.incarnation: learner.id for learner in self.learners.values()}
         return {**learners, **members}.get(incarnation, 0)
@@ -106,14 +125,23 @@ class Roster:
 
     # --- for snapshots
 
-    def dump(self) -> tuple[Any, ...]:
-        members, learners = tuple(map(tuple, self.members.values())), tuple(map(tuple, self.learners.values()))
+    def dump(self) -> tuple[object, ...]:
+        """The arguments of `load`, as plain tuples."""
+        members = tuple(map(tuple, self.members.values()))
+        learners = tuple(map(tuple, self.learners.values()))
         return self.top, members, learners, tuple(self.unasked), tuple(self.gone.items())
 
-    def load(self, top: int, members: Any, learners: Any, unasked: Any, gone: Any) -> None:
+    def load(
+        self,
+        top: int,
+        members: Iterable[Iterable[object]],
+        learners: Iterable[Iterable[object]],
+        unasked: Iterable[int],
+        gone: Iterable[tuple[int, str]],
+    ) -> None:
         """The inverse of `dump`."""
         self.top = top
-        self.members = {fields[0]: Member(*fields) for fields in members}
-        self.learners = {fields[0]: Learner(*fields) for fields in learners}
+        self.members = {member.id: member for member in map(Member._make, members)}
+        self.learners = {learner.id: learner for learner in map(Learner._make, learners)}
         self.unasked = dict.fromkeys(unasked)
         self.gone = dict(gone)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The group's clock, which only `Time` entries move, and the objects' alarms.
 
-The clock never runs faster than real time, but it is only logged while an alarm is due, so between those entries
+The clock never runs faster than real time, but it is only logged while an alarm is set, so between those entries
 `now_us` may be days old. An object therefore never adds a delay to it in an operation. It notes the delay, sets its
 alarm to `SOON`, and adds the delay in `on_time`: that time was read after all earlier entries had reached the leader.
 """
@@ -15,26 +15,28 @@ from replicas.objects.timers import Timers
 __all__ = ["SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "Time"]
 
 SOON: Final = 0
-"""An alarm that the next `Time` entry rings."""
+"""The time of an alarm that is due at the next `Time` entry."""
 
 WORK_AT_ONCE: Final = 2048
-"""The most items that one `Time` entry has the objects handle. Other calls wait meanwhile, for some milliseconds."""
+"""The most items that objects handle for one `Time` entry. Other calls wait meanwhile, for some milliseconds."""
 
 
 class HostClocks(NamedTuple):
-    """A reading of a replica's own clocks. Readings can be compared only if they have the same name."""
+    """A reading of a replica's monotonic and wall clocks. Two readings are comparable only if the clock ids match."""
 
     boot: int
-    """The name of the steady clock, which starts anew with each boot."""
+    """The id of the monotonic clock, which changes with each boot."""
     steady_us: int
     host: int
-    """The name of the wall clock."""
+    """The id of the wall clock."""
     wall_us: int
 
 
 class Time(NamedTuple):
-    """The group's time, and the `HostClocks` of the replica that has read it. Ignored unless the ballot (round,
-    replica) is in force, and below machine version 5.
+    """A log entry with the group's time, and the `HostClocks` of the replica that has read it.
+
+    The fields are flat because this is the format of the log. The entry is ignored below machine version 5, and unless
+    the ballot (`round`, `replica`) is in force.
     """
 
     now_us: int
@@ -45,7 +47,7 @@ class Time(NamedTuple):
     round: int
     replica: int
     is_leaders: bool
-    """If not, it only records that replica's clocks."""
+    """Whether the reading is the leader's. A follower's reading only updates `GroupClock.offsets`."""
     is_brief: bool = False
     """Whether it does only a fraction of `WORK_AT_ONCE`. Any number of such entries may be in flight."""
 
@@ -57,32 +59,37 @@ class GroupClock:
         self.now_us = 0
         """The latest time in the log. Only differences have a meaning."""
         self.wall_us = 0
-        """The leader's wall clock at that time, in microseconds since 1970: for display only."""
+        """The leader's wall clock at `now_us`, in microseconds since 1970. It is for display only."""
         self.slot = 0
-        """The entry that has set it; 0: none yet."""
+        """The log slot of the entry that last set `now_us`, or 0."""
         self.is_current = False
-        """Whether the leader in force has set it."""
+        """Whether the present leader has set `now_us`. The state machine resets this when the leader changes."""
         self.offsets: dict[int, int] = {}
-        """By the name of a host's clock, how far the group's clock is ahead of it, at least."""
+        """By the id of a host's clock, a lower bound on how far the group's clock is ahead of it. A new leader uses the
+        offsets of its own clocks to continue the group's time.
+        """
         self.alarms = Timers()
-        """By object number, when its `on_time` is to be called. An object is touched before its alarm changes."""
+        """When each object's `on_time` is due. Call `Services.touch` on an object before changing its alarm."""
 
     def set_alarm(self, number: int, due_us: int) -> None:
-        """Has that object's `on_time` called once the clock has reached `due_us`, unless it has an earlier alarm."""
-        if due_us < self.alarms.due.get(number, due_us + 1):
+        """Schedules `on_time` of the object `number` for `due_us`, unless the object has an earlier alarm."""
+        current_us = self.alarms.due.get(number)
+        if current_us is None or due_us < current_us:
             self.alarms.set(number, due_us)
 
     def set(self, time: Time, slot: int) -> None:
-        """Applies an entry, without ringing the alarms."""
+        """Applies a `Time` entry. The caller runs the alarms that have become due."""
         if time.is_leaders:
             if not self.is_current:
                 self.offsets.clear()  # a new leader may have lost time, which must not be made up later
-            self.now_us, self.wall_us = max(self.now_us, time.now_us), time.wall_us
-            self.slot, self.is_current = slot, True
+            self.now_us = max(self.now_us, time.now_us)
+            self.wall_us = time.wall_us
+            self.slot = slot
+            self.is_current = True
         self.offsets[time.boot] = time.now_us - time.steady_us
         self.offsets[time.host] = time.now_us - time.wall_us
 
-    def dump(self) -> tuple[Any, ...]:
+    def dump(self) -> tuple[object, ...]:
         """Its state as plain values. Each alarm is saved with its object."""
         return self.now_us, self.wall_us, self.slot, self.is_current, tuple(self.offsets.items())
 

@@ -1,21 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The limit of a ready-made `RateLimiter`: the one case in which the replicas read an object's arguments, so that
-programs with a changed limit can take the object over.
+"""Decodes the limit of a ready-made `RateLimiter`.
+
+The arguments of users' objects are otherwise opaque to the replicas. They read a limiter's so that a program with a
+changed limit can go on using the existing object.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 import msgpack
 
 __all__ = ["ACCEPTED_MAX", "Rate", "rate_in_answer", "rate_in_arguments"]
 
 ACCEPTED_MAX: Final = 16
-"""The most limits given to `resize` that programs may still have, since a program may resize without end."""
+"""How many limits given to `resize` an object remembers, and still accepts from programs that attach. Without a bound,
+a program that resizes repeatedly would fill the state.
+"""
 
 ENCODED_BYTES_MAX: Final = 64
-"""Two numbers with their names take less. Replicas decode nothing larger."""
+"""The largest input that is decoded. Two numbers with their keywords take less."""
 
 
 class Rate(NamedTuple):
@@ -25,22 +30,27 @@ class Rate(NamedTuple):
     seconds: float = 1
 
 
-def rate_in_arguments(made_of: bytes) -> Rate | None:
-    """The limit in encoded constructor arguments; None if they are not one."""
-    match _decoded(made_of):
-        case [list(arguments), dict(named)]:
-            return _rate(arguments, named)
+def rate_in_arguments(encoded: bytes) -> Rate | None:
+    """Returns the limit in encoded constructor arguments, or None if they are not a valid limit."""
+    match _decode(encoded):
+        case [list(arguments), dict(keywords)]:
+            return _make_rate(arguments, keywords)
     return None
 
 
-def rate_in_answer(answer: Any) -> Rate | None:
-    """The limit in an answer of `resize`; None if it has raised."""
-    found = _decoded(answer)
-    return _rate(found, {}) if type(found) is tuple else None
+def rate_in_answer(answer: object) -> Rate | None:
+    """Returns the limit that `RateLimiter.resize` has answered, or None if the method has raised."""
+    decoded = _decode(answer)
+    if type(decoded) is not tuple:
+        return None
+    return _make_rate(decoded, {})
 
 
-def _decoded(data: Any) -> Any:
-    """Numbers, lists and dicts are plain msgpack, and a tuple is an extension that holds a list."""
+def _decode(data: object) -> object:
+    """Returns the decoded value, or None if `data` is invalid or too large.
+
+    Numbers, lists and dicts are plain msgpack, and a tuple is an extension type that holds a list.
+    """
     if type(data) is not bytes or len(data) > ENCODED_BYTES_MAX:
         return None
     try:
@@ -49,9 +59,12 @@ def _decoded(data: Any) -> Any:
         return None
 
 
-def _rate(arguments: Any, named: dict[str, Any]) -> Rate | None:
+def _make_rate(arguments: Sequence[float], keywords: dict[str, float]) -> Rate | None:
+    """Returns the `Rate` with these untrusted arguments, or None unless they are non-negative numbers."""
     try:
-        rate = Rate(*arguments, **named)
+        rate = Rate(*arguments, **keywords)
     except TypeError:
         return None
-    return rate if all(type(number) in {int, float} and number >= 0 for number in rate) else None
+    if all(type(number) in {int, float} and number >= 0 for number in rate):
+        return rate
+    return None

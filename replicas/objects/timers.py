@@ -4,12 +4,20 @@
 from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
+from typing import Final
 
 __all__ = ["Timers"]
 
+_STALE_ALLOWED: Final = 64
+"""The heap is rebuilt when its outdated items outnumber the others by more than this."""
+
 
 class Timers:
-    """Wake-up times, in any one unit, by object number."""
+    """Wake-up times, in any one unit, by object number.
+
+    Removing an item from the middle of a heap is slow, so a replaced or cancelled timer stays there until it reaches
+    the top, or the heap is rebuilt.
+    """
 
     def __init__(self) -> None:
         self.due: dict[int, int] = {}
@@ -19,15 +27,16 @@ class Timers:
         """The earliest time, which is at the top of the heap."""
 
     def set(self, number: int, due: int | None) -> None:
-        """Replaces that object's timer; None cancels it."""
+        """Sets the timer of the object `number` to `due`, or cancels it if `due` is None."""
         if due is None:
             self.due.pop(number, None)
         elif self.due.get(number) != due:
             self.due[number] = due
             heappush(self._heap, (due, number))
-        if len(self._heap) > 2 * len(self.due) + 64:
+        if len(self._heap) > 2 * len(self.due) + _STALE_ALLOWED:
             self._heap = [(time, number) for number, time in self.due.items()]
             heapify(self._heap)
+        # Discard outdated items until a current one is at the top.
         self.earliest = None
         while self._heap:
             time, first = self._heap[0]
@@ -46,12 +55,18 @@ class Timers:
         return taken
 
     def first(self, now: int, most: int) -> list[int]:
-        """The first `most` objects that are due, earliest first. Their timers stay."""
-        found: dict[int, int] = {}
-        while self._heap and self._heap[0][0] <= now and len(found) < most:
-            time, number = heappop(self._heap)
+        """Returns up to `most` objects that are due, earliest first, without removing their timers.
+
+        A heap can be read in order only by popping, so the items are pushed back afterwards.
+        """
+        popped: dict[int, int] = {}
+        while self._heap and len(popped) < most:
+            time, number = self._heap[0]
+            if time > now:
+                break
+            heappop(self._heap)
             if self.due.get(number) == time:
-                found[number] = time
-        for number, time in found.items():
+                popped[number] = time
+        for number, time in popped.items():
             heappush(self._heap, (time, number))
-        return list(found)
+        return list(popped)

@@ -5,44 +5,52 @@ from __future__ import annotations
 
 
 class CatchUp:
-    """One fetch at a time. `source` is None while nothing is wanted."""
+    """The progress of fetching chosen entries from another replica, one page at a time.
 
-    __slots__ = ("_asked_ms", "_retry_ms", "source", "target")
+    A request is repeated if it has had no answer for `timeout_ms`. The caller sends the requests.
+    """
 
-    def __init__(self, retry_ms: int) -> None:
-        self._retry_ms = retry_ms
+    __slots__ = ("_asked_ms", "_timeout_ms", "source", "target")
+
+    def __init__(self, timeout_ms: int) -> None:
+        self._timeout_ms = timeout_ms
         self._asked_ms = 0
         self.source: int | None = None
+        """The replica that is being asked, or None while nothing is wanted."""
         self.target = 0
+        """The last slot that is wanted."""
 
     def want(self, source: int, target: int, now_ms: int) -> bool:
-        """`source` has the slots up to `target`. Returns whether to ask it now."""
+        """Notes that `source` has the chosen slots up to `target`. Returns whether to send it a request now."""
         self.target = max(self.target, target)
-        if self.source == source and now_ms - self._asked_ms < self._retry_ms:
+        if self.source == source and now_ms - self._asked_ms < self._timeout_ms:
             return False
         self.source = source
         self._asked_ms = now_ms
         return True
 
-    def again(self, now_ms: int) -> int | None:
-        """The replica to ask again, if the request or its answer seems lost."""
-        if self.source is None or now_ms - self._asked_ms < self._retry_ms:
+    def retry(self, now_ms: int) -> int | None:
+        """If the request has timed out, restarts its timer and returns the replica to ask again."""
+        if self.source is None or now_ms - self._asked_ms < self._timeout_ms:
             return None
         self._asked_ms = now_ms
         return self.source
 
-    def reached(self, known: int, now_ms: int) -> int | None:
-        """A page has brought all up to `known`. Returns the replica to ask for the next one, if more is wanted."""
+    def advance(self, slot: int, now_ms: int) -> int | None:
+        """Notes that the entries up to `slot` have arrived. Returns the replica to ask for more, if more are wanted."""
         self._asked_ms = now_ms
-        if known >= self.target:
+        if slot >= self.target:
             self.source = None
         return self.source
 
     def stop(self) -> None:
+        """Abandons the fetch."""
         self.source = None
         self.target = 0
 
     @property
     def retry_ms(self) -> int | None:
         """When to ask again, if a page is awaited."""
-        return None if self.source is None else self._asked_ms + self._retry_ms
+        if self.source is None:
+            return None
+        return self._asked_ms + self._timeout_ms

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The interface of consensus: its timing, its roles, its output, and the protocol that a replica drives it by."""
+"""The interface of consensus: its timing, its roles, its output, and the protocol that a replica drives it by.
+
+The *shell* is the caller, which has the clock and does the I/O: the daemon, or the simulator.
+"""
 
 from __future__ import annotations
 
@@ -45,17 +48,18 @@ class Output:
 
     persist: list[Record]
     batch: int
-    """Greater than 0 exactly when there is something to persist; grows by one each."""
+    """The number of the batch in `persist`, counted from 1; or 0 if there is nothing to persist."""
     send_now: list[tuple[int, PeerMessage]]
+    """(receiver's id, message), as in `send_after_sync`."""
     send_after_sync: list[tuple[int, PeerMessage]]
     chosen: list[Entry]
     confirmed: list[object]
-    """Tokens of confirm(): this replica still led after they were asked."""
+    """Tokens that were passed to `confirm`, and after which a quorum has confirmed that this replica leads."""
     failed: list[object]
-    """Tokens of confirm() that this replica can answer no more, since it leads no longer."""
+    """Tokens that were passed to `confirm`, and will never be confirmed, since this replica has stopped leading."""
     fetch_snapshot_from: int | None
-    """That replica no longer has the entries that this one needs: fetch its snapshot, store it, then call installed().
-    Repeated at every heartbeat until then, so a shell that is fetching ignores it, and one that failed just waits.
+    """A peer that has the entries which this replica needs only in its snapshot. The shell is to fetch and store that
+    snapshot, and call `installed`. The request is repeated at every heartbeat until then, so the shell need not retry.
     """
 
     def __init__(self) -> None:
@@ -84,7 +88,7 @@ class Output:
 
 
 class Consensus(Protocol):
-    """What orders a replica's log: `Paxos`, which documents each member, or `DatabaseLog`."""
+    """What orders a replica's log: `Paxos` or `DatabaseLog`. The attributes and methods are documented in `Paxos`."""
 
     has_peers: bool
     """Whether replicas speak to each other. Where they don't, the leader alone serves clients."""
@@ -114,7 +118,7 @@ class Consensus(Protocol):
     @property
     def chain(self) -> int: ...
     @property
-    def told(self) -> int: ...
+    def known_chosen(self) -> int: ...
     @property
     def last_proposed(self) -> int: ...
     @property
@@ -146,3 +150,4 @@ class Consensus(Protocol):
     @property
     def due(self) -> bool: ...
     def take(self) -> Output: ...
+    def take_chosen(self) -> list[Entry]: ...

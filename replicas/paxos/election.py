@@ -19,7 +19,8 @@ class ElectionTimer:
         self._heard_ms = now_ms
         self._timeout_ms = self.draw_timeout_ms()
         self.leader: int | None = None
-        # A group that starts together has nobody to wait for; the pre-vote keeps a late one from disturbing.
+        # The first election comes early, since replicas that start together have no leader to wait for. If there is a
+        # leader already, the pre-vote keeps this replica from disturbing it.
         self.deadline_ms = now_ms + int(timing.election_ms * rng())
 
     def draw_timeout_ms(self) -> int:
@@ -27,27 +28,32 @@ class ElectionTimer:
         return self._timing.election_ms + int(self._timing.election_ms * self._rng())
 
     def heard(self, leader: int, now_ms: int) -> None:
-        """An Accept of `leader` has arrived, and no promise of ours contradicts it."""
+        """Restarts the timer, since `leader` was heard under a ballot that is not below our promise."""
         self.leader = leader
         self._heard_ms = now_ms
         self.deadline_ms = now_ms + self._timeout_ms
 
-    def wait(self, now_ms: int) -> None:
-        """There is no leader, but there may soon be one: restart the timer with a new timeout."""
+    def forget_leader(self, now_ms: int) -> None:
+        """Forgets the leader, and waits a new random timeout for the next one before starting an election."""
         self.leader = None
         self._timeout_ms = self.draw_timeout_ms()
         self.deadline_ms = now_ms + self._timeout_ms
 
     def live_leader(self, now_ms: int) -> int | None:
         """The leader, if it was heard within the election timeout."""
-        return self.leader if now_ms - self._heard_ms < self._timing.election_ms else None
+        if now_ms - self._heard_ms < self._timing.election_ms:
+            return self.leader
+        return None
 
     @property
     def idle_until_ms(self) -> int:
-        """Before this time neither does the leader time out, nor an election start."""
+        """The earliest time at which the leader may time out or an election may start."""
         return min(self.deadline_ms, self._heard_ms + self._timing.election_ms)
 
-    def paused(self, late_ms: int, deadline_ms: int) -> None:
-        """The process was paused for so long: nobody times out before the unread messages have been read."""
+    def discount_pause(self, late_ms: int, deadline_ms: int) -> None:
+        """Discounts a pause of this process of `late_ms`, during which the leader's messages could not be read.
+
+        No election starts before `deadline_ms`, which leaves time to read them.
+        """
         self._heard_ms += late_ms
         self.deadline_ms = max(self.deadline_ms, deadline_ms)

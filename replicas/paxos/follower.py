@@ -11,10 +11,10 @@ from replicas.paxos.values import Ballot, make_entry
 
 
 class Following:
-    """Our part under `ballot`, whose leader proposes from slot `base` on.
+    """A follower's state under `ballot`, whose leader proposes from slot `base` on.
 
-    `received` is None while our floor is below base - 1: an old suffix of ours may hold values that were never chosen,
-    and neither an acknowledgement nor a commit may cover it. Those slots are fetched as chosen first.
+    The follower must first *join*: it fetches the chosen entries below `base`. Until then its log may hold values of
+    older ballots that were never chosen, which it must neither acknowledge nor take for chosen.
     """
 
     __slots__ = ("_acceptor", "ack_due", "ballot", "base", "beat_due", "commit", "leader", "received")
@@ -25,19 +25,22 @@ class Following:
         self.leader = leader
         self.base = base
         self.received: int | None = None
+        """The last slot that was accepted at this ballot without a gap, synced or not. None until it has joined."""
         self.commit = 0  # what this leader says is chosen
         self.ack_due = False
         self.beat_due = 0  # the heartbeat to answer, or 0
 
-    def join(self) -> bool:
-        """Whether all below `base` is known to be chosen, so that this ballot's entries may be accepted."""
+    def try_join(self) -> None:
+        """Joins, which sets `received`, if all slots below `base` are now known to be chosen."""
         if self.received is None and self._acceptor.log.chosen >= self.base - 1:
             self.received = self._accepted_before()
             self.ack_due = True
-        return self.received is not None
 
     def _accepted_before(self) -> int:
-        """Chosen slots count as accepted at this ballot; so does what we accepted at it before a restart."""
+        """Returns the last slot that already counts as accepted at this ballot when the follower joins.
+
+        Chosen slots count, and so do entries that were accepted at this ballot before a restart and are still intact.
+        """
         log = self._acceptor.log
         slot = log.chosen
         while slot < log.last and log.get(slot + 1).ballot == self.ballot and slot + 1 not in self._acceptor.doubtful:
@@ -46,24 +49,28 @@ class Following:
 
     def accept(self, message: Accept) -> None:
         """Accept the entries that continue our log. An old or short message never truncates it."""
-        acceptor, received = self._acceptor, self.received
+        acceptor = self._acceptor
+        received = self.received
         assert received is not None
         if received < acceptor.log.chosen:
             received = self.received = acceptor.log.chosen
-        ballot, _, first, kinds, values, _, _, _ = message
-        known = received + 1 - first  # how many of them we have already
-        if known < 0:
+        values = message.values
+        overlap = received + 1 - message.first  # how many of its entries we have already
+        if overlap < 0:
             return  # earlier entries were lost; our answer to the next heartbeat shows the leader that
-        if known:
-            self._check_known(message, min(known, len(values)))
-        if known < len(values):
-            acceptor.write(*map(make_entry, zip(count(received + 1), repeat(ballot), kinds[known:], values[known:])))
-            self.received = first + len(values) - 1
+        if overlap:
+            self._check_overlap(message, min(overlap, len(values)))
+        if overlap < len(values):
+            # With zip and map, no bytecode runs for each entry.
+            fields = zip(count(received + 1), repeat(message.ballot), message.kinds[overlap:], values[overlap:])
+            acceptor.write(*map(make_entry, fields))
+            self.received = message.first + len(values) - 1
             self.ack_due = True
 
-    def _check_known(self, message: Accept, known: int) -> None:
+    def _check_overlap(self, message: Accept, overlap: int) -> None:
+        """Asserts that the first `overlap` values of the message are those in our log, as far as the log has them."""
         log = self._acceptor.log
-        for index in range(max(0, log.first - message.first), known):
+        for index in range(max(0, log.first - message.first), overlap):
             entry = log.get(message.first + index)
             assert entry.value == message.values[index], f"slot {entry.slot} has two values"
 
@@ -71,23 +78,30 @@ class Following:
     def upto(self) -> int:
         """Everything from base to here is on our disk at this ballot."""
         if self.received is None:
-            return min(self._acceptor.log.chosen, self.base - 2)
+            return min(self._acceptor.log.chosen, self.base - 2)  # below base - 1 means "still fetching"
         return min(self.received, self._acceptor.durable)
 
-    def held(self) -> int:
-        """The leader's commit, as far as we hold those slots at its ballot."""
-        return min(self.received or 0, self.commit)
+    def known_chosen(self) -> int:
+        """Returns the last slot that the leader has reported as chosen, and that we have accepted at its ballot."""
+        if self.received is None:
+            return 0
+        return min(self.received, self.commit)
 
-    def answers(self) -> tuple[Accepted | None, Accepted | None]:
-        """The answer to a heartbeat, which waits for no disk; and the acknowledgement, to be sent after the sync."""
-        now = after = None
-        received = self.upto if self.received is None else self.received
-        if self.ack_due and self.received is not None:
-            after = Accepted(self.ballot, received, received, 0)
+    def take_answers(self) -> tuple[Accepted | None, Accepted | None]:
+        """Returns (answer to a heartbeat, acknowledgement), each None unless it is due, and marks both as sent.
+
+        The answer may leave at once. The acknowledgement may leave only after the next sync.
+        """
+        answer = acknowledgement = None
+        received = self.received
+        if received is None:
+            received = self.upto
+        elif self.ack_due:
+            acknowledgement = Accepted(self.ballot, received, received, 0)  # 0: it answers no heartbeat
         if self.beat_due:
-            now = Accepted(self.ballot, self.upto, received, self.beat_due)
-            if after is not None and now.upto == received:
-                after = None  # nothing waits for the disk, so one message says it all
+            answer = Accepted(self.ballot, self.upto, received, self.beat_due)
+            if acknowledgement is not None and answer.upto == received:
+                acknowledgement = None  # nothing waits for the disk, so one message says it all
         self.ack_due = False
         self.beat_due = 0
-        return now, after
+        return answer, acknowledgement

@@ -6,11 +6,12 @@ from __future__ import annotations
 from typing import Final
 
 WINDOW_ENTRIES: Final = 8192
-"""Proposals of a leader that are not chosen yet, or not on its own disk yet. Several times what an iteration of the
-loop brings, and a new leader has at most about this many slots to propose again."""
+"""The most proposals of a leader that are not yet both chosen and on its own disk. It is several times what one
+iteration of the loop brings, and it bounds the slots that a new leader has to propose again.
+"""
 
 WINDOW_BYTES: Final = 16 * 1024 * 1024
-"""The same in bytes of values. One larger value may stand alone in the window, so no value is ever unproposable."""
+"""The most bytes in those proposals. A larger value is proposed alone, so that every value can be proposed."""
 
 PAGE_ENTRIES: Final = 4096
 """Entries in one message, well below what the wire takes in one array."""
@@ -19,8 +20,9 @@ PAGE_BYTES: Final = 4 * 1024 * 1024
 """Bytes of values in one message, unless a single value is larger; a quarter of the largest frame."""
 
 PAGES_IN_FLIGHT: Final = 16
-"""Accepts with entries that a follower has not acknowledged. More batches wait and become one larger page.
-With PAGE_BYTES this also bounds what a leader holds in memory for a follower that has stopped reading."""
+"""The most Accepts with entries that a follower has not acknowledged. Further entries wait, and are then sent together.
+With PAGE_BYTES this also bounds what a leader holds in memory for a follower that has stopped reading.
+"""
 
 ENTRY_OVERHEAD_BYTES: Final = 32
 """What an entry costs beside its value, so that a flood of empty values is bounded too."""

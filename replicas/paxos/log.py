@@ -13,12 +13,17 @@ from zlib import crc32
 from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGE_ENTRIES
 from replicas.paxos.values import Entry
 
-_SPREAD = 0x9E3779B1  # makes (slot, kind) touch all bits of the chain
+_KINDS = 4  # above every `EntryKind`, so that each (slot, kind) has a number of its own
+_SPREAD = 0x9E3779B1  # 2**32 over the golden ratio: multiplying by it spreads that number over all 32 bits
+_CHAIN_MASK = 0xFFFFFFFF
 
 
 def link(chain: int, entry: Entry) -> int:
-    """The chain after `entry`. For equal entries it is one-to-one in `chain`, so chains that differ stay different."""
-    return crc32(entry.value, chain ^ (entry.slot * 4 + entry.kind) * _SPREAD & 0xFFFFFFFF)
+    """Returns the hash chain extended by `entry`: a running CRC of the slots, kinds and values.
+
+    For a given entry this is one-to-one in `chain`, so two chains that differ stay different.
+    """
+    return crc32(entry.value, chain ^ ((entry.slot * _KINDS + entry.kind) * _SPREAD & _CHAIN_MASK))
 
 
 class PaxosLog:
@@ -31,9 +36,9 @@ class PaxosLog:
         self.last = snapshot_slot
         self.chosen = snapshot_slot
         self.chain = chain
-        """Over all that is chosen."""
-        self._before = chain
-        self._chains: list[int] = []
+        """The hash chain over all chosen entries, which replicas compare to check that they agree."""
+        self._before = chain  # the chain at slot `first - 1`
+        self._chains: list[int] = []  # the chain at each chosen slot from `first` on
         self._entries: list[Entry] = []
         self.put(*entries)
 
@@ -72,7 +77,7 @@ class PaxosLog:
         size = 0
         for index, entry in enumerate(entries):
             size += len(entry.value) + ENTRY_OVERHEAD_BYTES
-            if size > PAGE_BYTES and index:
+            if size > PAGE_BYTES and index > 0:
                 return entries[:index]
         return entries
 
@@ -83,17 +88,21 @@ class PaxosLog:
         entries = self._entries[self.chosen - before : upto - before]
         chain = self.chain
         for entry in entries:
-            self._chains.append(chain := link(chain, entry))
-        self.chosen, self.chain = upto, chain
+            chain = link(chain, entry)
+            self._chains.append(chain)
+        self.chosen = upto
+        self.chain = chain
         return entries
 
     def chain_at(self, slot: int) -> int:
         """The chain over everything chosen up to and including `slot`."""
         assert self.first - 1 <= slot <= self.chosen
-        return self._chains[slot - self.first] if slot >= self.first else self._before
+        if slot < self.first:
+            return self._before
+        return self._chains[slot - self.first]
 
     def forget(self, slot: int) -> None:
-        """A snapshot holds everything up to `slot`."""
+        """Drops the entries up to `slot`, which a snapshot now holds."""
         assert slot <= self.chosen
         if slot >= self.first:
             self._before = self.chain_at(slot)
@@ -103,9 +112,9 @@ class PaxosLog:
             self.first = slot + 1
 
     def restart(self, slot: int, chain: int) -> None:
-        """A peer's snapshot holds everything up to `slot`. Entries accepted above it stay: they may be chosen."""
+        """Skips ahead to a peer's snapshot of `slot`. Entries accepted above it stay, since they may be chosen."""
         assert slot > self.chosen
-        self._entries = self.span(slot + 1, self.last) if slot < self.last else []
+        self._entries = self.span(slot + 1, self.last)
         self._chains = []
         self.chain = self._before = chain
         self.first = slot + 1

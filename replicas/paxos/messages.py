@@ -2,6 +2,9 @@
 """The messages of Paxos, one class each. Its docstring says who sends it and when.
 
 The connection establishes that a message comes from a member of the group, in its present incarnation.
+
+A replica's *floor* is the slot up to which it knows all entries to be chosen. A *page* is as many entries as fit into
+one message.
 """
 
 from __future__ import annotations
@@ -18,7 +21,10 @@ class PreVote(NamedTuple):
 
 
 class PreVoteGranted(NamedTuple):
-    """Yes. `chosen` is the voter's floor: a candidate below it catches up before it prepares."""
+    """A member to a candidate: it would promise `ballot`.
+
+    `chosen` is the member's floor. A candidate that is below it catches up before it sends `Prepare`.
+    """
 
     ballot: Ballot
     chosen: int
@@ -36,53 +42,57 @@ class Prepare(NamedTuple):
 
 
 class Promise(NamedTuple):
-    """Phase 1b, one page: what this acceptor has accepted at or above `from_slot` and above its floor `chosen`.
-
-    Counts when its last page has come (`next_slot` is 0); else the next page begins at `next_slot`.
-    `unknown`: slots that its disk may have lost; it does not count for them.
-    """
+    """Phase 1b, an acceptor to a candidate: one page of the entries that it has accepted, from `from_slot` on."""
 
     ballot: Ballot
     from_slot: int
     entries: tuple[Entry, ...]
     chosen: int
+    """The acceptor's floor. Entries up to it are left out."""
     unknown: tuple[int, ...]
+    """The slots that the acceptor's disk may have lost. The promise does not count for these slots."""
     next_slot: int
+    """Where the next page begins, or 0 on the last page. The promise counts only once that page has arrived."""
 
 
 class Accept(NamedTuple):
-    """Phase 2a, the leader of `ballot` to a member: slots from `first` on, one `values` and one byte of `kinds` each.
-
-    `base` is the leader's first slot of this ballot: all below it was chosen before. `commit` is its floor, `chain`
-    its hash chain there. `heartbeat` greater than 0 asks for an answer at once, disk or no disk.
-    """
+    """Phase 2a, the leader of `ballot` to a member: accept `values` in the slots from `first` on. There may be none."""
 
     ballot: Ballot
     base: int
+    """The first slot that the leader has proposed under this ballot. All slots below it were chosen before."""
     first: int
     kinds: bytes
+    """One byte for each value: its `EntryKind`."""
     values: tuple[bytes, ...]
     commit: int
+    """The leader's floor."""
     chain: int
+    """The leader's hash chain at `commit`."""
     heartbeat: int
+    """The number of a heartbeat, which is to be answered without waiting for the disk; or 0."""
 
 
 class Accepted(NamedTuple):
-    """Phase 2b, a follower to its leader: all slots from base to `upto` are on this disk at this ballot, without a gap.
+    """Phase 2b, a follower to its leader: how far it has accepted at `ballot`, without a gap.
 
-    `received` is the same in memory: it lets the leader see what the network lost apart from what the disk still
-    writes. Both are below base - 1 while the follower fetches what was chosen before this ballot. `heartbeat` answers
-    that of an Accept, or is 0.
+    `upto` and `received` are below `Accept.base - 1` while the follower still fetches the slots before that base.
     """
 
     ballot: Ballot
     upto: int
+    """The last slot that is on the follower's disk."""
     received: int
+    """The last slot that is in its memory. With it, the leader can tell lost messages from a slow disk."""
     heartbeat: int
+    """The number of the heartbeat that this answers, or 0."""
 
 
 class Refuse(NamedTuple):
-    """Rejects an Accept, Prepare or PreVote: `promised` is higher, or another leader is live."""
+    """Rejects an Accept, Prepare or PreVote, because `promised` is higher or another leader is live.
+
+    `chosen` is the sender's floor.
+    """
 
     promised: Ballot
     chosen: int
@@ -109,8 +119,9 @@ class Chosen(NamedTuple):
 
 
 class Truncated(NamedTuple):
-    """What you need next is in my snapshot only: my entries begin at `first_kept`. To a `Fetch`, or a leader to a
-    follower.
+    """The receiver needs the sender's snapshot, since the sender's log only begins at `first_kept`.
+
+    It answers a `Fetch`. A leader also sends it to a follower that has fallen so far behind.
     """
 
     first_kept: int

@@ -9,7 +9,7 @@ from collections import deque
 
 
 class Confirmations:
-    """Tokens of confirm(), in the rounds that will answer them."""
+    """The pending requests of `Paxos.confirm`. Each is a *token*: any object by which its caller will recognise it."""
 
     __slots__ = ("asked", "under_way")
 
@@ -20,26 +20,32 @@ class Confirmations:
         """Rounds that a quorum has not answered: (heartbeat, tokens), heartbeats growing."""
 
     def ask(self, token: object) -> None:
-        """`token` waits for the next round: one that is under way may have been answered before the request."""
+        """Queues `token` for the next round. A round under way proves nothing: it began before the request."""
         self.asked.append(token)
 
-    def begin(self, heartbeat: int) -> None:
-        """A round begins, for all tokens so far."""
+    def begin_round(self, heartbeat: int) -> None:
+        """Assigns all queued tokens to the round of `heartbeat`, which is about to be sent."""
         if self.asked:
             self.under_way.append((heartbeat, self.asked))
             self.asked = []
 
-    def reached(self, heartbeat: int) -> list[object]:
-        """A quorum has answered this heartbeat or a later one. Returns the tokens that this confirms."""
+    def take_confirmed(self, heartbeat: int) -> list[object]:
+        """Removes and returns the tokens that are confirmed now that a quorum has answered `heartbeat`."""
         tokens: list[object] = []
-        while self.under_way and self.under_way[0][0] <= heartbeat:
-            _, confirmed = self.under_way.popleft()
+        while self.under_way:
+            oldest_heartbeat, confirmed = self.under_way[0]
+            if oldest_heartbeat > heartbeat:
+                break
+            self.under_way.popleft()
             tokens += confirmed
         return tokens
 
-    def drop(self) -> list[object]:
+    def take_all(self) -> list[object]:
         """Removes and returns all tokens, when the replica steps down."""
-        tokens = self.reached(self.under_way[-1][0]) if self.under_way else []
+        tokens: list[object] = []
+        for _, unconfirmed in self.under_way:
+            tokens += unconfirmed
+        self.under_way.clear()
         tokens += self.asked
         self.asked = []
         return tokens

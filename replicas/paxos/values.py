@@ -52,22 +52,22 @@ make_entry: Final[Callable[[tuple[int, Ballot, int, bytes]], Entry]] = partial(t
 
 
 class Member(NamedTuple):
-    """One replica of a configuration. `incarnation` was drawn when its directory was formatted: an empty disk is
-    another replica.
-    """
+    """One replica of a configuration."""
 
     id: int
     address: str
     incarnation: bytes
+    """Random bytes that were drawn when its directory was formatted. A replica that has lost its disk has new ones."""
 
 
 class Configuration(NamedTuple):
-    """Who votes. `settings` is opaque here: limits that apply depends on live in it, so all replicas agree on them."""
+    """The members that vote in the group named `cluster`. Each change raises `epoch` by one."""
 
     cluster: str
     epoch: int
     members: tuple[Member, ...]
     settings: bytes
+    """The state machine's limits, opaque here. They affect how entries are applied, so all replicas must agree."""
 
     @property
     def ids(self) -> tuple[int, ...]:
@@ -95,7 +95,7 @@ class Promised(NamedTuple):
 
 
 class ChosenTo(NamedTuple):
-    """Every slot up to this one holds its chosen value in what was written before.
+    """Every slot up to `slot` is chosen, and the records before this one hold the chosen values.
 
     Nothing waits for its sync: it only saves a restarted replica from learning those slots again.
     """
@@ -128,57 +128,74 @@ class Durable:
     its placeholder.
     """
 
+    @property
+    def last_slot(self) -> int:
+        """The slot of the last entry, or of the snapshot."""
+        return self.snapshot_slot + len(self.entries)
+
 
 # --- the values of LEADS and CONFIGURATION entries --------------------------------------------------------------------
+
+_NUMBER_BYTES: Final = 8
+_REPLICA_BYTES: Final = 4
 
 
 def encode_ballot(ballot: Ballot) -> bytes:
     """The value of a LEADS entry."""
-    return ballot.round.to_bytes(8, "big") + ballot.replica.to_bytes(4, "big")
+    return ballot.round.to_bytes(_NUMBER_BYTES, "big") + ballot.replica.to_bytes(_REPLICA_BYTES, "big")
 
 
 def decode_ballot(value: bytes) -> Ballot:
-    """What `encode_ballot` wrote."""
-    assert len(value) == 12
-    return Ballot(int.from_bytes(value[:8], "big"), int.from_bytes(value[8:], "big"))
+    """The inverse of `encode_ballot`. Raises ValueError if `value` is malformed."""
+    if len(value) != _NUMBER_BYTES + _REPLICA_BYTES:
+        raise ValueError(f"a ballot has {_NUMBER_BYTES + _REPLICA_BYTES} bytes, not {len(value)}")
+    return Ballot(int.from_bytes(value[:_NUMBER_BYTES], "big"), int.from_bytes(value[_NUMBER_BYTES:], "big"))
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
     """The value of a CONFIGURATION entry: integers as eight bytes, everything else with its length before it."""
-    parts = [_sized(configuration.cluster.encode()), _number(configuration.epoch), _sized(configuration.settings)]
+    parts = [
+        _encode_sized(configuration.cluster.encode()),
+        _encode_number(configuration.epoch),
+        _encode_sized(configuration.settings),
+    ]
     for member in configuration.members:
-        parts += [_number(member.id), _sized(member.address.encode()), _sized(member.incarnation)]
+        parts += [_encode_number(member.id), _encode_sized(member.address.encode()), _encode_sized(member.incarnation)]
     return b"".join(parts)
 
 
 def decode_configuration(value: bytes) -> Configuration:
-    """What `encode_configuration` wrote."""
+    """The inverse of `encode_configuration`. Raises ValueError if `value` is malformed."""
     cluster, at = _read_sized(value, 0)
     epoch, at = _read_number(value, at)
     settings, at = _read_sized(value, at)
     members = []
     while at < len(value):
-        number, at = _read_number(value, at)
+        replica, at = _read_number(value, at)
         address, at = _read_sized(value, at)
         incarnation, at = _read_sized(value, at)
-        members.append(Member(number, address.decode(), incarnation))
+        members.append(Member(replica, address.decode(), incarnation))
     return Configuration(cluster.decode(), epoch, tuple(members), settings)
 
 
-def _number(number: int) -> bytes:
-    return number.to_bytes(8, "big")
+def _encode_number(number: int) -> bytes:
+    return number.to_bytes(_NUMBER_BYTES, "big")
 
 
-def _sized(data: bytes) -> bytes:
-    return _number(len(data)) + data
+def _encode_sized(data: bytes) -> bytes:
+    return _encode_number(len(data)) + data
 
 
 def _read_number(value: bytes, at: int) -> tuple[int, int]:
-    assert at + 8 <= len(value), "a configuration entry is cut short"
-    return int.from_bytes(value[at : at + 8], "big"), at + 8
+    """Returns the integer at offset `at`, and the offset after it."""
+    if at + _NUMBER_BYTES > len(value):
+        raise ValueError("a configuration entry is cut short")
+    return int.from_bytes(value[at : at + _NUMBER_BYTES], "big"), at + _NUMBER_BYTES
 
 
 def _read_sized(value: bytes, at: int) -> tuple[bytes, int]:
+    """Returns the length-prefixed bytes at offset `at`, and the offset after them."""
     size, at = _read_number(value, at)
-    assert at + size <= len(value), "a configuration entry is cut short"
+    if at + size > len(value):
+        raise ValueError("a configuration entry is cut short")
     return value[at : at + size], at + size

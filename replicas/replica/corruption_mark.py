@@ -14,20 +14,26 @@ from dthreading.wire.codec import pack, unpack
 __all__ = ["CorruptionMark"]
 
 _MARK: Final = b"\x81"
-"""Distinguishes these bytes from an admission's, and from a founding member's."""
+"""The first byte of a mark. Otherwise `formation` begins with a `formation.Phase` on a founding member, or with 0x80 on
+a replica that has joined later (`members/admission.py`).
+"""
 
 
 class CorruptionMark(NamedTuple):
+    """Why the replica has stopped, and what the mark has replaced."""
+
     message: str
-    """What was found, for people."""
+    """What the audit has found, as a sentence for the operator."""
     formation: bytes
     """The identity's previous value."""
 
     def encode(self) -> bytes:
-        """For the directory."""
+        """Returns the bytes to store as the identity's `formation`."""
         return _MARK + pack(tuple(self))
 
     @classmethod
     def decode(cls, data: bytes | None) -> CorruptionMark | None:
-        """What `encode` gave; None when these bytes are something else."""
-        return cls(*unpack(data[1:])) if data is not None and data[:1] == _MARK else None
+        """The inverse of `encode`. Returns None if `data` is not a mark."""
+        if data is None or not data.startswith(_MARK):
+            return None
+        return cls(*unpack(data.removeprefix(_MARK)))

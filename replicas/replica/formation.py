@@ -13,6 +13,8 @@ A status is durable before it is sent, so any replica, the first included, may c
 afterwards. An incarnation is drawn when a directory is formatted. So a replica whose data is gone finds a configuration
 that names another incarnation in its place, and never votes: what it had promised is forgotten, and it is to be
 replaced under a new id.
+
+On disk, the *formation* is one byte for the phase, followed by the encoded configuration.
 """
 
 from __future__ import annotations
@@ -28,12 +30,12 @@ __all__ = ["Formation", "FormationOutput", "FormationStatus", "Phase", "data_gon
 STATUS_MS: Final = 200
 """How often a replica sends its status until the group is formed."""
 
-UNFORMED: Final = Configuration("", 0, (), b"")
-"""What a replica shows that has no configuration."""
+UNFORMED: Final = Configuration(cluster="", epoch=0, members=(), settings=b"")
+"""The placeholder in the status of a replica that has no configuration yet."""
 
 
 class Phase(IntEnum):
-    """How far a replica is."""
+    """How far a replica has come in forming the group."""
 
     EMPTY = 0
     PREPARED = 1
@@ -67,7 +69,9 @@ class FormationOutput:
 
 
 class Formation:
-    """One replica's side. The shell calls `step` and `tick`, then `take`. It goes on answering once formed.
+    """One replica's part in forming a group. The shell calls `step` and `tick`, then `take`.
+
+    A replica that is formed goes on answering those that are not.
 
     Args:
         addresses: all members in the order of the operator's list; ids are 1..n in that order.
@@ -75,7 +79,7 @@ class Formation:
         incarnation: what was drawn when this directory was formatted.
         formation: what the directory holds from an earlier `persist`, or None.
         cluster: a fresh random name, used if this replica draws up the configuration.
-        settings: what the configuration is to say to the machine, used likewise.
+        settings: the state machine's settings, also used only if this replica draws up the configuration.
 
     """
 
@@ -101,7 +105,7 @@ class Formation:
         self._settings = settings
         self._heard: dict[int, FormationStatus] = {}
         self._output = FormationOutput()
-        self._noticed: str | None = None
+        self._last_notice: str | None = None
         self._refused = False  # then it sends nothing more
         self._status_ms = now_ms
         if formation is not None:
@@ -110,8 +114,8 @@ class Formation:
 
     def _recover(self, formation: bytes) -> None:
         self.phase = Phase(formation[0])
-        self.configuration = decode_configuration(formation[1:])
-        # The directory knows better than the operator's list who this is.
+        self.configuration = _stored_configuration(formation)
+        # The stored configuration decides this replica's id, even if the operator's list has changed since.
         own = [member.id for member in self.configuration.members if member.incarnation == self._incarnation]
         assert len(own) == 1, "a directory's configuration does not name its own incarnation"
         self.replica = own[0]
@@ -125,21 +129,23 @@ class Formation:
         if self._refused or source not in self._others():
             return
         self._heard[source] = message
-        if message.phase < Phase.FORMED and (self.phase is Phase.FORMED or message.phase < self.phase):
+        if message.phase < self.phase:  # the sender is behind, and our status may let it advance
             self._output.send.append((source, self._status()))
         self._advance()
 
     def tick(self, now_ms: int) -> None:
-        """It is now `now_ms`; to be called by `wake_ms`."""
+        """Resends this replica's status if that is due. To be called no later than `wake_ms`."""
         if self._refused or self.phase is Phase.FORMED or now_ms < self._status_ms:
             return
         self._status_ms = now_ms + STATUS_MS
-        self._tell_all()
+        self._send_status_to_all()
 
     @property
     def wake_ms(self) -> int | None:
         """When tick() is due; None when it is not needed any more."""
-        return None if self._refused or self.phase is Phase.FORMED else self._status_ms
+        if self._refused or self.phase is Phase.FORMED:
+            return None
+        return self._status_ms
 
     def take(self) -> FormationOutput:
         """Everything that has become due since the last take."""
@@ -155,6 +161,9 @@ class Formation:
             self._from_prepared()
 
     def _from_empty(self) -> None:
+        """Adopts a configuration that another replica has. Otherwise, once all replicas have reported the same list and
+        distinct incarnations, the first of them makes one.
+        """
         for status in self._heard.values():
             if status.phase > Phase.EMPTY:
                 self._adopt(status.configuration)
@@ -164,25 +173,27 @@ class Formation:
             return
         for other in others:
             if self._heard[other].addresses != self._addresses:
-                theirs, ours = ", ".join(self._heard[other].addresses), ", ".join(self._addresses)
+                theirs = ", ".join(self._heard[other].addresses)
+                ours = ", ".join(self._addresses)
                 self._notice(
                     f"Replica {other} was started with the members {theirs}, this one with {ours}: all must be given"
                     " the same list."
                 )
                 return
-        if len({self._incarnation, *(status.incarnation for status in self._heard.values())}) <= len(others):
+        incarnations = [self._incarnation, *(status.incarnation for status in self._heard.values())]
+        if len(set(incarnations)) < len(incarnations):
             self._notice(
                 "Two replicas were started with copies of one data directory: clear all but one of them, and start"
                 " those replicas again."
             )
-        elif self.replica == 1:
-            self._move(Phase.PREPARED, self._first_configuration())
+        elif self.replica == 1:  # the first of the list
+            self._enter_phase(Phase.PREPARED, self._first_configuration())
 
     def _first_configuration(self) -> Configuration:
         incarnations = {other: status.incarnation for other, status in self._heard.items()}
         incarnations[self.replica] = self._incarnation
         members = tuple(Member(i, address, incarnations[i]) for i, address in enumerate(self._addresses, 1))
-        return Configuration(self._cluster, 1, members, self._settings)
+        return Configuration(cluster=self._cluster, epoch=1, members=members, settings=self._settings)
 
     def _adopt(self, configuration: Configuration) -> None:
         """Adopts another replica's configuration if it has our incarnation under our id."""
@@ -196,16 +207,17 @@ class Formation:
                 f" {', '.join(self._addresses)}: all must be given the same list."
             )
         else:
-            self._move(Phase.PREPARED, configuration)
+            self._enter_phase(Phase.PREPARED, configuration)
 
     def _from_prepared(self) -> None:
+        """Becomes FORMED once all members are known to have our configuration. Otherwise reports what prevents that."""
         same = {
             other: status.phase
             for other, status in self._heard.items()
             if status.phase > Phase.EMPTY and status.configuration == self.configuration
         }
         if Phase.FORMED in same.values() or len(same) == len(self._others()):
-            self._move(Phase.FORMED, self.configuration)
+            self._enter_phase(Phase.FORMED, self.configuration)
             self._output.formed = self.configuration
             return
         for other, status in self._heard.items():
@@ -220,19 +232,21 @@ class Formation:
                     " already, clear the data directories of all members and start them again."
                 )
 
-    def _move(self, phase: Phase, configuration: Configuration) -> None:
+    def _enter_phase(self, phase: Phase, configuration: Configuration) -> None:
         assert phase > self.phase
         self.phase = phase
         self.configuration = configuration
         self._output.persist = bytes([phase]) + encode_configuration(configuration)
-        self._noticed = None
+        self._last_notice = None
         self._output.send.clear()  # those statuses are out of date
-        self._tell_all()
+        self._send_status_to_all()
 
     # --- output -------------------------------------------------------------------------------------------------------
 
     def _others(self) -> list[int]:
-        ids = self.configuration.ids or range(1, len(self._addresses) + 1)
+        ids = self.configuration.ids
+        if not ids:  # there is no configuration yet
+            ids = tuple(range(1, len(self._addresses) + 1))
         return [other for other in ids if other != self.replica]
 
     def _member(self, replica: int) -> Member:
@@ -241,7 +255,7 @@ class Formation:
     def _status(self) -> FormationStatus:
         return FormationStatus(int(self.phase), self._addresses, self._incarnation, self.configuration)
 
-    def _tell_all(self) -> None:
+    def _send_status_to_all(self) -> None:
         status = self._status()
         self._output.send += [(other, status) for other in self._others()]
 
@@ -251,8 +265,8 @@ class Formation:
         self._output.refused = message
 
     def _notice(self, message: str) -> None:
-        if message != self._noticed:
-            self._noticed = message
+        if message != self._last_notice:
+            self._last_notice = message
             self._output.notice = message
 
 
@@ -267,4 +281,8 @@ def data_gone(cluster: str, replica: int) -> str:
 
 def formed_of(formation: bytes) -> tuple[str, ...]:
     """The addresses of the group that a directory's formation names, in the order of their ids."""
-    return tuple(member.address for member in decode_configuration(formation[1:]).members)
+    return tuple(member.address for member in _stored_configuration(formation).members)
+
+
+def _stored_configuration(formation: bytes) -> Configuration:
+    return decode_configuration(formation[1:])  # after the byte of the phase

@@ -17,66 +17,86 @@ from replicas.replica.formation import FormationStatus, Phase
 
 __all__ = ["VALIDATORS"]
 
-_ONE_COMMAND: Final = bytes([COMMAND])
+_COMMAND_BYTE: Final = bytes([COMMAND])
 _KIND_MAX: Final = max(EntryKind)
 
 
-def _page(message: Accept | Chosen) -> str | None:
-    kinds, values = message.kinds, message.values
+def _check_page(message: Accept | Chosen) -> str | None:
+    """Checks that the slots exist, that each value has a kind, and that each value is valid for its kind."""
+    kinds = message.kinds
+    values = message.values
     if len(kinds) != len(values):
-        return f"{len(kinds)} kinds of {len(values)} values"
+        return f"there are {len(kinds)} kinds for {len(values)} values"
     if message.first < 1:
-        return "slots begin at 1"
-    if not kinds.strip(_ONE_COMMAND):
-        return None  # commands alone, as nearly always; they are opaque here
-    return next((wrong for kind, value in zip(kinds, values, strict=True) if (wrong := _entry(kind, value))), None)
-
-
-def _promise(message: Promise) -> str | None:
-    entries = message.entries
-    if not entries:
-        return f"a last page that goes on at {message.next_slot}" if message.next_slot else None
-    first = max(message.from_slot, message.chosen + 1)
-    for slot, (found, _, kind, value) in enumerate(entries, first):
-        if found != slot:
-            return f"slot {found} where {slot} belongs"
-        if kind != COMMAND and (wrong := _entry(kind, value)) is not None:
-            return wrong
-    if message.next_slot not in {0, first + len(entries)}:
-        return f"{len(entries)} entries from {first} on, and goes on at {message.next_slot}"
+        return f"the first slot is {message.first}, but slots begin at 1"
+    # Nearly every page has only commands, which are opaque here. `strip` finds that out without a loop in Python.
+    if not kinds.strip(_COMMAND_BYTE):
+        return None
+    for kind, value in zip(kinds, values, strict=True):
+        if problem := _check_entry(kind, value):
+            return problem
     return None
 
 
-def _entry(kind: int, value: bytes) -> str | None:
+def _check_promise(message: Promise) -> str | None:
+    """Checks that the entries are valid and contiguous from the right slot, and that the next page follows them."""
+    entries = message.entries
+    if not entries:
+        if message.next_slot:
+            return f"an empty page must be the last, but announces another at slot {message.next_slot}"
+        return None
+    first = max(message.from_slot, message.chosen + 1)
+    for expected, (slot, _, kind, value) in enumerate(entries, first):
+        if slot != expected:
+            return f"expected an entry for slot {expected}, but found slot {slot}"
+        if kind == COMMAND:
+            continue
+        if problem := _check_entry(kind, value):
+            return problem
+    if message.next_slot not in {0, first + len(entries)}:  # 0 marks the last page
+        return f"the next page must begin at slot {first + len(entries)}, not {message.next_slot}"
+    return None
+
+
+def _check_entry(kind: int, value: bytes) -> str | None:
+    """Checks that the kind is known, and that a value which consensus will decode can be decoded."""
     try:
         if kind == EntryKind.LEADS:
             decode_ballot(value)
         elif kind == EntryKind.CONFIGURATION:
-            return _configuration(decode_configuration(value))
+            return _check_configuration(decode_configuration(value))
         elif kind > _KIND_MAX:
-            return f"an entry of kind {kind}"
-    except (AssertionError, UnicodeDecodeError):
-        return f"an entry of kind {kind} that is none"
+            return f"an entry has the unknown kind {kind}"
+    except ValueError as error:
+        return f"the value of a {EntryKind(kind).name} entry is malformed: {error}"
     return None
 
 
-def _configuration(configuration: Configuration) -> str | None:
+def _check_configuration(configuration: Configuration) -> str | None:
     count = len(configuration.members)
     ids = set(configuration.ids)
     incarnations = {member.incarnation for member in configuration.members}
-    return None if len(ids) == len(incarnations) == count > 0 < min(ids) else "members that are no group"
+    if not ids:
+        return "the configuration has no members"
+    if min(ids) < 1:
+        return f"a member has the id {min(ids)}, but ids begin at 1"
+    if len(ids) < count or len(incarnations) < count:
+        return "two members have the same id or incarnation"
+    return None
 
 
-def _status(message: FormationStatus) -> str | None:
+def _check_status(message: FormationStatus) -> str | None:
     if message.phase == Phase.EMPTY:
-        return None
-    return f"phase {message.phase}" if message.phase > Phase.FORMED else _configuration(message.configuration)
+        return None  # the sender has no configuration yet
+    if message.phase > Phase.FORMED:
+        return f"{message.phase} is not a phase of forming a group"
+    return _check_configuration(message.configuration)
 
 
 VALIDATORS: Final[dict[type, Callable[[Any], str | None]]] = {
-    Accept: _page,
-    Chosen: _page,
-    Promise: _promise,
-    FormationStatus: _status,
+    Accept: _check_page,
+    Chosen: _check_page,
+    Promise: _check_promise,
+    FormationStatus: _check_status,
 }
 """By message class, a function that returns what is wrong with a message, or None."""

@@ -30,10 +30,10 @@ __all__ = [
 
 
 class Forward(NamedTuple):
-    """Follower -> leader: commands of clients that are connected to the follower, in the order they came.
+    """Follower -> leader: commands of the follower's clients, in the order of their arrival.
 
-    `number` counts a `stream` from 0, and a leader takes nothing after a gap: a command must not overtake one that its
-    session gave before it (a call its attachment, a later call on a call slot the undo of the one before).
+    The messages of one `stream` are numbered from 0, and the leader ignores all that follow a gap. Otherwise a command
+    could overtake an earlier one of its session: a call might be applied before its `Attach`, for example.
     """
 
     stream: int
@@ -42,7 +42,7 @@ class Forward(NamedTuple):
 
 
 class Missed(NamedTuple):
-    """Leader -> follower: this stream has a gap."""
+    """Leader -> follower: a `Forward` of this stream was lost, so the pending commands must be sent again."""
 
     stream: int
 
@@ -62,24 +62,26 @@ class KeepaliveConfirmed(NamedTuple):
 
 
 class SnapshotRequest(NamedTuple):
-    """A replica that is too far behind asks for its source's snapshot; `slot` is 0 with the first request."""
+    """A replica that is too far behind -> a peer: send the snapshot of `slot` from byte `offset` on.
+
+    The first request has slot 0, and gets the peer's newest snapshot.
+    """
 
     slot: int
     offset: int
 
 
 class SnapshotPart(NamedTuple):
-    """Part of the snapshot of `slot`. `header` is the storage's, opaque here; a slot other than asked for means start
-    again.
-    """
+    """The answer to a `SnapshotRequest`. If `slot` is not the one that was requested, the transfer starts over."""
 
     slot: int
     header: bytes
+    """The snapshot's header, which only the storage reads."""
     offset: int
     data: bytes
     last: bool
     total: int = 0
-    """Bytes of the whole."""
+    """The size of the whole snapshot in bytes."""
 
 
 class Learning(NamedTuple):
@@ -92,7 +94,7 @@ class Learning(NamedTuple):
 
 
 class MemberQuery(NamedTuple):
-    """Any replica -> leader: an operator's query about the members. `number` is the asker's."""
+    """Any replica -> leader: an operator's query about the members. The sender's `number` comes back in the reply."""
 
     number: int
     name: str
@@ -107,20 +109,21 @@ class MemberReply(NamedTuple):
 
 
 class AuditDigests(NamedTuple):
-    """Everybody to everybody: the digests of the parts of my state that the audit in `slot` has named."""
+    """Every replica -> all others: its digests of the parts of the state that the audit in `slot` has named."""
 
     slot: int
     form: int
-    """Only accounts of one form can be compared."""
+    """The sender's `machine.audit.FORM`. Digests of different forms cannot be compared."""
     parts: bytes
-    """As `machine.audit.digests` reads them."""
+    """The key and digest of each part, which `machine.audit.digests` decodes."""
 
 
 class Blocked(NamedTuple):
-    """Everybody to everybody: a client's answer to a `Probe`, and the slot at which each of its waits began."""
+    """Every replica -> all others, for deadlock detection: a client's answer to a `Probe`."""
 
-    said: Waits
+    answer: Waits
     slots: tuple[int, ...]
+    """The slot at which each of the waits in `answer` began."""
 
 
 PeerMessage: TypeAlias = (
@@ -154,17 +157,22 @@ _MESSAGES: Final[dict[int, type]] = {
     169: Missed,
     170: Blocked,
 }
+"""The classes by their tags on the wire. A tag never changes its meaning."""
 
-_REPEATED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, MemberQuery, MemberReply, Blocked})
-"""These relay numbers from clients and operators, which may be anything, and must not close a link between replicas."""
+_RELAYED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, MemberQuery, MemberReply, Blocked})
+"""Messages that pass on integers from clients or operators. In all other messages the codec rejects negative integers
+(its argument `natural`). Here that would let a client close a link between replicas.
+"""
 
 
 def _validate_audit_digests(account: AuditDigests) -> str | None:
-    return f"{len(account.parts)} bytes of parts" if len(account.parts) % PART_BYTES else None
+    if len(account.parts) % PART_BYTES:
+        return f"{len(account.parts)} bytes of parts are not a multiple of {PART_BYTES}"
+    return None
 
 
 codec: Final[Codec[PeerMessage]] = Codec(
     _MESSAGES,
-    natural={*_MESSAGES.values()} - _REPEATED,
+    natural={*_MESSAGES.values()} - _RELAYED,
     validators={**VALIDATORS, AuditDigests: _validate_audit_digests},
 )

@@ -10,15 +10,17 @@ from replicas.storage.files import (
     StorageLocked,
     StorageRefused,
 )
-from replicas.storage.identity_file import Identity
+from replicas.storage.identity_file import Identity, JournalMark
 from replicas.storage.memory import MemoryStorage
-from replicas.storage.snapshot_file import SnapshotFileWriter, SnapshotHeader
+from replicas.storage.snapshot_file import SnapshotFileWriter
+from replicas.storage.snapshot_header import SnapshotHeader
 from replicas.storage.store import Recovered, Storage
 
 __all__ = [
     "Disk",
     "File",
     "Identity",
+    "JournalMark",
     "MemoryStorage",
     "Recovered",
     "SnapshotDamaged",

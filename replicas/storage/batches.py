@@ -2,7 +2,7 @@
 """The layout of the log on disk: a batch as sectors, and how an unreadable batch is classified.
 
 A batch is what one sync makes durable. It fills whole sectors, and each sector opens with a stamp that holds the
-batch's number; what is left of them carries, as one stream,
+batch's number; the remaining bytes of all its sectors form one stream:
 
     header | records | zeros | header again
 
@@ -16,7 +16,9 @@ be read:
     a later batch exists anywhere      its mark says that this one was durable: rot
     some sector of it is zeros         it was cut short by a crash, and never acknowledged: torn
     every sector has been written      it may have been acknowledged: doubtful, for the slots its header names
-    ... and neither header is left     nobody can say what it promised: rot
+    ... and neither header is left     the promised ballot is unknown: rot
+
+*Rot* is damage to data that was durable. Unlike the other two cases, it cannot be repaired.
 """
 
 from __future__ import annotations
@@ -29,22 +31,25 @@ from io import BytesIO
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from replicas.paxos.values import Ballot
 from replicas.storage.files import SECTOR
 
 STAMP_BYTES: Final = 8
 ROOM: Final = SECTOR - STAMP_BYTES
-"""What a sector holds beside its stamp."""
+"""The bytes that a sector holds besides its stamp."""
 
 CHAIN_BYTES: Final = 16
 CHAIN_START: Final = bytes(CHAIN_BYTES)
 
 _STAMP: Final = struct.Struct(">Q")
 _SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{ROOM}s")
-_STAMP_MARK: Final = 0xD7EB << 48  # never zero, so that a stamped sector differs from an unwritten one
+_STAMP_MARK: Final = 0xD7EB << 48
+"""The upper 16 bits of every stamp, so that no written sector is all zeros. The lower 48 hold the batch's number."""
 _NUMBER_MAX: Final = (1 << 48) - 1
 
 _MAGIC: Final = b"dtB1"
 _FIELDS: Final = struct.Struct(f">4sQQQIIQQQQQ{CHAIN_BYTES}s")
+"""The magic, and the fields of `Header` up to `previous`. The chain and a CRC32 complete a header."""
 _CRC: Final = struct.Struct(">I")
 HEADER_BYTES: Final = _FIELDS.size + CHAIN_BYTES + _CRC.size
 
@@ -56,40 +61,46 @@ _MANY_ZEROS: Final = bytes(128 * SECTOR)
 
 
 class Header(NamedTuple):
-    """What each end of a batch says.
-
-    `promised` and `chosen` are the highest of all records up to the end of this batch. `first` and `last` bound the
-    slots that it writes, 0 and 0 when it writes none.
-    """
+    """The description of a batch, which is stored at both of its ends."""
 
     number: int
     mark: int
+    """The number of the last batch that was durable when this one was written."""
     segment: int
+    """The index of the segment that the batch was written to."""
     sectors: int
     length: int
-    promised: tuple[int, int]
+    """The size of the records, in bytes."""
+    promised: Ballot
+    """The highest promised ballot up to the end of this batch."""
     chosen: int
+    """The highest slot that was known to be chosen."""
     first: int
+    """`first` and `last` bound the slots that the batch writes. Both are 0 if it writes none."""
     last: int
     previous: bytes
+    """The `chain` of the preceding batch."""
     chain: bytes
 
 
 class Batch(NamedTuple):
-    """One batch that was read and is whole."""
+    """A batch as it was read: its header, and its encoded records."""
 
     header: Header
     body: bytes
 
 
 class Outcome(enum.Enum):
+    """Why a batch cannot be read. The module's docstring has the cases."""
+
     TORN = enum.auto()
     DOUBTFUL = enum.auto()
     ROT = enum.auto()
 
 
 def sectors_for(body_length: int) -> int:
-    return -(-(2 * HEADER_BYTES + body_length) // ROOM)
+    """How many sectors a batch with such a body fills."""
+    return (2 * HEADER_BYTES + body_length + ROOM - 1) // ROOM
 
 
 def encode(
@@ -98,13 +109,16 @@ def encode(
     *,
     number: int,
     segment: int,
-    promised: tuple[int, int],
+    promised: Ballot,
     chosen: int,
     first: int,
     last: int,
     previous: bytes,
 ) -> tuple[bytes, bytes]:
-    """The batch's sectors, which are `sectors_for` such a body, and its chain."""
+    """Returns the bytes to write for a batch, and the batch's chain hash.
+
+    `sectors` must be `sectors_for(len(body))`. The keyword arguments are the fields of `Header`.
+    """
     length = len(body)
     assert length <= BATCH_BYTES_MAX
     assert number <= _NUMBER_MAX
@@ -119,7 +133,8 @@ def encode(
     stamp = _STAMP.pack(_STAMP_MARK | number)
     if sectors == 1:
         return stamp + stream, chain
-    return stamp.join([b"", *map(BytesIO(stream).read, itertools.repeat(ROOM, sectors))]), chain
+    parts = map(BytesIO(stream).read, itertools.repeat(ROOM, sectors))  # no bytecode runs for each sector
+    return stamp.join([b"", *parts]), chain  # the empty part puts a stamp before the first sector too
 
 
 def read(data: bytes, position: int) -> Batch | None:
@@ -158,14 +173,14 @@ def is_blank(data: bytes, position: int) -> bool:
     return data[position : position + SECTOR] == _ZEROS
 
 
-def reached(data: bytes, begin: int = 0) -> list[int]:
+def written_sectors(data: bytes, begin: int = 0) -> list[int]:
     """The positions of the sectors that are not blank, from `begin` on. Most of a log's last file is blank."""
-    found: list[int] = []
-    for many in range(begin, len(data), len(_MANY_ZEROS)):
-        if not data.startswith(_MANY_ZEROS, many):
-            sectors = range(many, min(many + len(_MANY_ZEROS), len(data)), SECTOR)
-            found += [at for at in sectors if not is_blank(data, at)]
-    return found
+    positions: list[int] = []
+    for start in range(begin, len(data), len(_MANY_ZEROS)):
+        if not data.startswith(_MANY_ZEROS, start):
+            sectors = range(start, min(start + len(_MANY_ZEROS), len(data)), SECTOR)
+            positions += [at for at in sectors if not is_blank(data, at)]
+    return positions
 
 
 def stamp_at(data: bytes, position: int) -> int:
@@ -175,19 +190,28 @@ def stamp_at(data: bytes, position: int) -> int:
     """
     (stamp,) = _STAMP.unpack_from(data, position)
     number: int = stamp & _NUMBER_MAX
-    return number if stamp - number == _STAMP_MARK else 0
+    if stamp - number != _STAMP_MARK:
+        return 0
+    return number
 
 
-def judge(data: bytes, position: int, number: int) -> tuple[Outcome, Header | None]:
-    """Classifies batch `number`, which should begin at `position` and cannot be read. No later one exists."""
+def classify(data: bytes, position: int, number: int) -> tuple[Outcome, Header | None]:
+    """Classifies batch `number`, which should begin at `position` and cannot be read.
+
+    Returns the outcome, and the batch's header if a copy is intact. The caller checks that no later batch exists.
+    """
     header = _surviving_header(data, position, number)
     if header is not None:
         end = position + header.sectors * SECTOR
         torn = any(is_blank(data, at) for at in range(position, end, SECTOR))
-        return (Outcome.TORN if torn else Outcome.DOUBTFUL), header
+        if torn:
+            return Outcome.TORN, header
+        return Outcome.DOUBTFUL, header
     # If its first sector is blank it is torn, wherever it ended. Otherwise the first is damaged, and the last is blank
     # or damaged too: either way the promise is lost.
-    return (Outcome.TORN if is_blank(data, position) else Outcome.ROT), None
+    if is_blank(data, position):
+        return Outcome.TORN, None
+    return Outcome.ROT, None
 
 
 def salvage(data: bytes, position: int, header: Header) -> bytes:
@@ -202,6 +226,7 @@ def salvage(data: bytes, position: int, header: Header) -> bytes:
 
 
 def _surviving_header(data: bytes, position: int, number: int) -> Header | None:
+    """Returns an intact copy of the header of the batch at `position`, from its first or its last sector."""
     header = header_at(data, position)
     if header is not None and header.number == number and position + header.sectors * SECTOR <= len(data):
         return header
@@ -214,6 +239,7 @@ def _surviving_header(data: bytes, position: int, number: int) -> Header | None:
 
 
 def _parse(raw: bytes) -> Header | None:
+    """Decodes a header. Returns None if it is damaged or inconsistent."""
     if len(raw) != HEADER_BYTES or not raw.startswith(_MAGIC):
         return None
     (crc,) = _CRC.unpack_from(raw, HEADER_BYTES - _CRC.size)
@@ -223,7 +249,7 @@ def _parse(raw: bytes) -> Header | None:
     if mark != number - 1 or length > BATCH_BYTES_MAX or sectors != sectors_for(length):
         return None
     chain = raw[_FIELDS.size : _FIELDS.size + CHAIN_BYTES]
-    promised = (round, replica)
+    promised = Ballot(round, replica)
     return Header(number, mark, segment, sectors, length, promised, chosen, first, last, previous, chain)
 
 

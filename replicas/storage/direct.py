@@ -15,6 +15,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from dthreading._system.platforms import IS_LINUX
+
 __all__ = ["DirectWriter", "direct_writer"]
 
 TRUSTED: Final = frozenset({"ext4", "xfs"})
@@ -24,21 +26,24 @@ ROOM_BYTES: Final = 1024 * 1024
 
 
 class DirectWriter:
-    """A second descriptor of an open file. Its writes lie within the file's size, in whole sectors."""
+    """Writes to an open file through a second descriptor, which was opened for direct I/O.
 
-    __slots__ = ("_descriptor", "_room", "_view")
+    Writes must lie within the file's size, in whole sectors. With the descriptor -1, the writer declines every write.
+    """
+
+    __slots__ = ("_buffer", "_descriptor", "_view")
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._room = mmap.mmap(-1, ROOM_BYTES)  # direct I/O needs a page-aligned buffer
-        self._view = memoryview(self._room)
+        self._buffer = mmap.mmap(-1, ROOM_BYTES)  # direct I/O needs a page-aligned buffer
+        self._view = memoryview(self._buffer)
 
     def write(self, offset: int, data: bytes) -> bool:
         """Whether `data` was written and is durable. If not, the caller must write it in another way."""
         size = len(data)
-        if size > ROOM_BYTES or self._descriptor < 0:
+        if not IS_LINUX or size > ROOM_BYTES or self._descriptor < 0:
             return False
-        self._room[:size] = data
+        self._buffer[:size] = data
         try:
             return os.pwrite(self._descriptor, self._view[:size], offset) == size
         except OSError as error:
@@ -55,19 +60,24 @@ class DirectWriter:
 
 def direct_writer(descriptor: int) -> DirectWriter:
     """A writer for that open file. It declines every write where direct I/O is unavailable or not trusted."""
-    found = -1
+    direct_descriptor = -1
     with contextlib.suppress(OSError):  # there is no /proc, or no descriptor to spare
-        if hasattr(os, "O_DIRECT") and _file_system(os.fstat(descriptor).st_dev) in TRUSTED:
-            found = os.open(f"/proc/self/fd/{descriptor}", os.O_WRONLY | os.O_DIRECT | os.O_DSYNC | os.O_CLOEXEC)
-    return DirectWriter(found)
+        if IS_LINUX and hasattr(os, "O_DIRECT") and _file_system(os.fstat(descriptor).st_dev) in TRUSTED:
+            direct_descriptor = os.open(
+                f"/proc/self/fd/{descriptor}", os.O_WRONLY | os.O_DIRECT | os.O_DSYNC | os.O_CLOEXEC
+            )
+    return DirectWriter(direct_descriptor)
 
 
 @cache
 def _file_system(device: int) -> str:
     """The type of the device's file system; "" if unknown. See proc_pid_mountinfo(5) for the format."""
+    assert IS_LINUX
     wanted = f"{os.major(device)}:{os.minor(device)}"
     for line in Path("/proc/self/mountinfo").read_text(errors="replace").splitlines():
-        about, _, rest = line.partition(" - ")
-        if about.split(" ")[2] == wanted:
-            return rest.split(" ")[0]
+        mount, _, source = line.partition(" - ")
+        _mount_id, _parent_id, mounted_device, *_ = mount.split(" ")
+        if mounted_device == wanted:
+            file_system, *_ = source.split(" ")
+            return file_system
     return ""

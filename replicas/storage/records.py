@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Encodes and decodes one record of the log.
 
-    length of value | CRC32 of all else | type | entry kind | slot | ballot | value
+    length of value | type | entry kind | slot | ballot | CRC32 of all else | value
 
 A promise is not a record: it is in every batch's header (twice), so the newest batch alone tells what was promised.
 """
@@ -20,12 +20,13 @@ _CRC: Final = struct.Struct(">I")
 _LAST: Final = struct.Struct(">Q")
 HEAD_BYTES: Final = _HEAD.size + _CRC.size
 
+# The types of records.
 _ACCEPTED: Final = 1
 _DOUBTFUL: Final = 2
 
 
 class Doubtful(NamedTuple):
-    """Storage's own record: what was accepted in these slots (both ends count) is not known any more."""
+    """Says that damage has destroyed whatever was accepted in the slots from `first` to `last`, inclusive."""
 
     first: int
     last: int
@@ -35,13 +36,15 @@ Stored = Entry | Doubtful
 
 
 def encode_entry(entry: Entry) -> bytes:
-    slot, (round, replica), kind, value = entry
-    head = _HEAD.pack(len(value), _ACCEPTED, kind, slot, round, replica)
+    """Encodes an accepted entry as a record."""
+    slot, (round_, replica), kind, value = entry
+    head = _HEAD.pack(len(value), _ACCEPTED, kind, slot, round_, replica)
     return head + _CRC.pack(crc32(value, crc32(head))) + value
 
 
 def encode_doubtful(record: Doubtful) -> bytes:
-    head = _HEAD.pack(_LAST.size, _DOUBTFUL, 0, record.first, 0, 0)
+    """Encodes a range of doubtful slots: the first as the record's slot, and the last as its value."""
+    head = _HEAD.pack(_LAST.size, _DOUBTFUL, 0, record.first, 0, 0)  # the kind and the ballot are unused
     value = _LAST.pack(record.last)
     return head + _CRC.pack(crc32(value, crc32(head))) + value
 
@@ -62,7 +65,8 @@ def decode_all(body: bytes) -> Iterator[Stored]:
         if type_ == _ACCEPTED:
             yield Entry(slot, Ballot(round_, replica), kind, value)
         elif type_ == _DOUBTFUL and length == _LAST.size:
-            yield Doubtful(slot, _LAST.unpack(value)[0])
+            (last,) = _LAST.unpack(value)
+            yield Doubtful(slot, last)
         else:
             return
         position = end

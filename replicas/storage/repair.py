@@ -11,14 +11,11 @@ continues there. Either repair can be interrupted anywhere, and is then repeated
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import groupby
-
 from replicas.storage import batches
 from replicas.storage.files import SECTOR, Disk, File
 from replicas.storage.records import Doubtful, encode_doubtful, encode_entry
-from replicas.storage.recovery import LogState, load_segment
-from replicas.storage.segments import Segment, SegmentMaker, segment_indexes, segment_name
+from replicas.storage.recovery import DoubtfulBatch, LogState, WrittenBatch
+from replicas.storage.segments import Segment, SegmentMaker, load_segment, segment_indexes, segment_name
 
 
 def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, SegmentMaker]:
@@ -26,22 +23,22 @@ def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, Segme
     assert state.rot is None
     segment = state.segments[-1]
     file = disk.open(segment.name)
-    position, sectors = state.last_batch
-    if sectors:
-        file.write_durable(position, sectors)
-    if state.lost is not None:
+    if state.last_batch is not None:
+        file.write_durable(state.last_batch.position, state.last_batch.sectors)
+    doubtful = state.doubtful_batch
+    if doubtful is not None:
         file.close()
-        _remove_after(disk, state.lost.index)
-        maker = SegmentMaker(disk, segment_bytes, state.lost.index + 1)
-        return _replace_doubtful(state, maker), maker
-    _blank(file, state.position)
+        _remove_after(disk, doubtful.header.segment)
+        maker = SegmentMaker(disk, segment_bytes, doubtful.header.segment + 1)
+        return _replace_doubtful(state, doubtful, maker), maker
+    _zero_from(file, state.position)
     return file, _maker_after(disk, segment, segment_bytes)
 
 
-def _blank(file: File, position: int) -> None:
+def _zero_from(file: File, position: int) -> None:
     """Zeroes whatever was written from `position` on."""
     data = file.read(position, file.size() - position)
-    sectors = batches.reached(data)
+    sectors = batches.written_sectors(data)
     for at in sectors:
         file.write(position + at, bytes(SECTOR))
     if sectors:
@@ -49,13 +46,17 @@ def _blank(file: File, position: int) -> None:
 
 
 def _maker_after(disk: Disk, segment: Segment, segment_bytes: int) -> SegmentMaker:
-    maker = SegmentMaker(disk, segment_bytes, segment.index + 1)
-    ahead = segment.index + 1
-    if ahead in segment_indexes(disk.names()):
-        data = load_segment(disk, ahead)
+    """Returns the maker of the segment after `segment`.
+
+    If that segment was preallocated and is still blank, the maker reuses it. All other later segments are removed.
+    """
+    next_index = segment.index + 1
+    maker = SegmentMaker(disk, segment_bytes, next_index)
+    if next_index in segment_indexes(disk.names()):
+        data = load_segment(disk, next_index)
         if len(data) >= segment_bytes and not data.strip(b"\0"):
-            _remove_after(disk, ahead)
-            maker.adopt(disk.open(segment_name(ahead)))
+            _remove_after(disk, next_index)
+            maker.adopt(disk.open(segment_name(next_index)))
             return maker
         _remove_after(disk, segment.index)
     return maker
@@ -69,35 +70,44 @@ def _remove_after(disk: Disk, index: int) -> None:
             disk.sync()
 
 
-def _replace_doubtful(state: LogState, maker: SegmentMaker) -> File:
-    lost = state.lost
-    assert lost is not None
-    saved = [encode_entry(entry) for entry in lost.saved]
-    body = b"".join([*saved, *(encode_doubtful(record) for record in _ranges(lost.doubted))])
+def _replace_doubtful(state: LogState, doubtful: DoubtfulBatch, maker: SegmentMaker) -> File:
+    """Writes the replacement of the doubtful batch to a new segment, and updates `state`. Returns the new file."""
+    index = doubtful.header.segment + 1
+    saved = [encode_entry(entry) for entry in doubtful.saved]
+    doubted = [encode_doubtful(record) for record in _ranges(doubtful.doubted)]
+    body = b"".join(saved + doubted)
     sectors, chain = batches.encode(
         body,
         batches.sectors_for(len(body)),
         number=state.number + 1,
-        segment=lost.index + 1,
+        segment=index,
         promised=state.promised,
         chosen=state.chosen,
-        first=lost.header.first,
-        last=lost.header.last,
+        first=doubtful.header.first,
+        last=doubtful.header.last,
         previous=state.chain,
     )
     segment, file = maker.take(len(sectors))
-    assert segment.index == lost.index + 1
+    assert segment.index == index
     file.write_durable(0, sectors)
-    segment.last_slot = lost.header.last
-    segment.used = state.position = len(sectors)
-    last_slot = state.segments[-1].last_slot
-    passed = range(state.segments[-1].index + 1, segment.index)
-    state.segments += [*(Segment(index, 0, last_slot) for index in passed), segment]
-    state.number, state.chain, state.last_batch, state.lost = state.number + 1, chain, (0, sectors), None
+    segment.last_slot = doubtful.header.last
+    segment.used = len(sectors)
+    state.add_skipped_segments(before=index)
+    state.segments.append(segment)
+    state.position = segment.used
+    state.number += 1
+    state.chain = chain
+    state.last_batch = WrittenBatch(0, sectors)
+    state.doubtful_batch = None
     return file
 
 
-def _ranges(slots: list[int]) -> Iterator[Doubtful]:
-    for _, run in groupby(enumerate(slots), lambda pair: pair[1] - pair[0]):
-        members = [slot for _, slot in run]
-        yield Doubtful(members[0], members[-1])
+def _ranges(slots: list[int]) -> list[Doubtful]:
+    """One record for each run of consecutive slots."""
+    ranges: list[Doubtful] = []
+    for slot in slots:
+        if ranges and ranges[-1].last == slot - 1:
+            ranges[-1] = ranges[-1]._replace(last=slot)
+        else:
+            ranges.append(Doubtful(slot, slot))
+    return ranges

@@ -9,10 +9,14 @@ from __future__ import annotations
 
 import re
 import threading
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
 from replicas.storage.files import SECTOR, Disk, File
+
+FIRST_INDEX: Final = 1
+"""The index of a new log's first segment."""
 
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
 """The default size: large enough that making a segment is rare, small enough to read in one piece."""
@@ -23,7 +27,8 @@ ZEROING_SLICE_BYTES: Final = 256 * 1024
 """How much is zeroed and synced in one step: a batch's sync may have to wait for it, for a millisecond or two."""
 
 SEGMENT_ASIDE: Final = "log.next"
-_NAME: Final = re.compile(r"log-(\d{10})")
+"""The temporary name of a segment while it is being zeroed."""
+_NAME: Final = re.compile(r"log-(?P<index>\d{10})")
 
 
 @dataclass(slots=True)
@@ -34,6 +39,7 @@ class Segment:
     size: int
     last_slot: int = 0
     used: int = 0
+    """How many of its `size` bytes are filled with batches."""
 
     @property
     def name(self) -> str:
@@ -46,7 +52,15 @@ def segment_name(index: int) -> str:
 
 def segment_indexes(names: list[str]) -> list[int]:
     """The indexes of the segments among these files, in order."""
-    return sorted(int(match[1]) for name in names if (match := _NAME.fullmatch(name)))
+    matches = map(_NAME.fullmatch, names)
+    return sorted(int(match["index"]) for match in matches if match)
+
+
+def load_segment(disk: Disk, index: int) -> bytes:
+    """Reads all whole sectors of a segment from the device."""
+    with closing(disk.open(segment_name(index))) as file:
+        file.forget_cached()  # after a sync that failed, the cache shows what the disk never got
+        return file.read(0, file.size() // SECTOR * SECTOR)
 
 
 class SegmentMaker:
@@ -58,8 +72,7 @@ class SegmentMaker:
         self._disk = disk
         self._size = size
         self._index = next_index
-        # Held over a slice: a sync that needs the segment now waits for the slice under way, then makes the rest
-        # itself.
+        # Held during a slice. A sync that needs the segment waits for that slice, and then makes the rest itself.
         self._making = threading.Lock()
         self._file: File | None = None
         self._zeroed = 0
@@ -68,44 +81,55 @@ class SegmentMaker:
     def adopt(self, file: File) -> None:
         """Reuses a complete, unused segment of this maker's index that was found on the disk."""
         assert self._file is None
-        self._file, self._zeroed, self._ready = file, file.size() // SECTOR * SECTOR, True
+        self._file = file
+        self._zeroed = file.size() // SECTOR * SECTOR
+        self._ready = True
 
     def step(self) -> bool:
-        """One slice. True while more is to do."""
+        """Zeroes one slice of the next segment. Returns whether more remains to be done."""
         with self._making:
             if not self._ready:
-                self._slice(self._size)
+                self._zero_slice(self._size)
             return not self._ready
 
     def take(self, bytes_needed: int) -> tuple[Segment, File]:
-        """The next segment, of at least so many bytes. At once if it was made ahead."""
+        """Returns the next segment and its open file, with room for `bytes_needed`.
+
+        Blocks to finish the segment, unless `step` has already done so.
+        """
         with self._making:
-            size = max(self._size, -(-bytes_needed // SECTOR) * SECTOR)
+            sectors = (bytes_needed + SECTOR - 1) // SECTOR
+            size = max(self._size, sectors * SECTOR)
             if self._ready and self._zeroed < size:
                 # Too small for this batch. A named segment never grows, so it is renamed until it is complete again.
                 self._disk.rename(segment_name(self._index), SEGMENT_ASIDE)
                 self._ready = False
             while not self._ready:
-                self._slice(size, size)  # in one slice: the only sync that could be delayed is the caller's
+                self._zero_slice(
+                    size, slice_bytes=size
+                )  # in one slice: the only sync that could be delayed is the caller's
             assert self._file is not None
             taken = Segment(self._index, self._zeroed), self._file
             self._index += 1
-            self._file, self._zeroed, self._ready = None, 0, False
+            self._file = None
+            self._zeroed = 0
+            self._ready = False
             return taken
 
     def close(self) -> None:
-        """Does not wait for a slice under way, as the disk may hang: the process's exit closes that file."""
+        """Closes the file, unless a slice is being written: the disk may hang, and exiting closes it anyway."""
         if self._making.acquire(blocking=False):
             if self._file is not None:
                 self._file.close()
                 self._file = None
             self._making.release()
 
-    def _slice(self, size: int, most: int = ZEROING_SLICE_BYTES) -> None:
+    def _zero_slice(self, size: int, slice_bytes: int = ZEROING_SLICE_BYTES) -> None:
+        """Zeroes up to `slice_bytes` more bytes. Once the file has `size` bytes, gives it the segment's name."""
         if self._file is None:
             self._file = self._disk.create(SEGMENT_ASIDE)
         if self._zeroed < size:
-            length = min(most, size - self._zeroed)
+            length = min(slice_bytes, size - self._zeroed)
             self._file.write(self._zeroed, bytes(length))
             self._file.sync()
             self._zeroed += length

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 import dthreading
+from dthreading._client.queues.inspection import FailedItem
 from dthreading._moved import MOVED
 
 
@@ -32,3 +33,9 @@ def test_unknown_module_in_former_package_is_not_found() -> None:
 
 def test_private_name_warning_pickles_under_its_released_name() -> None:
     assert b"dthreading.primitives.complaints" in pickle.dumps(dthreading.PrivateNameWarning)
+
+
+def test_failed_item_pickles_under_its_released_name() -> None:
+    failed = FailedItem("job", "why", None, "worker")
+    assert b"dthreading._client.primitives.queue_mending" in pickle.dumps(failed)
+    assert pickle.loads(pickle.dumps(failed)) == failed

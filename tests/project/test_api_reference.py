@@ -22,6 +22,7 @@ MODULES = (
     "dthreading",
     "dthreading.asyncio",
     "dthreading.errors",
+    "dthreading.futures",
     "dthreading.managers",
     "dthreading.objects",
     "dthreading.objects.ready",

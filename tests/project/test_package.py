@@ -55,10 +55,13 @@ def test_wheel_contains_two_packages_and_pytest_plugin(wheel: zipfile.ZipFile) -
     assert {f"replicas/daemon/page/{name}" for name, _ in FILES.values()} <= set(wheel.namelist())
 
 
-def test_client_depends_only_on_msgpack(wheel: zipfile.ZipFile) -> None:
+def test_client_depends_only_on_msgpack_and_outside_linux_on_psutil(wheel: zipfile.ZipFile) -> None:
     """All other dependencies are in extras."""
     needed = Parser().parsestr(information(wheel, "METADATA")).get_all("Requires-Dist", [])
-    assert [line for line in needed if "extra ==" not in line] == ["msgpack>=1.2.1"]
+    assert [line for line in needed if "extra ==" not in line] == [
+        "msgpack>=1.2.1",
+        "psutil>=7.1; sys_platform != 'linux'",
+    ]
 
 
 def test_wheel_has_entry_points_and_license(wheel: zipfile.ZipFile) -> None:

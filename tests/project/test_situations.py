@@ -13,6 +13,7 @@ import pytest
 
 import dthreading
 import dthreading.asyncio
+import dthreading.futures
 import dthreading.queue
 from dthreading.objects import ready
 from dthreading.testing import local
@@ -22,7 +23,7 @@ from tests.system.situations.table import Row, Subject
 
 PUBLIC_CLASSES = {
     f"{module.__name__}.{name}": cls
-    for module in (dthreading, dthreading.queue, dthreading.asyncio, ready)
+    for module in (dthreading, dthreading.queue, dthreading.asyncio, dthreading.futures, ready)
     for name in module.__all__
     if isinstance(cls := getattr(module, name), type)
     and cls.__module__.startswith("dthreading")

@@ -5,14 +5,20 @@ from __future__ import annotations
 
 import pytest
 
-from tests.replicas.machine.harness import Bench, Client
+from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION
+from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
-@pytest.fixture
-def bench() -> Bench:
-    bench = Bench()
-    bench.leads()
-    return bench
+@pytest.fixture(params=[pytest.param(1, id=pytest.HIDDEN_PARAM), pytest.param(MACHINE_VERSION, id="newest")])
+def bench(request: pytest.FixtureRequest) -> Bench:
+    """At the first machine version, whose logs must still replay, and at the one that ships."""
+    return bench_of(request.param)
+
+
+@pytest.fixture(params=[EMBEDDED_VERSION, MACHINE_VERSION], ids=[pytest.HIDDEN_PARAM, "newest"])
+def served_version(request: pytest.FixtureRequest) -> int:
+    """The machine version of a new embedded group, and that of new servers."""
+    return request.param
 
 
 @pytest.fixture

@@ -312,3 +312,21 @@ def test_embedded_daemon_requires_private_directory(tmp_path: Path) -> None:
     )
     result.stdout = ""
     refused(result, 2, "chmod 700")
+
+
+def test_server_as_process_1_handles_sigterm_before_its_loop_runs() -> None:
+    program = """
+import os, signal
+from replicas import cli
+from replicas.daemon import lifecycle
+os.getpid = lambda: 1
+lifecycle.run = lambda _: signal.raise_signal(signal.SIGTERM)
+raise SystemExit(cli.main(["--memory"]))
+"""
+    refused(run(["-c", program], {}), 0, "interrupted")
+
+
+def test_config_shows_accented_namespace_in_ascii_locale(tmp_path: Path) -> None:
+    environment = {"LC_ALL": "C", "PYTHONUTF8": "0", "HOME": str(tmp_path), "DTHREADING_NAMESPACE": "café"}
+    done = run(["-m", "dthreading.commands", "config"], environment)
+    assert r"caf\xe9" in done.stdout, done.stderr

@@ -27,9 +27,10 @@ from pathlib import Path
 import pytest
 
 from dthreading.wire.messages import ConnectorRole
-from replicas.daemon.process.log_output import WAITING_MAX, _Handler, _Writer, log
+from replicas.daemon.process.line_writer import WAITING_MAX, LineWriter
+from replicas.daemon.process.log_output import _Handler, log
 from replicas.daemon.settings.options import BadOptions, parse
-from replicas.daemon.sockets import listener
+from replicas.daemon.sockets import bound_sockets, listener
 from tests.call_helpers import until
 from tests.cluster import ROOT, Cluster
 from tests.raw_client import Raw, secret_in
@@ -177,7 +178,7 @@ def test_startup_waits_for_port_held_by_outgoing_connection(tmp_path: Path) -> N
 
 
 def test_port_kept_by_outgoing_connection_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listener, "TAKEN_S", 0.0)
+    monkeypatch.setattr(bound_sockets, "TAKEN_S", 0.0)
     with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
         outgoing.bind(("127.0.0.1", 0))
         outgoing.connect(somebody.getsockname())
@@ -257,7 +258,7 @@ def test_partially_written_log_line_is_completed_in_order() -> None:
     reading, writing = os.pipe()
     try:
         room = fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
-        writer = _Writer(writing, "utf-8")
+        writer = LineWriter(writing, "utf-8")
         assert writer.write("x" * room + "y\n")
         assert writer.write("and another\n")
         assert os.read(reading, room) == b"x" * room
@@ -272,7 +273,7 @@ def test_log_reports_number_of_dropped_lines() -> None:
     reading, writing = os.pipe()
     try:
         fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
-        writer = _Writer(writing, "utf-8")
+        writer = LineWriter(writing, "utf-8")
         handler = _Handler(writer)
         for number in range(WAITING_MAX + 7):
             handler.emit(log.makeRecord(log.name, logging.INFO, "", 0, "%s", (f"{number} " + "x" * 4096,), None))
@@ -285,7 +286,7 @@ def test_log_reports_number_of_dropped_lines() -> None:
             came += os.read(reading, 65536).decode()
         *lines, note, _ = came.splitlines()
         assert [line.split()[0] for line in lines] == [str(number) for number in range(WAITING_MAX)]
-        assert note == "7 lines were left out, since nobody read what stood here"
+        assert note == "7 lines were left out, since the output was not being read"
     finally:
         os.close(reading)
         os.close(writing)
@@ -294,7 +295,7 @@ def test_log_reports_number_of_dropped_lines() -> None:
 def test_unread_terminal_does_not_block_log_writer() -> None:
     """A terminal reports that it is writable if there is any room, and then blocks on the rest of a line."""
     master, terminal = os.openpty()
-    writer, line = _Writer(terminal, "utf-8"), "x" * 300 + "\n"
+    writer, line = LineWriter(terminal, "utf-8"), "x" * 300 + "\n"
     try:
 
         def fill() -> None:
@@ -349,14 +350,15 @@ def test_closed_standard_descriptors_are_opened_on_devnull(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(
-    ("place", "options", "code"), [("lifecycle.open_storage", "--memory", 0), ("offline._open", "--check .", 130)]
+    ("place", "options", "code"),
+    [("lifecycle.open_storage", "--memory", 0), ("offline.read_directory", "--check .", 130)],
 )
 def test_server_sigint_exits_without_traceback(place: str, options: str, code: int) -> None:
     """Reading a large data directory takes long enough for a user to press Ctrl-C."""
     program = (
         "import signal, sys; from replicas import cli;"
         "from replicas.daemon import lifecycle, offline;"
-        f"{place} = lambda *_: signal.raise_signal(signal.SIGINT);"
+        f"{place} = lambda *_, **__: signal.raise_signal(signal.SIGINT);"
         f"sys.exit(cli.main({options.split()}))"
     )
     result = subprocess.run(

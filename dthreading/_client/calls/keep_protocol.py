@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The group's permission to keep a lock or semaphore in this process: how it is requested, and when it is given back.
 
+Threads acquire and release a *kept* lock without a call to the group. When another process wants the lock, the group
+*recalls* it, and this process gives it back.
+
 To the group a kept lock is held by the session, so leases, deaths and changes of leader need no rules of their own.
 `primitives/kept_locks.py` decides which thread holds it meanwhile.
 """
-
-# ruff: noqa: SLF001 - this is a part of the client
 
 from __future__ import annotations
 
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
 __all__ = ["IDLE_S", "KeepProtocol"]
 
 IDLE_S: Final = 1.0
-"""A lock that nobody has acquired or released for this long goes back. So a process that is stopped later blocks
-nobody, and the group learns which thread has a long hold.
+"""A lock that nobody has acquired or released for this long is given back. Then stopping the process does not block a
+free lock, and the group learns which thread has a long hold.
 """
 
 TRUST_S: Final = 0.001
@@ -38,29 +39,37 @@ class KeepProtocol:
     """One lock, from the request to keep it until it has gone back. `step` is a periodic task of the service thread."""
 
     def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
+        self.is_agreed = False
+        """Whether the group has agreed to the keeping. Once True, it stays True."""
         self.fence = 0
-        """The fence of the session's hold, once granted. For a semaphore, which has none, the token."""
+        """The fence of the session's hold, once the group has agreed. A semaphore has no fence, and gets `_token`."""
         self.is_closed = False
-        """Invariant: once True, it stays True."""
-        self._client, self._service, self.clock = client, client._service, client._clock
+        """Whether threads may no longer acquire the lock locally. Once True, it stays True."""
+        self._client = client
+        self._service = client.service
+        self.clock = client.clock
         self._session = session
         self.target = target
         self._link = self._service.dialer.link
         self._pid = os.getpid()
         self._token = new_token()
-        self._call = PendingCall(target, "keep", (self._token,), ACQUIRE, others=(target,), wake=self)
-        self._call.within = session.id
-        self._is_asked = self._is_given_back = False
+        """Identifies this request in the group's recall, and in `give_back`."""
+        self._call = PendingCall(
+            target, "keep", (self._token,), ACQUIRE, others=(target,), wake=self, within=session.id
+        )
+        self._is_requested = False
+        self._is_given_back = False
         self._trusted_until = self.clock()
+        """Until when the lock may be used without `_renew`. So it is also about the time of the last use."""
 
-    # --- implemented by `Kept`
+    # --- implemented by `primitives.kept_locks.Kept`
 
     def _begin(self, now: float) -> bool:
         """Called before the group is asked. False: it is kept already, or may not be kept now."""
         raise NotImplementedError
 
     def _endangers_other_holds(self, now: float) -> bool:
-        """Whether the process has come to hold something that it must not keep a lock beside."""
+        """Whether the process now holds something else that makes it unsafe to keep this lock."""
         raise NotImplementedError
 
     def _open(self) -> None:
@@ -78,10 +87,12 @@ class KeepProtocol:
     # --- any thread
 
     def _renew(self) -> None:
-        """Checks the lease, and closes if it is in doubt. Also closes in the service thread, whose finalizers use
-        another session.
+        """Checks the lease, and trusts it for another `TRUST_S`.
+
+        Gives the lock back instead if the lease is in doubt, or if the caller does not use this session: in a forked
+        child, and in a finalizer that runs in the service thread.
         """
-        if self.clock() < self._trusted_until + TRUST_S:
+        if self.clock() < self._trusted_until + TRUST_S:  # the lock is in constant use
             # Yield the GIL: busy threads would starve the service thread, and delay a recall, for many switch
             # intervals.
             self._client.yield_to_threads()
@@ -92,22 +103,24 @@ class KeepProtocol:
             self.close()
 
     def _give_back(self, held: int) -> None:
-        """Sends `give_back` ahead of the caller's next call. `held`: the holding thread or the number of held permits,
-        or 0.
+        """Sends `give_back`, ahead of the caller's next call.
+
+        `held` is the token of the thread that holds the lock, or the number of held permits. 0 means nothing is held.
         """
         if self._is_given_back or os.getpid() != self._pid:
             return
         service = self._service
-        if self.fence:
-            call = PendingCall(self.target, "give_back", (self._token, held), RELEASE)
-            call.within, call.unwaited = self._session.id, True
+        if self.is_agreed:
+            call = PendingCall(self.target, "give_back", (self._token, held), RELEASE, within=self._session.id)
+            call.unwaited = True
             try:
                 self._session.begin(call)
             except BaseException:
                 service.abandon(call)
                 raise
             self._is_given_back = True
-            if (link := service.dialer.link) is not None:
+            link = service.dialer.link
+            if link is not None:
                 link.flush()
         service.wake()
 
@@ -115,52 +128,72 @@ class KeepProtocol:
 
     def step(self, now: float) -> float | None:
         """Advances the protocol. Returns when to be called again; None: keeping has ended."""
-        session, dialer, call = self._session, self._service.dialer, self._call
-        # A replica that cannot see this process die would leave a free lock with it for a lease.
-        is_watched = dialer.unwatched is None or dialer.unwatched is not self._link
-        # A recall may have been lost with a connection.
-        is_safe = session.ready and session.runs(now) and dialer.link is self._link and is_watched
-        if not self._is_asked:
-            if not is_safe or len(self._service.periodic_tasks) > KEPT_MAX or not self._begin(now):
+        is_safe = self._is_safe(now)
+        if not self._is_requested:
+            if not is_safe or len(self._service.periodic_tasks) > KEPT_MAX:
                 return None
-            self._is_asked, self._trusted_until = True, now
-            self._service.closers.add(self.close)
-            call.target = self._oldest_attachment()
-            session.submit(call)
+            has_begun = self._begin(now)
+            if not has_begun:
+                return None
+            self._send_request(now)
         idle_at = self._trusted_until + IDLE_S
-        is_wanted = self._token in dialer.recalled
-        if is_safe and now < idle_at and not (self.is_closed or is_wanted or self._endangers_other_holds(now)):
+        if is_safe and now < idle_at and not self._must_give_back(now):
             return idle_at
         self.close()
-        if not call.finished:
-            session.abandon(call)
+        if not self._call.finished:
+            self._session.abandon(self._call)
         self._service.closers.discard(self.close)
-        self._end(idle=now >= idle_at and self.fence != 0)
+        self._end(idle=now >= idle_at and self.is_agreed)
         return None
 
-    def _oldest_attachment(self) -> Target:
-        """The attachment through which the group is asked.
+    def _is_safe(self, now: float) -> bool:
+        """Whether the session and its connection allow a lock to be kept."""
+        dialer = self._service.dialer
+        if dialer.link is not self._link:  # a recall may have been lost with the connection
+            return False
+        if dialer.link_without_keeping is not None and dialer.link_without_keeping is self._link:
+            return False  # a replica that cannot see this process die would leave a free lock with it for a lease
+        return self._session.ready and self._session.runs(now)
 
-        All proxies of a name take turns in the kept lock, so all must mean the same object. If any of them is still
-        attached to a deleted predecessor, the oldest one is, and the group refuses the request.
+    def _must_give_back(self, now: float) -> bool:
+        return self.is_closed or self._token in self._service.dialer.recalled or self._endangers_other_holds(now)
+
+    def _send_request(self, now: float) -> None:
+        self._is_requested = True
+        self._trusted_until = now
+        self._service.closers.add(self.close)
+        self._call.target = self._oldest_attachment()
+        self._session.submit(self._call)
+
+    def _oldest_attachment(self) -> Target:
+        """Returns the session's oldest target for this lock, through which the request is made.
+
+        All proxies of one name share the kept lock, so they must refer to the same object. If the object was deleted
+        and created again while a proxy was attached, the oldest target refers to the deleted object, and the group
+        refuses the request.
         """
         own = self.target
-        alike = (own.namespace, own.kind, own.arguments)
-        namesakes = (other for other in self._session.handles if other.name == own.name)
-        return next((other for other in namesakes if (other.namespace, other.kind, other.arguments) == alike), own)
+        description = (own.namespace, own.kind, own.arguments)
+        for other in self._session.handles:
+            if other.name == own.name and (other.namespace, other.kind, other.arguments) == description:
+                return other
+        return own
+
+    # --- this object is the request's `wake`, which `Service.wake_callers` treats as a sleeping caller's lock
 
     def locked(self) -> bool:
-        """With `release`, stands in for the lock that a caller sleeps on: see `Service.wake_callers`."""
+        """Whether an answer to the request is waiting to be handled by `release`."""
         return self._call.completed and not (self._call.finished or self._call.abandoned)
 
     def release(self) -> None:
-        """The group has answered."""
+        """Handles the group's answer to the request: opens the lock to threads, or ends the keeping."""
         call = self._call
         if call.status == Status.OK and not call.lost:
             self.fence = int(call.value)
+            self.is_agreed = self.fence != 0  # last, since other threads then read `fence`
         if call.call_slot is not None:
             self._session.finish(call)
-        if self.fence:
+        if self.is_agreed:
             self._open()
-        if self.is_closed or not self.fence:
+        if self.is_closed or not self.is_agreed:
             self.close()

@@ -1,15 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """A second connection, to the leader, which is made while the first one stays in use.
 
-Only a replica that completes the handshake, belongs to our group and says itself that it leads is moved to. Nothing of
-the session is sent before that, so a failure costs no call anything.
+A follower forwards each call to the leader, so a client saves a hop by moving its session there. The session moves only
+after the other replica has completed the handshake, and has confirmed that it leads our group. Until then the session
+sends nothing on the new connection, so a failed attempt affects no call.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dthreading._client.discovery.server_rotation import connect_part
+from dthreading._client.connection.attempt_timer import AttemptTimer
 from dthreading._system.platforms import POLLOUT
 from dthreading.errors import DThreadingError
 from dthreading.wire.auth.handshake import Relayed
@@ -31,18 +32,24 @@ class MoveToLeader:
         connect: creates a link from what the finder returns.
         cluster: the id of the group of the first connection.
         attempt_s: how long the attempt may take.
+        now: the current time. The attempt begins at once.
 
     """
 
     def __init__(
         self, finder: Finder, connect: Callable[..., Link], cluster: str, attempt_s: float, now: float
     ) -> None:
+        # The leader's address, and how many earlier attempts to reach it have failed.
         self.server, self._failures = finder.route.begin_move(now)
         self.link: Link | None = None
         """None while the leader's name is being looked up."""
         self.failure = ""
-        self.give_up_at = now + attempt_s
-        self._finder, self._connect, self._cluster, self._attempt_s = finder, connect, cluster, attempt_s
+        """Why the attempt has failed. Empty while it may still succeed."""
+        self.timer = AttemptTimer(attempt_s)
+        self._finder = finder
+        self._connect = connect
+        self._cluster = cluster
+        self.timer.start(now)
         self.tick(now)
 
     @property
@@ -50,10 +57,10 @@ class MoveToLeader:
         """When `tick` is due."""
         link = self.link
         if self.failure or (link is not None and link.welcome is not None):
-            return 0.0
-        if link is not None and link.connecting:
-            return self.give_up_at - self._attempt_s * (1 - connect_part(self._failures))
-        return self.give_up_at
+            return 0.0  # at once, since the outcome is known
+        if link is None:
+            return self.timer.give_up_at
+        return self.timer.deadline(link, failures=self._failures)
 
     def tick(self, now: float) -> Link | None:
         """Returns the connection once it is ready for the session. Sets `failure` if it never will be."""
@@ -68,8 +75,8 @@ class MoveToLeader:
             if (link.welcome.cluster, link.welcome.leader) == (self._cluster, self.server):
                 return link
             self.failure = "it does not lead this group"
-        elif now >= self.next_at:
-            self.failure = self.failure or "it did not answer in time"
+        elif now >= self.next_at and not self.failure:
+            self.failure = "it did not answer in time"
         return None
 
     def serve(self, events: int) -> None:
@@ -78,18 +85,23 @@ class MoveToLeader:
         assert link is not None
         if events & POLLOUT and link.wants_to_write:
             link.writable()
+        has_input = events & ~POLLOUT  # data, a hang-up or an error
+        if not has_input or link.broken is not None:
+            return
         try:
-            if events & ~POLLOUT and link.broken is None and link.read(receive=True):
-                link.broken = "it is stopping"  # a replica says nothing else before it is spoken to
+            if link.read(receive=True):
+                link.broken = "it is stopping"  # a replica sends nothing else before the session is announced
         except DThreadingError as error:
             link.broken = str(error)
             if isinstance(error, Relayed):
-                self._finder.encrypt(self.server)
+                self._finder.encrypt(self.server)  # the next attempt uses TLS, which makes a relay harmless
 
     def _dial(self, now: float) -> None:
+        """Starts to connect, unless the leader's name is still being looked up."""
         try:
-            found = self._finder.endpoint_of(self.server, self._failures, now)
-            if found is not None:
-                self.link, self.give_up_at = self._connect(*found), now + self._attempt_s
+            destination = self._finder.endpoint_of(self.server, self._failures, now)
+            if destination is not None:
+                self.link = self._connect(*destination)
+                self.timer.start(now)
         except Exception as error:  # noqa: BLE001 - a test that forbids the network may raise anything
             self.failure = f"{type(error).__name__}: {error}"

@@ -42,22 +42,28 @@ class _Decrypter(FrameDecoder):
         except ProtocolError as error:
             self.broken = str(error)
             raise
-        return super().feed(plain) if plain else []
+        if not plain:
+            return []
+        return super().feed(plain)
 
 
 class SecureLink(Link):
+    """A connection that completes a TLS handshake before dthreading's own handshake."""
+
     encrypted = True
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
-        self._channel = tls_channel.dial(identity, endpoint.host)  # first: its certificate files may be missing
+        self._channel = tls_channel.dial(identity, endpoint.host)  # may raise, so before a socket is opened
         super().__init__(endpoint, identity)
         self._lock = threading.RLock()
         self._decoder = _Decrypter(self._decrypt, HANDSHAKE_FRAME_BYTES_MAX)
         self._greeted = False
+        """Whether TLS is established, and dthreading's own handshake has begun."""
 
     # --- any thread
 
     def _take_outbox(self) -> bytes:
+        """Removes frames from the outbox, and returns them encrypted."""
         data = super()._take_outbox()
         if not data:
             return b""
@@ -80,13 +86,14 @@ class SecureLink(Link):
     # --- the service thread, which is the only user until the handshake is done
 
     def _connected(self) -> None:
-        self._identify_peer()
+        self._identify_peer()  # only to set `peer`: the handshake is bound to the TLS channel
         with contextlib.suppress(OSError):  # the connection has already ended
             self.watched = dead_peers.watch(self.socket)
-        self._channel.decrypt(b"")
+        self._channel.decrypt(b"")  # starts the TLS handshake
         self._continue_handshake()
 
     def read(self, *, receive: bool = True) -> list[Message]:
+        """As `Link.read`, and also advances the TLS handshake. An untrusted certificate raises `NotAuthenticated`."""
         try:
             messages = super().read(receive=receive)
         except ProtocolError as error:
@@ -95,12 +102,13 @@ class SecureLink(Link):
             raise
         if not self._greeted:
             if self.broken is not None:
+                # This usually continues the message "... closed the connection".
                 self.broken = f"{self.broken} instead of encrypting it: its log says why"
             self._continue_handshake()
         return messages
 
     def _continue_handshake(self) -> None:
-        """Continues the TLS handshake, and starts ours when that is done."""
+        """Continues the TLS handshake, and sends dthreading's Hello once TLS is established."""
         self.unsent += self._channel.pending_output()
         self._write_unsent()
         if self._channel.established:

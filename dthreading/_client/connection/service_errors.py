@@ -25,8 +25,10 @@ if TYPE_CHECKING:
 __all__ = ["ServiceErrors"]
 
 PAUSE_S_MIN: Final = 0.05
+"""The pause after the first failed iteration. It doubles with each further failure."""
+
 PAUSE_S_MAX: Final = 0.5
-"""The pause after a failed iteration doubles from the one to the other, which bounds how late the client recovers."""
+"""The longest pause, which bounds how late the client recovers."""
 
 RECOVERED_S: Final = 10.0
 """After this long without an error, the pause is reset and errors are logged again."""
@@ -36,7 +38,7 @@ class ServiceErrors:
     """The error state of one service thread.
 
     Args:
-        dialer: whose connection is given up.
+        dialer: its connection is dropped after an error.
         clock: returns seconds.
 
     """
@@ -47,9 +49,9 @@ class ServiceErrors:
         self._pause_s = PAUSE_S_MIN
         self._last_at = -NEVER
         self._logged: set[type[BaseException]] = set()
-        self._never = _thread.allocate_lock()
+        self._sleep_lock = _thread.allocate_lock()
         """Always locked: waiting for it is a sleep that cannot have been patched."""
-        self._never.acquire()
+        self._sleep_lock.acquire()
 
     def recover(self, error: BaseException, session: ClientSession | None) -> None:
         """Handles an error that has ended an iteration. Returns when the next iteration is due, and never raises."""
@@ -61,12 +63,14 @@ class ServiceErrors:
         if type(error) not in self._logged:
             self._logged.add(type(error))
             self._log(error)
-        why = str(error) if isinstance(error, DThreadingError) else f"{type(error).__name__} in the client: {error}"
-        with contextlib.suppress(BaseException):
+        why = str(error)
+        if not isinstance(error, DThreadingError):
+            why = f"{type(error).__name__} in the client: {error}"
+        with contextlib.suppress(BaseException):  # the same cause may make this fail too
             self._dialer.drop(session, now, why)
         if self._dialer.last_error is None:
             self._dialer.last_error = GroupUnreachable(why)
-        self._never.acquire(True, self._pause_s)
+        self._sleep_lock.acquire(timeout=self._pause_s)
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
 
     @staticmethod

@@ -3,7 +3,8 @@
 
 The thread releases the GIL in each system call. While another thread runs C calls that keep the GIL, every step of a
 handshake or a renewal therefore takes as long as one of those calls. Such a delay is a *stall*. The thread counts as
-starved from a stall until it has listened to the connection, on time, and has heard nothing.
+starved from a stall until it has *listened*, that is, polled the connection for a while without a stall, and has
+received nothing. Only then is the silence the group's fault.
 """
 
 from __future__ import annotations
@@ -23,9 +24,16 @@ IO_STALLS_MAX: Final = 4
 CONNECT_STALLS_MAX: Final = 60
 """How many stalls it may take to start the thread, connect, open a session and get one answer."""
 
+LISTEN_EXTENSIONS_MAX: Final = 2
+"""By how many periods the listening after a stall can be extended. Without a limit, a replica that completes handshakes
+but cannot serve would extend it for ever.
+"""
+
 
 class Stalls:
     """The recent stalls of one service thread. Any thread may read its attributes.
+
+    `Service` sets `expected_at` and `is_excused` directly, since it updates them in its polling loop.
 
     Args:
         listen_s: how long the thread has to listen without a stall before silence is the group's fault.
@@ -34,9 +42,9 @@ class Stalls:
 
     def __init__(self, listen_s: float) -> None:
         self.longest_s = 0.0
-        """The longest stall since the thread became starved; 0: it is not."""
+        """The longest stall since the thread became starved; 0 if it is not starved."""
         self.connect_s = 0.0
-        """How much longer than usual a first call may take."""
+        """How much longer than usual a first call may take. It is stored, since every call with a deadline reads it."""
         self.expected_at = NEVER
         """When the thread should next run. A reading of the clock that is `STALL_S` later shows a stall."""
         self.listen_until = NEVER
@@ -55,21 +63,24 @@ class Stalls:
         """Whether the thread is in a stall right now."""
         return now - self.expected_at >= STALL_S
 
-    def stalled(self, now: float) -> float:
+    def record_stall(self, now: float) -> float:
         """Notes that the thread runs only now, later than expected. Returns the delay."""
         delay = now - self.expected_at
         self.longest_s = max(self.longest_s, delay)
         self.connect_s = CONNECT_STALLS_MAX * self.longest_s
         self._stalled_at = now
-        self.listen(now)
+        self.restart_listening(now)
         return delay
 
-    def listen(self, now: float) -> None:
-        """Starts the time for listening again, but not for ever: a replica that cannot serve may still greet."""
-        self.listen_until = min(now, self._stalled_at + 2 * self._listen_s) + self._listen_s
+    def restart_listening(self, now: float) -> None:
+        """Restarts the period of listening, within the limit of `LISTEN_EXTENSIONS_MAX`."""
+        latest_start = self._stalled_at + LISTEN_EXTENSIONS_MAX * self._listen_s
+        self.listen_until = min(now, latest_start) + self._listen_s
 
-    def heard_nothing(self, now: float) -> None:
-        """Notes a poll in which nothing came from the group."""
+    def record_silence(self, now: float) -> None:
+        """Notes a poll without input from the group. After the period of listening, this ends the starvation."""
         if now >= self.listen_until:
-            self.longest_s = self.connect_s = 0.0
-            self.listen_until, self.is_excused = NEVER, False
+            self.longest_s = 0.0
+            self.connect_s = 0.0
+            self.listen_until = NEVER
+            self.is_excused = False

@@ -18,9 +18,12 @@ if TYPE_CHECKING:
 
 __all__ = ["UnusedObjects", "is_collecting"]
 
+# The collector calls `callback(phase, info)`. With `move_to_end` as the callback, the latest phase is the last key.
+# (`info` is never empty, so it acts as `last=True`.)
+# The callback has to be a C function: a KeyboardInterrupt raised in a Python callback would be discarded.
 _phases: Final = OrderedDict.fromkeys(("start", "stop"))
-_watch: Final[Any] = _phases.move_to_end
-gc.callbacks.append(_watch)  # a C function: a KeyboardInterrupt raised in a Python callback would be discarded
+_record_phase: Final[Any] = _phases.move_to_end
+gc.callbacks.append(_record_phase)
 
 
 def is_collecting() -> bool:
@@ -29,8 +32,9 @@ def is_collecting() -> bool:
 
 
 class UnusedObjects(deque["tuple[Target, Callable[[], object] | None]"]):
-    """Pairs of a target and an optional weak reference. The target stays attached if the reference is still alive after
-    the collection. Any thread may add and take, also in finalizers.
+    """A queue of (target, pin). Any thread may append and take, also in finalizers.
+
+    A *pin* is a weak reference, or None. If its referent has survived the collection, the target stays attached.
     """
 
     def take(self) -> Iterator[Target]:

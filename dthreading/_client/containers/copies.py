@@ -5,50 +5,92 @@ Only dicts, lists and sets write their changes through (see `nested`). Any other
 remembered here, and each is compared with its entry once nothing else refers to it.
 """
 
+import functools
 import os
 import sys
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum
 from typing import Final, NamedTuple
 
 from dthreading._client.calls import runtime
-from dthreading._client.containers.parts import is_equal
+from dthreading._client.containers.parts import Survey, is_equal, survey
+from dthreading._client.proxies.proxy import Proxy
 
-__all__ = ["check", "forget", "remember", "warn", "watched"]
+__all__ = ["check", "forget", "remember", "remember_all", "warn", "watched"]
 
 WATCHED_MAX: Final = 100
 """The most copies that are remembered. Each call of a container looks at the reference counts of all of them."""
 
 
 class _Copy(NamedTuple):
+    """An object that was read from a container, with what is needed to detect and report its change."""
+
     value: object
     original: Callable[[], object]
     """Decodes the object as it was read."""
     container: str
+    """The container's kind and name, for the warning."""
     alternative: str = ""
-    """What the program can do instead of assigning it back."""
+    """What the program can do instead of assigning the copy back, for the warning."""
 
 
 watched: Final[dict[int, _Copy]] = {}
-"""By the id of their value, the oldest first. Each operation on it is atomic, so threads need no lock."""
+"""The watched copies by the id of their value, oldest first. Dict operations are atomic, so it needs no lock.
+
+Only this module changes it. Hot paths test whether it is empty, to save the call of `check`.
+"""
 
 
 def _references(copy: _Copy) -> int:
     return sys.getrefcount(copy.value)
 
 
-_UNREFERENCED: Final = _references(_Copy(object(), object, ""))
+_UNREFERENCED: Final = _references(_Copy(value=object(), original=object, container=""))
+"""The reference count of a value that only its `_Copy` refers to. It is measured, as it depends on the interpreter."""
 
 
 def remember(value: object, original: Callable[[], object], container: str, alternative: str = "use change()") -> None:
-    """Watches a copy that was read from `container`."""
+    """Watches a copy that was read from `container`. Beyond `WATCHED_MAX`, the oldest is checked and evicted."""
     watched[id(value)] = _Copy(value, original, container, alternative)
     if len(watched) > WATCHED_MAX:
         with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
             oldest = watched.pop(next(iter(watched)))
             if _references(oldest) <= _UNREFERENCED:
                 _compare(oldest)
+
+
+def remember_all(surveyed: Survey, original: Callable[[], object], container: object) -> None:
+    """Watches all copies that are nested in a value.
+
+    `surveyed` lists the objects in the value (`parts.survey`). `original` decodes the whole value as it was read. It is
+    called only when a copy is compared, and originals are matched to copies by their position in the survey.
+    """
+    objects = _copies_in(surveyed)
+    if not objects:
+        return
+
+    @functools.cache
+    def originals() -> list[object]:
+        return _copies_in(survey(original()))
+
+    def original_at(index: int) -> object:
+        return originals()[index]
+
+    first = max(0, len(objects) - WATCHED_MAX)  # earlier ones would be evicted at once
+    for index in range(first, len(objects)):
+        remember(objects[index], functools.partial(original_at, index), str(container))
+
+
+def _copies_in(surveyed: Survey) -> list[object]:
+    """Returns the objects in a survey whose changes would be lost.
+
+    This leaves out the collections, for which a survey has a content, and enums, classes and proxies, which are not
+    copied by decoding.
+    """
+    others = [value for value, content in surveyed.values() if content is None]
+    return [value for value in others if not isinstance(value, Enum | type | Proxy)]
 
 
 def forget(value: object) -> None:
@@ -58,12 +100,14 @@ def forget(value: object) -> None:
 
 def check(*, exiting: bool = False) -> None:
     """Warns of the copies that were changed and dropped. When the process is exiting, all count as dropped."""
-    for number, copy in watched.copy().items():
-        if (exiting or _references(copy) <= _UNREFERENCED) and watched.pop(number, None) is not None:
+    for value_id, copy in watched.copy().items():
+        is_dropped = exiting or _references(copy) <= _UNREFERENCED
+        if is_dropped and watched.pop(value_id, None) is not None:  # only one thread gets it
             _compare(copy)
 
 
 def _compare(copy: _Copy) -> None:
+    """Warns if the copy differs from the object that was read."""
     try:
         is_changed = not is_equal(copy.original(), copy.value)
     except Exception:  # noqa: BLE001 - a missing warning must not fail an unrelated call
@@ -77,9 +121,11 @@ def _compare(copy: _Copy) -> None:
 
 def warn(message: str) -> None:
     """Issues a RuntimeWarning at the innermost line of the program's own code."""
-    frame, level = sys._getframe(), 1  # noqa: SLF001 - `skip_file_prefixes` needs Python 3.12
+    frame = sys._getframe()  # noqa: SLF001 - `skip_file_prefixes` needs Python 3.12
+    level = 1
     while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith("dthreading."):
-        frame, level = frame.f_back, level + 1
+        frame = frame.f_back
+        level += 1
     warnings.warn(message, RuntimeWarning, stacklevel=level)
 
 

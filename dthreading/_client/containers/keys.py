@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Encodes the keys of a Dict. The replicas compare bytes, so equal keys must have the same bytes in every process.
 
-A key's *identity* is a tag and a canonical form. A key that its identity would not bring back, such as `True` or a
-member of an Enum, carries its original form as well.
+A key's *identity* is a tag and a canonical form. A key that cannot be restored from its identity, such as `True` or
+a member of an Enum, is *spelled*: it carries its original form after its identity.
 """
 
 import sys
@@ -17,10 +17,30 @@ from dthreading.wire.values import PICKLED, Serializer, decode_item
 
 __all__ = ["decode_key", "encode_key"]
 
-_TEXT_FORMS: Final = (("uuid", "UUID"), ("datetime", "date"), ("pathlib", "PurePosixPath"), ("pathlib", "PosixPath"))
-"""The classes whose instances are equal if their texts are. They are looked up, not imported."""
+# The tags of identities. They are stored in the group, so they can never change.
+_STR: Final = b"s"
+_INT: Final = b"i"
+_BYTES: Final = b"b"
+_NONE: Final = b"n"
+_TUPLE: Final = b"t"
+_FROZENSET: Final = b"z"
+_RATIO: Final = b"r"
+_DATETIME: Final = b"d"
+_TIME: Final = b"h"
+_TIMEDELTA: Final = b"l"
+_ENUM: Final = b"e"
+_CLASS: Final = b"c"
+_TEXT_FORM: Final = b"o"
+_WINDOWS_PATH: Final = b"w"
+_IP_ADDRESS: Final = b"a"
+_DATACLASS: Final = b"f"
 
-_ADDRESSES: Final = tuple(f"IPv{version}{kind}" for version in (4, 6) for kind in ("Address", "Interface", "Network"))
+_TEXT_FORMS: Final = (("uuid", "UUID"), ("datetime", "date"), ("pathlib", "PurePosixPath"), ("pathlib", "PosixPath"))
+"""The classes whose instances are equal exactly if their str() is, as pairs of module and class name."""
+
+_IP_CLASS_NAMES: Final = tuple(
+    f"IPv{version}{kind}" for version in (4, 6) for kind in ("Address", "Interface", "Network")
+)
 
 
 def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
@@ -30,8 +50,8 @@ def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
         TypeError: equal keys of its type may have different encodings.
 
     """
-    if type(key) is str:  # the usual key, in a third of the time
-        return b"s" + key.encode(errors="surrogatepass")
+    if type(key) is str:  # a shortcut for the usual key, which takes a third of the time
+        return _STR + key.encode(errors="surrogatepass")
     identity = _identity(key)
     if _is_plain(key):
         return identity
@@ -44,56 +64,75 @@ def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
 def decode_key(key: bytes, serializer: Serializer | None = None) -> Any:
     """The inverse of `encode_key`."""
     tag, rest = key[:1], key[1:]
-    if tag == b"s":
+    if tag == _STR:
         return rest.decode(errors="surrogatepass")
-    if tag == b"i":
+    if tag == _INT:
         return int(rest, 16)
-    if tag == b"t":
+    if tag == _TUPLE:
         return tuple([decode_key(part, serializer) for part in unpack_strings(rest, len(rest))])
     if tag == SPELLED:
-        return decode_item(key[len(spelled(identity_of(key), b"")) :], serializer)
-    return rest if tag == b"b" else None
+        prefix = spelled(identity_of(key), b"")
+        return decode_item(key[len(prefix) :], serializer)
+    if tag == _BYTES:
+        return rest
+    return None  # the tag is _NONE, since keys with any other identity are SPELLED
 
 
-def _is_plain(key: Any) -> bool:
+def _is_plain(key: object) -> bool:
+    """Whether `decode_key` can restore the key from its identity alone."""
+    if type(key) is tuple:
+        return all(map(_is_plain, key))
     kind = type(key)
-    return kind is str or kind is int or kind is bytes or key is None or (kind is tuple and all(map(_is_plain, key)))
+    return kind is str or kind is int or kind is bytes or key is None
 
 
-def _identity(key: Any) -> bytes:
+def _identity(key: object) -> bytes:
+    """The bytes that stand for this key and for all keys that equal it, such as 1, 1.0 and True."""
     match key:
         case str():
-            return b"s" + str.encode(key, errors="surrogatepass")
+            return _STR + str.encode(key, errors="surrogatepass")
         case int() | Integral():
-            return b"i%x" % int(key)
+            return _INT + b"%x" % int(key)
         case bytes():
-            return b"b" + key
+            return _BYTES + key
         case None:
-            return b"n"
+            return _NONE
         case tuple():
-            return b"t" + pack_strings([_identity(part) for part in key])
+            return _TUPLE + pack_strings([_identity(part) for part in key])
         case frozenset():
-            return b"z" + pack_strings(sorted(map(_identity, key)))
-    return _number_identity(key) if isinstance(key, Number) and not isinstance(key, complex) else _named_identity(key)
+            return _FROZENSET + pack_strings(sorted(map(_identity, key)))
+    if isinstance(key, Number) and not isinstance(key, complex):
+        return _number_identity(key)
+    if (identity := _time_identity(key)) is not None:
+        return identity
+    return _object_identity(key)
 
 
 def _number_identity(number: Any) -> bytes:
+    """The identity of a float, Fraction or Decimal: its exact ratio, or the identity of the int that it equals."""
     try:
         numerator, denominator = number.as_integer_ratio()
     except OverflowError:
-        return b"r+inf" if number > 0 else b"r-inf"
+        if number > 0:
+            return _RATIO + b"+inf"
+        return _RATIO + b"-inf"
     except ValueError:
         raise TypeError("NaN cannot be a key of a shared Dict or an element of a Set: it is equal to nothing") from None
-    return b"i%x" % numerator if denominator == 1 else b"r%x/%x" % (numerator, denominator)
+    if denominator == 1:
+        return _INT + b"%x" % numerator
+    return _RATIO + b"%x/%x" % (numerator, denominator)
 
 
 def _name_of(cls: type) -> tuple[str | None, str]:
     """The module and name of a class, as all processes know them."""
     module = sys.modules.get(cls.__module__)
-    return cls.__module__ if module is None else module_name(vars(module)), cls.__qualname__
+    if module is None:
+        return cls.__module__, cls.__qualname__
+    return module_name(vars(module)), cls.__qualname__
 
 
-def _is_of(key: object, module: str, name: str) -> bool:
+def _has_type(key: object, module: str, name: str) -> bool:
+    """Whether the key is of exactly that class. The module is not imported: it is loaded if the class has instances."""
     return type(key) is getattr(sys.modules.get(module), name, None)
 
 
@@ -101,36 +140,56 @@ def _compared_fields(kind: type) -> list[str] | None:
     """The fields by which a frozen dataclass compares. None for any other class, and if it has its own `__eq__`."""
     cls: Any = next(cls for cls in kind.__mro__ if "__eq__" in vars(cls))
     options = vars(cls).get("__dataclass_params__")
-    if options is None or not options.frozen or cls.__eq__.__code__.co_filename != "<string>":
+    if options is None or not options.frozen:
+        return None
+    if cls.__eq__.__code__.co_filename != "<string>":  # the file name of the methods that `dataclasses` generates
         return None
     return [field.name for field in sys.modules["dataclasses"].fields(cls) if field.compare]
 
 
-def _named_identity(key: Any) -> bytes:
+def _time_identity(key: Any) -> bytes | None:
+    """The identity of a datetime, time or timedelta; None for any other key.
+
+    Aware values are compared in UTC, and never equal naive ones.
+    """
+    if _has_type(key, "datetime", "datetime"):
+        offset = key.utcoffset()
+        elapsed = key.replace(tzinfo=None) - type(key).min
+        if offset:
+            elapsed -= offset
+        return _DATETIME + _identity((offset is None, str(elapsed)))
+    if _has_type(key, "datetime", "time"):
+        offset = key.utcoffset()
+        seconds = (key.hour * 60 + key.minute) * 60 + key.second
+        if offset:
+            seconds -= int(offset.total_seconds())
+        return _TIME + _identity((offset is None, seconds, key.microsecond))
+    if _has_type(key, "datetime", "timedelta"):
+        return _TIMEDELTA + _identity((key.days, key.seconds, key.microseconds))
+    return None
+
+
+def _object_identity(key: Any) -> bytes:
+    """The identity of an Enum member, class, UUID, date, path, IP address or frozen dataclass; else a TypeError."""
     kind = type(key)
     if isinstance(key, Enum):
-        return b"e" + _identity((*_name_of(kind), key.value if isinstance(key, Flag) else key.name))
+        member = key.value if isinstance(key, Flag) else key.name
+        return _ENUM + _identity((*_name_of(kind), member))
     if isinstance(key, type):
-        return b"c" + _identity(_name_of(key))
-    if _is_of(key, "datetime", "datetime"):
-        offset, elapsed = key.utcoffset(), key.replace(tzinfo=None) - kind.min
-        return b"d" + _identity((offset is None, str(elapsed - offset if offset else elapsed)))
-    if _is_of(key, "datetime", "time"):
-        offset, seconds = key.utcoffset(), (key.hour * 60 + key.minute) * 60 + key.second
-        return b"h" + _identity(
-            (offset is None, seconds - int(offset.total_seconds() if offset else 0), key.microsecond)
-        )
-    if _is_of(key, "datetime", "timedelta"):
-        return b"l" + _identity((key.days, key.seconds, key.microseconds))
+        return _CLASS + _identity(_name_of(key))
     for module_path, name in _TEXT_FORMS:
-        if _is_of(key, module_path, name):
-            return b"o" + _identity((module_path, str(key)))
-    if kind.__name__ in _ADDRESSES and _is_of(key, "ipaddress", kind.__name__):  # their text depends on the Python
-        address, mask = getattr(key, "network_address", key), int(getattr(key, "netmask", 0))
-        return b"a" + _identity((kind.__name__, int(address), getattr(address, "scope_id", None), mask))
+        if _has_type(key, module_path, name):
+            return _TEXT_FORM + _identity((module_path, str(key)))
+    if _has_type(key, "pathlib", "PureWindowsPath") or _has_type(key, "pathlib", "WindowsPath"):
+        return _WINDOWS_PATH + _identity(str(key).lower())  # as pathlib compares them
+    if kind.__name__ in _IP_CLASS_NAMES and _has_type(key, "ipaddress", kind.__name__):
+        # Their str() differs between versions of Python, so the identity is made of numbers.
+        address = getattr(key, "network_address", key)
+        mask = int(getattr(key, "netmask", 0))
+        return _IP_ADDRESS + _identity((kind.__name__, int(address), getattr(address, "scope_id", None), mask))
     hash(key)  # an unhashable key raises what a dict would
     if (fields := _compared_fields(kind)) is not None:
-        return b"f" + _identity((_name_of(kind), *[getattr(key, field) for field in fields]))
+        return _DATACLASS + _identity((_name_of(kind), *[getattr(key, field) for field in fields]))
     raise TypeError(
         f"a value of type {kind.__qualname__!r} cannot be a key of a shared Dict or an element of a Set. Use a string,"
         " a real number, bytes, None, a member of an Enum, a class, a UUID, a date, a time, a duration, a path, an IP"

@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells whether the function of `change()` has returned None on purpose, or because it edits its argument in place."""
+"""Tells whether the function of `change()` has returned None on purpose, or because it edits its argument in place.
+
+`d.change(key, lambda jobs: jobs.append(job))` would store None and lose the list, so `change()` refuses it.
+"""
 
 import dis
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
 from dthreading._client.containers import parts
 from dthreading.wire.classes.instance_parts import is_immutable
@@ -17,25 +20,41 @@ _EDITING_METHODS: Final = frozenset({
 _EDITING_INSTRUCTIONS: Final = frozenset({"DELETE_ATTR", "DELETE_SUBSCR", "STORE_ATTR", "STORE_SLICE", "STORE_SUBSCR"})
 
 
-def is_none_by_mistake(function: Any, value: object, original: object) -> bool:
-    """`value` is the function's argument after the call, and `original` is what it was before."""
+def is_none_by_mistake(function: object, value: object, original: object) -> bool:
+    """Whether a function that has returned None was meant to edit its argument.
+
+    `value` is the function's argument after the call, and `original` is what it was before.
+    """
     if is_immutable(value):
         return False
-    is_empty = isinstance(value, dict | list | set) and not value
-    return _only_edits(function) or not (is_empty or parts.is_equal(value, original))
+    if _only_edits(function):
+        return True
+    if isinstance(value, dict | list | set) and not value:
+        return False  # the function may have taken the last element, and then chosen None
+    return not parts.is_equal(value, original)
 
 
-def _only_edits(function: Any) -> bool:
-    """Whether it edits something and never chooses between None and a value. An edit may make no difference."""
+def _only_edits(function: object) -> bool:
+    """Whether the function's code edits something, and never chooses between returning None and a value.
+
+    Comparing the argument before and after the call is not enough: sorting a sorted list changes nothing.
+    """
     function = getattr(function, "func", function)  # of a partial
     if (code := getattr(function, "__code__", None)) is None:
         return getattr(function, "__name__", "") in _EDITING_METHODS  # such as `list.sort`
     instructions = list(dis.get_instructions(code))
-    loads = [
-        one if one.opname == "RETURN_CONST" else before
-        for before, one in pairwise(instructions)
-        if one.opname in {"RETURN_CONST", "RETURN_VALUE"}
-    ]
-    chooses = len({"CONST" in load.opname and load.argval is None for load in loads}) > 1
-    edits = any(one.opname in _EDITING_INSTRUCTIONS for one in instructions)
-    return not chooses and (edits or not _EDITING_METHODS.isdisjoint(code.co_names))
+    if _has_mixed_returns(instructions):
+        return False
+    assigns = any(instruction.opname in _EDITING_INSTRUCTIONS for instruction in instructions)
+    return assigns or not _EDITING_METHODS.isdisjoint(code.co_names)
+
+
+def _has_mixed_returns(instructions: list[dis.Instruction]) -> bool:
+    """Whether the code returns None in one place and something else in another, so that None is a choice."""
+    returns_none = set()  # for each return statement, whether it returns the constant None
+    for previous, instruction in pairwise(instructions):
+        if instruction.opname == "RETURN_CONST":
+            returns_none.add(instruction.argval is None)
+        elif instruction.opname == "RETURN_VALUE":
+            returns_none.add("CONST" in previous.opname and previous.argval is None)
+    return returns_none == {True, False}

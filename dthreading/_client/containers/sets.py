@@ -4,11 +4,11 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Iterator, MutableSet
+from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
 from collections.abc import Set as AbstractSet
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
-from dthreading._client.containers import steps, turns
+from dthreading._client.containers import lookups, steps, turns
 from dthreading._client.containers.base import Container
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.arguments import named_by_keyword
@@ -24,7 +24,7 @@ _PRESENT: Final = encode_item(None)
 
 
 class SetBase(Container, Generic[T]):
-    """The constructor and the operations of both classes named Set."""
+    """The constructor and the operations that `dthreading.Set` and `dthreading.asyncio.Set` share."""
 
     _proxy_kind: ClassVar = "Set"
 
@@ -44,7 +44,7 @@ class SetBase(Container, Generic[T]):
         self._proxy_init(name, private=private, temporary=temporary)
         self._proxy_set_initial(_paired(keys.values(), _PRESENT))
 
-    def _proxy_encode_elements(self, *iterables: Iterable[Any]) -> dict[bytes, bytes]:
+    def _proxy_encode_elements(self, *iterables: Iterable[object]) -> dict[bytes, bytes]:
         """The keys by their identities. Of equal elements, the first counts."""
         keys: dict[bytes, bytes] = {}
         for iterable in iterables:
@@ -53,19 +53,41 @@ class SetBase(Container, Generic[T]):
                 steps.check_size(len(keys))
         return keys
 
-    def _proxy_sought(self, element: object) -> bytes:
-        """As in `set`, a set is looked for as a frozenset."""
-        return self._proxy_key(frozenset(element) if isinstance(element, set) else element)
+    def _proxy_lookup_key(self, element: object) -> bytes:
+        """The key under which to look for an element. As in `set`, a set is looked for as a frozenset."""
+        if isinstance(element, set):
+            element = frozenset(element)
+        return self._proxy_key(element)
 
     def _proxy_copy(self) -> Steps[set[T]]:
-        return {self._proxy_decode_key(row.key) for row in (yield from steps.snapshot(with_values=False)).rows}
+        rows, _ = yield from steps.snapshot(with_values=False)
+        return {self._proxy_decode_key(row.key) for row in rows}
+
+    def _proxy_excerpt(self, operand: Collection[object]) -> Steps[set[object] | None]:
+        """Returns a small set that compares and intersects with `operand` as a copy of this large Set would.
+
+        The *excerpt* has the elements that the two have in common. Placeholders stand for all others, so that it is
+        larger than the operand, as the Set is. The result is None if a whole copy is cheaper or necessary.
+        """
+        size = yield from steps.size()
+        if not lookups.is_cheaper(len(operand), size):
+            return None
+        try:
+            elements = {identity_of(self._proxy_key(element)): element for element in operand}
+        except TypeError:  # the operand has an object that cannot be encoded, but may still equal an element
+            return None
+        present = yield from lookups.present(elements)
+        if present is None:
+            return None
+        placeholders = {object() for _ in range(len(operand) + 1)}
+        return {elements[identity] for identity in present} | placeholders
 
     def _proxy_add(self, element: object) -> Steps[bool]:
-        is_new, _ = yield from steps.store_if(self._proxy_key(element), _PRESENT, 0)
+        is_new, _ = yield from steps.store_if(self._proxy_key(element), _PRESENT, steps.ABSENT)
         return is_new
 
     def _proxy_remove(self, element: object) -> Steps[None]:
-        if (yield from steps.delete(self._proxy_sought(element))) is None:
+        if (yield from steps.delete(self._proxy_lookup_key(element))) is None:
             raise KeyError(element)
 
     def _proxy_pop(self) -> Steps[Any]:
@@ -74,71 +96,111 @@ class SetBase(Container, Generic[T]):
             raise KeyError("pop from an empty set")
         return self._proxy_decode_key(row.key)
 
-    def _proxy_update(self, others: Iterable[Iterable[Any]]) -> Steps[None]:
+    def _proxy_update(self, others: Iterable[Iterable[object]]) -> Steps[None]:
         return steps.update(_paired(self._proxy_encode_elements(*others).values(), _PRESENT))
 
-    def _proxy_subtract(self, others: Iterable[Iterable[Any]]) -> Steps[bool]:
-        return steps.revise(_paired(self._proxy_encode_elements(*others), b""))
+    def _proxy_subtract(self, others: Iterable[Iterable[object]]) -> Steps[bool]:
+        return steps.revise(_paired(self._proxy_encode_elements(*others), steps.REMOVED))
 
-    def _proxy_intersect(self, others: Iterable[Iterable[Any]]) -> Steps[None]:
+    def _proxy_intersect(self, others: Iterable[Iterable[object]]) -> Steps[None]:
         sets = [set(other) for other in others]
 
-        def outside(keys: list[bytes]) -> list[bytes]:
-            elements = zip(keys, map(self._proxy_decode_key, keys), strict=True)
-            return _paired((key for key, element in elements if not all(element in other for other in sets)), b"")
+        def removals(keys: list[bytes]) -> list[bytes]:
+            batch: list[bytes] = []
+            for key in keys:
+                element = self._proxy_decode_key(key)
+                if not all(element in other for other in sets):
+                    batch += key, steps.REMOVED
+            return batch
 
-        return _revise(outside)
+        return _revise(removals)
 
-    def _proxy_toggle(self, other: Iterable[Any]) -> Steps[None]:
-        given = self._proxy_encode_elements(other)
+    def _proxy_toggle(self, other: Iterable[object]) -> Steps[None]:
+        """Removes the elements of `other` that are present, and adds the rest."""
+        other_keys = self._proxy_encode_elements(other)
 
         def toggled(keys: list[bytes]) -> list[bytes]:
             present = set(map(identity_of, keys))
-            return [one for identity, key in given.items() for one in (key, b"" if identity in present else _PRESENT)]
+            batch: list[bytes] = []
+            for identity, key in other_keys.items():
+                value = steps.REMOVED if identity in present else _PRESENT
+                batch += key, value
+            return batch
 
         return _revise(toggled)
 
 
 def _paired(keys: Iterable[bytes], value: bytes) -> list[bytes]:
+    """A batch that gives each key that value: keys and values alternate."""
     return [string for key in keys for string in (key, value)]
 
 
 def _revise(function: Callable[[list[bytes]], list[bytes]]) -> Steps[None]:
     """Applies the batch that `function` makes of all keys, atomically."""
 
-    def attempt(_: bool) -> Steps[bool]:
+    def attempt(_has_turn: bool) -> Steps[bool]:
         rows, version = yield from steps.snapshot(with_values=False)
         return (yield from steps.revise(function([row.key for row in rows]), version))
 
     return turns.repeat(attempt)
 
 
-def _on_copy(method: Callable[..., Any], summary: str) -> Callable[..., Any]:
-    """A method of `set` that is applied to a copy."""
+# --- The methods and operators of `Set` that only read. Each applies that of `set` to a copy or to an excerpt.
 
-    def call(self: Set[Any], *others: Iterable[Any]) -> Any:
-        mine = self.copy()
-        return method(mine, *(mine if other is self else other for other in others))
 
-    call.__name__, call.__doc__ = method.__name__, summary
+def _read_whole(shared: Set[Any], *_operands: Iterable[object]) -> set[object]:
+    """Reads all elements. It ignores the operands, which only `_read_excerpt` needs."""
+    return shared.copy()
+
+
+def _read_excerpt(shared: Set[Any], *operands: Iterable[object]) -> set[object]:
+    """Reads the excerpt for the smallest operand that is a local collection, or else all elements."""
+    local = [operand for operand in operands if isinstance(operand, Collection) and not isinstance(operand, Container)]
+    if not local:
+        return shared.copy()
+    excerpt = shared._proxy_run(shared._proxy_excerpt(min(local, key=len)))  # noqa: SLF001
+    if excerpt is None:
+        return shared.copy()
+    return excerpt
+
+
+def _method(method: Callable[..., object], read: Callable[..., set[object]], summary: str) -> Callable[..., Any]:
+    """A method of `set` that is applied to what `read` returns."""
+
+    def call(self: Set[Any], *others: Iterable[object]) -> object:
+        elements = read(self, *others)
+        operands = [elements if other is self else other for other in others]  # a second read might differ
+        return method(elements, *operands)
+
+    call.__name__ = method.__name__
+    call.__doc__ = summary
     return call
 
 
-def _operator(function: Callable[[Any, Any], Any], *, is_reflected: bool = False) -> Callable[[Any, Any], Any]:
-    """An operator of `set` that is applied to a copy."""
+def _operator(
+    function: Callable[..., object], read: Callable[..., set[object]], *, is_reflected: bool = False
+) -> Callable[[Any, Any], Any]:
+    """An operator of `set` that is applied to what `read` returns."""
 
-    def call(self: Set[Any], other: object) -> Any:
+    def call(self: Set[Any], other: object) -> object:
         if not isinstance(other, AbstractSet):
             return NotImplemented
-        mine = self.copy()
-        theirs = mine if other is self else other if isinstance(other, set | frozenset) else set(other)
-        return function(theirs, mine) if is_reflected else function(mine, theirs)
+        if other is self:
+            copy = self.copy()
+            return function(copy, copy)
+        if not isinstance(other, set | frozenset):
+            other = set(other)
+        if is_reflected:
+            return function(other, read(self, other))
+        return function(read(self, other), other)
 
     return call
 
 
 def _in_place(method: str) -> Callable[[Any, Any], Any]:
-    def call(self: Set[Any], other: object) -> Any:
+    """An augmented assignment that calls the method of that name."""
+
+    def call(self: Set[Any], other: object) -> object:
         if not isinstance(other, AbstractSet):
             return NotImplemented
         getattr(self, method)(other)
@@ -168,7 +230,7 @@ class Set(SetBase[T], MutableSet[T]):
     __hash__: ClassVar[None] = None  # type: ignore[assignment]
 
     def __contains__(self, element: object) -> bool:
-        return self._proxy_run(steps.exists(self._proxy_sought(element)))
+        return self._proxy_run(steps.exists(self._proxy_lookup_key(element)))
 
     def __len__(self) -> int:
         return self._proxy_run(steps.size())
@@ -182,7 +244,7 @@ class Set(SetBase[T], MutableSet[T]):
 
     def discard(self, value: T) -> None:
         """Remove the element `value`, if it is present."""
-        self._proxy_run(steps.delete(self._proxy_sought(value)))
+        self._proxy_run(steps.delete(self._proxy_lookup_key(value)))
 
     def remove(self, value: T) -> None:
         """Remove the element `value`. Raises KeyError if it is missing."""
@@ -217,24 +279,35 @@ class Set(SetBase[T], MutableSet[T]):
         """Remove the elements of `other` that are present, and add the rest. It reads the whole Set."""
         self._proxy_run(self._proxy_toggle(other))
 
-    union = _on_copy(set.union, "A plain set of its elements and those of all `others`.")
-    intersection = _on_copy(set.intersection, "A plain set of its elements that are in all `others`.")
-    difference = _on_copy(set.difference, "A plain set of its elements that are in none of `others`.")
-    symmetric_difference = _on_copy(
-        set.symmetric_difference, "A plain set of the elements that are in either it or the one of `others`."
+    union = _method(set.union, _read_whole, "A plain set of its elements and those of all `others`.")
+    intersection = _method(set.intersection, _read_excerpt, "A plain set of its elements that are in all `others`.")
+    difference = _method(set.difference, _read_whole, "A plain set of its elements that are in none of `others`.")
+    symmetric_difference = _method(
+        set.symmetric_difference,
+        _read_whole,
+        "A plain set of the elements that are in either it or the one of `others`.",
     )
-    issubset = _on_copy(set.issubset, "Whether the one iterable of `others` has all its elements.")
-    issuperset = _on_copy(set.issuperset, "Whether it has all elements of the one iterable of `others`.")
-    isdisjoint = _on_copy(set.isdisjoint, "Whether it has no element of the one iterable of `others`.")
+    issubset = _method(set.issubset, _read_excerpt, "Whether the one iterable of `others` has all its elements.")
+    issuperset = _method(set.issuperset, _read_excerpt, "Whether it has all elements of the one iterable of `others`.")
+    isdisjoint = _method(set.isdisjoint, _read_excerpt, "Whether it has no element of the one iterable of `others`.")
 
-    __eq__ = _operator(operator.eq)
-    __le__, __lt__, __ge__, __gt__ = map(_operator, (operator.le, operator.lt, operator.ge, operator.gt))
-    __or__, __ror__ = _operator(operator.or_), _operator(operator.or_, is_reflected=True)
-    __and__, __rand__ = _operator(operator.and_), _operator(operator.and_, is_reflected=True)
-    __sub__, __rsub__ = _operator(operator.sub), _operator(operator.sub, is_reflected=True)
-    __xor__, __rxor__ = _operator(operator.xor), _operator(operator.xor, is_reflected=True)
-    __ior__, __iand__ = _in_place("update"), _in_place("intersection_update")
-    __isub__, __ixor__ = _in_place("difference_update"), _in_place("symmetric_difference_update")
+    __eq__ = _operator(operator.eq, _read_excerpt)
+    __le__ = _operator(operator.le, _read_excerpt)
+    __lt__ = _operator(operator.lt, _read_excerpt)
+    __ge__ = _operator(operator.ge, _read_excerpt)
+    __gt__ = _operator(operator.gt, _read_excerpt)
+    __and__ = _operator(operator.and_, _read_excerpt)
+    __rand__ = _operator(operator.and_, _read_excerpt, is_reflected=True)
+    __sub__ = _operator(operator.sub, _read_whole)
+    __rsub__ = _operator(operator.sub, _read_excerpt, is_reflected=True)
+    __or__ = _operator(operator.or_, _read_whole)
+    __ror__ = _operator(operator.or_, _read_whole, is_reflected=True)
+    __xor__ = _operator(operator.xor, _read_whole)
+    __rxor__ = _operator(operator.xor, _read_whole, is_reflected=True)
+    __ior__ = _in_place("update")
+    __iand__ = _in_place("intersection_update")
+    __isub__ = _in_place("difference_update")
+    __ixor__ = _in_place("symmetric_difference_update")
 
     def __str__(self) -> str:
         return str(self._proxy_run(self._proxy_copy()))

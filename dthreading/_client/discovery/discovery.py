@@ -5,9 +5,9 @@ Nothing here blocks its caller, the thread that keeps the lease alive. A name is
 stale address is not dialed for ever. While a lookup hangs the other servers are tried, and its result is used when that
 name's turn comes again.
 
-The name of a whole group is also looked up with the first dial after each connection, whichever server that goes to,
-and when its records expire. So a program finds the current members after all that it knew are gone, even if no name
-server answers then.
+A DNS name that stands for a whole group is also looked up whenever its records expire, and whenever a connection has
+ended. The list of members thus stays current, and the program can reconnect after all its original servers were
+replaced, even if no name server answers at that time.
 """
 
 from __future__ import annotations
@@ -32,14 +32,52 @@ __all__ = ["Finder"]
 LOOK_UP_S: Final = 2.0
 """How long one lookup delays the other servers: as long as a replica that does not answer (see `dialer`)."""
 
-LOOK_AGAIN_S_MIN: Final = 10.0
+REFRESH_S_MIN: Final = 10.0
 """The shortest interval between lookups of a group's name while connected: a record's TTL may be tiny."""
 
-LOOK_AGAIN_S: Final = 60.0
+REFRESH_S: Final = 60.0
 """The interval if there is no TTL, and after a failed lookup."""
 
-_Found: TypeAlias = "deque[list[Endpoint] | DThreadingError]"
-"""Receives the single result of a lookup."""
+_Result: TypeAlias = list[Endpoint] | DThreadingError
+
+
+class _Lookups:
+    """DNS lookups, each in a thread of its own. A lookup is *pending* from its start until its result is taken."""
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self._wake = wake
+        self._pending: dict[str, deque[_Result]] = {}
+        """By name, a deque that is empty while the lookup runs. Appending the result to it takes no lock."""
+
+    def is_pending(self, name: str) -> bool:
+        return name in self._pending
+
+    def has_result(self, name: str) -> bool:
+        return bool(self._pending.get(name))
+
+    def start(self, name: str) -> None:
+        """Starts a lookup of that name, unless one is pending. Raises GroupUnreachable if no thread can be started."""
+        if self.is_pending(name):
+            return
+        result: deque[_Result] = deque()
+        try:
+            run_in_thread(self._resolve, name, result)
+        except RuntimeError as error:
+            raise GroupUnreachable(f"looking up {name} failed: {error}") from None
+        self._pending[name] = result
+
+    def take_result(self, name: str) -> _Result:
+        """Removes a finished lookup, and returns its endpoints or its error."""
+        return self._pending.pop(name).popleft()
+
+    def _resolve(self, name: str, result: deque[_Result]) -> None:
+        try:
+            result.append(resolve.endpoints(name))
+        except DThreadingError as error:
+            result.append(error)
+        except Exception as error:  # noqa: BLE001 - any error of a resolver is a failed lookup
+            result.append(GroupUnreachable(f"looking up {name} failed: {error}"))
+        self._wake()
 
 
 class Finder:
@@ -48,23 +86,23 @@ class Finder:
     Args:
         settings: the servers, or the embedded group, and the secret.
         jitter: returns numbers in [0, 1).
-        wake: called from another thread when a look-up has ended.
+        wake: called from another thread when a lookup has ended.
 
     """
 
     def __init__(self, settings: Settings, jitter: Callable[[], float], wake: Callable[[], None]) -> None:
         self._settings = settings
-        self._wake = wake
         self._starter = embedded_start.Starter() if settings.embedded else None
         self.route = Route(settings.servers or (embedded.server_name(),), jitter)
         self.name = ""
         """The server that was tried last."""
         self._group_check = GroupCheck(settings, wake)
-        self._looking_up = ""
+        self._lookups = _Lookups(wake)
+        self._awaited_name: str | None = None
+        """The server whose lookup `next` is waiting for."""
         self._give_up_at = 0.0
-        self._running: dict[str, _Found] = {}
-        """Lookups by name, including those that are no longer waited for."""
-        self._look_at = {server: 0.0 for server in settings.servers if ":" not in server}
+        """When to stop waiting for that lookup. It stays pending, and its result is used at the server's next turn."""
+        self._refresh_at = {server: 0.0 for server in settings.servers if resolve.is_group_name(server)}
         """When to look up each group's name again."""
         self._hosts: dict[str, str] = {}
         """The host name of each address that was found, for checking its certificate."""
@@ -72,15 +110,15 @@ class Finder:
         """Servers behind a relay, which need TLS. Never cleared, so that nobody can downgrade the connection."""
 
     def dial_at(self) -> float:
-        """When `next` is due. The end of a look-up wakes the caller as well."""
-        if self._looking_up and not self._running[self._looking_up]:
+        """When `next` is due. The end of a lookup wakes the caller as well."""
+        if self._awaited_name is not None and not self._lookups.has_result(self._awaited_name):
             return self._give_up_at
         if self._group_check.is_waiting:
             return self._group_check.until
         return self.route.dial_at
 
     def next(self, now: float) -> tuple[Endpoint, Identity | None] | None:
-        """The endpoint to dial now and its credentials; None while a lookup is running.
+        """The endpoint to dial now and its credentials; None while a lookup runs, or a replica is being replaced.
 
         Raises:
             GroupUnreachable: the name does not resolve, or the embedded group's folder is not private.
@@ -89,44 +127,67 @@ class Finder:
 
         """
         self._group_check.check()
-        if self._looking_up:
-            endpoint = self._awaited_result(now)
+        if self._awaited_name is None:
+            endpoint = self._next_server(now)
         else:
-            if self.route.is_before_first_attempt:
-                self._look_at = dict.fromkeys(self._look_at, now)
-            self.look_again(now)
-            self.name = self.route.next(now)
-            if self._starter is not None:
-                embedded.guard(self.name)
-            endpoint = resolve.numeric(self.name)
-            if endpoint is None:
-                if self.name not in self._running:
-                    self._start_lookup(self.name)
-                self._looking_up = self.name
-                self._give_up_at = now + LOOK_UP_S
-        return None if endpoint is None else self._with_credentials(self.name, endpoint)
+            endpoint = self._poll_lookup(self._awaited_name, now)
+        if endpoint is None:
+            return None
+        return self._with_credentials(self.name, endpoint)
+
+    def _next_server(self, now: float) -> Endpoint | None:
+        """Goes on to the next server. Returns its endpoint if that can be dialed at once."""
+        if self.route.is_before_first_attempt:
+            self._refresh_at = dict.fromkeys(self._refresh_at, now)
+        self.refresh_names(now)
+        self.name = self.route.next(now)
+        if self._starter is not None:
+            embedded.check_socket_folder(self.name)
+            must_wait = self._starter.replace_older_replica(now)
+            if must_wait:
+                self.route.dial_at = now + embedded_start.RETRY_S
+                return None
+        endpoint = resolve.numeric(self.name)
+        if endpoint is None:
+            self._lookups.start(self.name)
+            self._awaited_name = self.name
+            self._give_up_at = now + LOOK_UP_S
+        return endpoint
+
+    def _poll_lookup(self, name: str, now: float) -> Endpoint | None:
+        """Returns the first endpoint of the awaited lookup, or None while it runs. The others join the route."""
+        if self._lookups.has_result(name):
+            self._awaited_name = None
+            first, *others = self._take_endpoints(name, now)
+            self.route.set_resolved([endpoint.name for endpoint in others])
+            return first
+        if now >= self._give_up_at:
+            self._awaited_name = None
+            raise GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
+        return None
 
     def endpoint_of(self, server: str, failures: int, now: float) -> tuple[Endpoint, Identity | None] | None:
-        """As `next`, for a server that is dialed beside the current one. Each failure selects its next address."""
+        """As `next`, for the leader to which a connected client is about to move.
+
+        `failures` counts the earlier attempts, so that each tries another of the server's addresses.
+        """
         endpoint = resolve.numeric(server)
         if endpoint is None:
-            if server not in self._running:
-                self._start_lookup(server)
-            if not self._running[server]:
+            self._lookups.start(server)
+            if not self._lookups.has_result(server):
                 return None
-            found = self._take_result(server, now)
-            if isinstance(found, DThreadingError):
-                raise found
-            endpoint = found[failures % len(found)]
+            endpoints = self._take_endpoints(server, now)
+            endpoint = endpoints[failures % len(endpoints)]
         return self._with_credentials(server, endpoint)
 
     def _with_credentials(self, server: str, endpoint: Endpoint) -> tuple[Endpoint, Identity | None]:
         host = self._hosts.get(endpoint.name, endpoint.host)
-        return with_credentials(self._settings, endpoint._replace(sealed=server in self._relayed, host=host))
+        return with_credentials(self._settings, endpoint._replace(forces_tls=server in self._relayed, host=host))
 
-    def starts_group_check(self, welcome: Welcome, now: float) -> bool:
-        """Asks other servers for their group if need be. True: the current one must not be used until they have
-        answered.
+    def start_group_check(self, welcome: Welcome, now: float) -> bool:
+        """Asks the servers that `welcome` does not list which group they belong to (see `group_check`).
+
+        Returns whether there are any. If so, the current server must not be used until they have answered.
         """
         return self._group_check.start(self.name, welcome, self.route.members, now)
 
@@ -146,76 +207,69 @@ class Finder:
             self._starter.ensure(now)
             self.route.dial_at = now + embedded_start.RETRY_S
 
+    def disk_failed(self, why: str, now: float) -> None:
+        """The embedded replica has reported that it exits because of its disk."""
+        if self._starter is not None:
+            self._starter.back_off(why, now)
+
     @property
     def hint(self) -> str:
         """A suffix for an error message that explains why nothing listens; may be empty."""
-        return self._starter.hint if self._starter is not None else ""
+        if self._starter is None:
+            return ""
+        return self._starter.hint
 
     def succeeded(self) -> None:
         """The group has accepted our session at the current server."""
         self.route.succeeded(self.name)
         self._group_check.forget()
         if self._starter is not None:
-            self._starter.found()
+            self._starter.succeeded()
 
-    def look_again(self, now: float) -> float:
-        """Starts the lookups of groups' names that are due, and takes in finished ones. Returns when to call again; the
-        end of a lookup wakes the caller as well.
+    def refresh_names(self, now: float) -> float:
+        """Starts the lookups of groups' names that are due, and passes the results of finished ones to the route.
+
+        Returns when to call it again. The end of a lookup wakes the caller as well.
         """
-        if not self._look_at:
+        if not self._refresh_at:
             return NEVER
-        for name, look_at in self._look_at.items():
-            if name == self._looking_up:
-                continue  # which `next` waits for
-            if self._running.get(name):
-                found = self._take_result(name, now)
-                if not isinstance(found, DThreadingError):
-                    self.route.found([endpoint.name for endpoint in found])
-            elif now >= look_at and name not in self._running:
+        for name, refresh_at in self._refresh_at.items():
+            if name == self._awaited_name:
+                continue  # `next` takes that result
+            if self._lookups.has_result(name):
+                self._update_route(name, now)
+            elif now >= refresh_at:
                 try:
-                    self._start_lookup(name)
+                    self._lookups.start(name)
                 except GroupUnreachable:
-                    self._look_at[name] = now + LOOK_AGAIN_S
-        return min((at for name, at in self._look_at.items() if name not in self._running), default=NEVER)
+                    self._refresh_at[name] = now + REFRESH_S
+        times = [at for name, at in self._refresh_at.items() if not self._lookups.is_pending(name)]
+        return min(times, default=NEVER)
 
-    def _take_result(self, name: str, now: float) -> list[Endpoint] | DThreadingError:
-        """The result of a finished lookup."""
-        found = self._running.pop(name).popleft()
-        lives_s = 0.0
-        if not isinstance(found, DThreadingError):
-            self._hosts.update({endpoint.name: endpoint.host for endpoint in found})
-            lives_s = min(endpoint.lives_s for endpoint in found)
-        if name in self._look_at:
-            self._look_at[name] = now + (max(lives_s, LOOK_AGAIN_S_MIN) if lives_s else LOOK_AGAIN_S)
-        return found
-
-    def _start_lookup(self, name: str) -> None:
-        found: _Found = deque()
+    def _update_route(self, name: str, now: float) -> None:
+        """Passes the members that a finished lookup has found to the route. After a failure the old ones stay."""
         try:
-            run_in_thread(self._resolve, name, found)
-        except RuntimeError as error:  # too many threads
-            raise GroupUnreachable(f"looking up {name} failed: {error}") from None
-        self._running[name] = found
+            endpoints = self._take_endpoints(name, now)
+        except DThreadingError:
+            return
+        self.route.set_resolved([endpoint.name for endpoint in endpoints])
 
-    def _resolve(self, name: str, found: _Found) -> None:
-        try:
-            found.append(resolve.endpoints(name))
-        except DThreadingError as error:
-            found.append(error)
-        except Exception as error:  # noqa: BLE001 - any error of a resolver is a failed lookup
-            found.append(GroupUnreachable(f"looking up {name} failed: {error}"))
-        self._wake()
+    def _take_endpoints(self, name: str, now: float) -> list[Endpoint]:
+        """Returns the endpoints of a finished lookup, or raises its error. Schedules the next one of a group's name."""
+        result = self._lookups.take_result(name)
+        if name in self._refresh_at:
+            self._refresh_at[name] = now + _refresh_interval_s(result)
+        if isinstance(result, DThreadingError):
+            raise result
+        self._hosts.update({endpoint.name: endpoint.host for endpoint in result})
+        return result
 
-    def _awaited_result(self, now: float) -> Endpoint | None:
-        name = self._looking_up
-        if not self._running[name]:
-            if now >= self._give_up_at:
-                self._looking_up = ""
-                raise GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
-            return None
-        self._looking_up = ""
-        found = self._take_result(name, now)
-        if isinstance(found, DThreadingError):
-            raise found
-        self.route.found([endpoint.name for endpoint in found[1:]])
-        return found[0]
+
+def _refresh_interval_s(result: _Result) -> float:
+    """How long to wait before a group's name is looked up again."""
+    if isinstance(result, DThreadingError):
+        return REFRESH_S
+    ttl_s = min(endpoint.ttl_s for endpoint in result)
+    if not ttl_s:
+        return REFRESH_S
+    return max(ttl_s, REFRESH_S_MIN)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks that all configured servers belong to one group. Otherwise each program would take its locks from whichever
-server answered first, and two could hold the same lock.
+"""Checks that all configured servers belong to one group.
+
+Otherwise each program would take its locks from whichever server answered first, and two could hold the same lock.
 
 The first replica that is reached names the members of its group. Any configured server that is not among them (it was
 replaced, has another name, was started without `--cluster`, or is somebody else's) is asked for its group before the
@@ -16,7 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dthreading._client.discovery import resolve
-from dthreading._client.discovery.admin_client import meet
+from dthreading._client.discovery.admin_client import fetch_welcome
 from dthreading._client.settings.config import Settings
 from dthreading._system.os_calls import run_in_thread
 from dthreading.errors import DThreadingError, WrongGroup
@@ -42,7 +43,7 @@ class GroupCheck:
         self._settings = settings
         self._wake = wake
         self._first: tuple[str, Welcome] | None = None
-        """The server whose `Welcome` started the current check."""
+        """The server whose `Welcome` started the current check, and that message. None between checks."""
         self._asked: set[str] = set()
         self._answers: dict[str, Welcome | None] = {}
         """By server. None: it did not answer, or is no replica."""
@@ -54,13 +55,17 @@ class GroupCheck:
         """Whether some servers have not answered yet."""
         return len(self._answers) < len(self._asked)
 
-    def start(self, server: str, welcome: Welcome, known: tuple[str, ...], now: float) -> bool:
-        """Asks those configured servers and previously `known` members that `welcome` does not list. Returns whether
-        there are any.
+    def start(self, server: str, welcome: Welcome, former_members: tuple[str, ...], now: float) -> bool:
+        """Begins to ask the configured servers and former members that the `welcome` of `server` does not list.
+
+        Returns whether there are any. If so, call `check` once `is_waiting` is false or the time `until` has come.
         """
-        members = set[object]().union(*map(_addresses, (server, *welcome.servers)))
-        listed = (*self._settings.servers, *known)
-        others = {other for other in listed if members.isdisjoint(_addresses(other))} - self._asked
+        members = _addresses(server)
+        for member in welcome.servers:
+            members |= _addresses(member)
+        known = (*self._settings.servers, *former_members)
+        unlisted = {other for other in known if members.isdisjoint(_addresses(other))}
+        others = unlisted - self._asked
         if not welcome.servers or not others:
             return False
         self._first = server, welcome
@@ -83,11 +88,12 @@ class GroupCheck:
         """
         if self._first is None:
             return
-        (server, ours), self._first = self._first, None
+        server, ours = self._first
+        self._first = None
         for other in self._asked:
-            theirs = self._answers.setdefault(other, None)
-            if theirs is not None and _conflict(ours, theirs):
-                self.forget()  # it may be corrected before the next try
+            theirs = self._answers.setdefault(other, None)  # stops waiting for a late answer
+            if theirs is not None and _are_rival_groups(ours, theirs):
+                self.forget()  # an operator may correct the servers before the next attempt
                 raise WrongGroup(
                     f"the list of servers names two groups, so no lock would be safe: {server} belongs to the group"
                     f" {ours.cluster}, and {other} to {theirs.cluster}. `dthreading status` shows who is in which"
@@ -95,33 +101,44 @@ class GroupCheck:
 
     def forget(self) -> None:
         """Discards the answers, so that the next check asks again."""
-        self._asked, self._answers = set(), {}
+        self._asked = set()
+        self._answers = {}  # a new one, since threads may still write to the old
 
     def _ask(self, server: str, answers: dict[str, Welcome | None]) -> None:
+        """Records the server's `Welcome` in `answers`. It blocks, and normally runs in a thread of its own."""
         answer = None
         try:
-            answer = meet(self._settings, server, ANSWER_S)
+            answer = fetch_welcome(self._settings, server, ANSWER_S)
         except (OSError, DThreadingError):
-            pass  # no program gets its locks from it
+            pass  # a server that is down, or rejects these credentials, grants no rival locks
         finally:
             answers[server] = answer
             self._wake()
 
 
-def _conflict(one: Welcome, other: Welcome) -> bool:
-    """Whether two groups may both grant locks: not if one is unformed, or was replaced by the other and has no
-    leader.
-    """
+def _are_rival_groups(one: Welcome, other: Welcome) -> bool:
+    """Whether they come from two groups that may both grant locks. A group that is not formed yet has no id."""
     if one.cluster == other.cluster or not one.cluster or not other.cluster:
         return False
-    is_over = (descends(other.cluster, one.cluster) and not one.leader) or (
-        descends(one.cluster, other.cluster) and not other.leader
-    )
-    return not is_over
+    return not (_is_replaced(one, by=other) or _is_replaced(other, by=one))
 
 
-def _addresses(server: str) -> set[object]:
+def _is_replaced(group: Welcome, *, by: Welcome) -> bool:
+    """Whether `by` was restored from `group`, which has no leader and so grants nothing."""
+    return descends(by.cluster, group.cluster) and not group.leader
+
+
+def _addresses(server: str) -> set[resolve.SocketAddress]:
     """The addresses that `server` may have, without a DNS lookup: `localhost` stands for two."""
     host, _, port = server.rpartition(":")
-    names = [f"{address}:{port}" for address in resolve.LOOPBACK] if host == "localhost" else [server]
-    return {name if (endpoint := resolve.numeric(name)) is None else endpoint.address for name in names}
+    if host == "localhost":
+        return {_address(f"{address}:{port}") for address in resolve.LOOPBACK}
+    return {_address(server)}
+
+
+def _address(server: str) -> resolve.SocketAddress:
+    """The socket address of `server`, or its name if that needs a lookup."""
+    endpoint = resolve.numeric(server)
+    if endpoint is None:
+        return server
+    return endpoint.address

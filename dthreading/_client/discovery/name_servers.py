@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """DNS queries for the SRV records of a group's name, and for addresses. The only user of dnspython.
 
-The C library has no call for SRV records, so dnspython reads the system's configuration. Its resolver does not send the
-queries: it gives up at the first name of the search list that fails, and waits for a dead server again with each query.
+The C library has no call for SRV records, so dnspython parses the system's configuration and the messages. This module
+sends the queries itself, because dnspython's resolver gives up at the first name of the search list that fails, and
+waits for a dead server again with each query.
 
-It may block for seconds, so no thread that others wait for calls it.
+A query may block for seconds, so the client's service thread must never make one.
 """
 
 from __future__ import annotations
@@ -32,6 +33,11 @@ RESOLV_CONF: Final = "/etc/resolv.conf"
 
 PORT: Final = 53
 
+DATAGRAM_BYTES_MAX: Final = 65535
+
+DEFAULT_NDOTS: Final = 1
+"""A name with at least this many dots is tried as it is before the search list, as in the C library."""
+
 LOCAL_SERVER: Final = "127.0.0.1"
 """The name server of a system that names none, as in the C library."""
 
@@ -42,8 +48,9 @@ SYSTEM_TRY_S: Final = 2.0
 """The timeout for a name server of the system, which may have to ask others."""
 
 CHOSEN_TRY_S: Final = 0.6
-"""The timeout for a configured one, so that three fit into `discovery.LOOK_UP_S`. They may be replicas, of which one is
-down.
+"""The timeout for a name server that the settings choose.
+
+Those may be the replicas themselves, some of which may be down, so three timeouts must fit into `discovery.LOOK_UP_S`.
 """
 
 
@@ -53,52 +60,66 @@ class ServiceRecord(NamedTuple):
     host: str
     """A fully qualified name, with its final dot."""
     port: int
-    lives_s: float
+    ttl_s: float
     """The record's TTL."""
+
+
+class _SystemConfiguration(NamedTuple):
+    servers: list[tuple[str, int]]
+    """The address and port of each name server."""
+    search: list[str]
+    ndots: int
 
 
 class NameServers:
     """The name servers of one lookup. The system's are read again for each, since a laptop changes networks.
 
     Args:
-        chosen: the configured name servers, which replace the system's.
+        configured: the name servers of the client's settings, which replace the system's.
 
     """
 
-    def __init__(self, chosen: tuple[tuple[str, int], ...]) -> None:
-        system, self._search, self._ndots = _system_configuration()
-        self._servers = list(chosen or system) * ATTEMPTS
-        self._try_s = CHOSEN_TRY_S if chosen else SYSTEM_TRY_S
+    def __init__(self, configured: tuple[tuple[str, int], ...]) -> None:
+        self._system = _system_configuration()
+        self._servers = list(configured or self._system.servers) * ATTEMPTS
+        """Each server once for each attempt that it has left. A failure to answer removes one occurrence."""
+        self._try_s = CHOSEN_TRY_S if configured else SYSTEM_TRY_S
         self.last_error = ""
         """Why the last failed query failed."""
 
     def services(self, domain: str) -> list[ServiceRecord]:
         """The replicas of that domain in the order to try; empty if no SRV records are found."""
         for name in self._candidates(domain):
-            if found := self._ask(f"{SERVICE}.{name}", "SRV"):
-                records = sorted(found, key=lambda record: (record.priority, -record.weight))
-                return [ServiceRecord(record.target.to_text(), record.port, found.ttl) for record in records]
+            if answer := self._ask(f"{SERVICE}.{name}", "SRV"):
+                records = sorted(answer, key=lambda record: (record.priority, -record.weight))
+                return [ServiceRecord(record.target.to_text(), record.port, answer.ttl) for record in records]
         return []
 
     def addresses(self, host: str) -> list[str]:
         """All addresses of the host. (The additional records of an SRV answer may be incomplete.)"""
         for name in self._candidates(host):
-            if found := [record.address for kind in ("A", "AAAA") for record in self._ask(name, kind) or ()]:
-                return found
+            addresses = []
+            for kind in ("A", "AAAA"):
+                if answer := self._ask(name, kind):
+                    addresses += [record.address for record in answer]
+            if addresses:
+                return addresses
         return []
 
     def _candidates(self, name: str) -> list[str]:
         """The fully qualified candidates for `name`, in the system's order."""
         if name.endswith("."):
             return [name]
-        searched = [f"{name}.{domain}." for domain in self._search]
-        return [f"{name}.", *searched] if name.count(".") >= self._ndots else [*searched, f"{name}."]
+        searched = [f"{name}.{domain}." for domain in self._system.search]
+        if name.count(".") >= self._system.ndots:
+            return [f"{name}.", *searched]
+        return [*searched, f"{name}."]
 
     def _ask(self, name: str, kind: str) -> Any:
         """The records from the first name server that gives a definite answer; None if there are none."""
         try:
             query = dns.message.make_query(name, kind)
-        except (dns.exception.DNSException, UnicodeError):  # too long, say, which the system's lookup reports too
+        except (dns.exception.DNSException, UnicodeError):  # an invalid name, which getaddrinfo reports later
             return None
         for host, port in list(self._servers):
             try:
@@ -113,13 +134,15 @@ class NameServers:
         return None
 
     def _exchange(self, query: dns.message.Message, host: str, port: int) -> Any:
+        """Sends the query to one name server over UDP, and again over TCP if the reply is truncated."""
         with socket.socket(family_of(host) or socket.AF_INET, socket.SOCK_DGRAM) as udp:
             udp.settimeout(self._try_s)
             # Connected, so that a closed port fails at once. getaddrinfo parses a scope such as `%eth0`.
-            udp.connect(socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0][4])
+            *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
+            udp.connect(address)
             udp.send(query.to_wire())
             try:
-                reply = dns.message.from_wire(udp.recv(65535), raise_on_truncation=True)
+                reply = dns.message.from_wire(udp.recv(DATAGRAM_BYTES_MAX), raise_on_truncation=True)
             except dns.message.Truncated:
                 return dns.query.tcp(query, host, self._try_s, port)
         if not query.is_response(reply):
@@ -127,30 +150,44 @@ class NameServers:
         return reply
 
 
-def _system_configuration() -> tuple[list[tuple[str, int]], list[str], int]:
+def _system_configuration() -> _SystemConfiguration:
     """The system's name servers, search list and `ndots`: from the registry on Windows, else from resolv.conf."""
     try:
         resolver = dns.resolver.Resolver(_resolv_conf())  # type: ignore[arg-type,unused-ignore]
     except (dns.exception.DNSException, OSError, ValueError, NotImplementedError):
-        return [(LOCAL_SERVER, PORT)], [], 1
+        return _SystemConfiguration([(LOCAL_SERVER, PORT)], search=[], ndots=DEFAULT_NDOTS)
     servers = [(str(server), PORT) for server in resolver.nameservers or [LOCAL_SERVER]]
     search = [domain.to_text().strip(".") for domain in resolver.search or [resolver.domain]]
-    return servers, [domain for domain in search if domain], 1 if resolver.ndots is None else resolver.ndots
+    ndots = DEFAULT_NDOTS if resolver.ndots is None else resolver.ndots
+    return _SystemConfiguration(servers, [domain for domain in search if domain], ndots)
 
 
 def _resolv_conf() -> io.StringIO:
-    """resolv.conf as the C library takes it. dnspython ignores its variables, and rejects a file with one bad line."""
-    rows = [row for row in rows_of(RESOLV_CONF) if row[0] != "nameserver" or is_numeric("".join(row[1:2]))]
-    if not any(row[0] == "nameserver" for row in rows):
+    """The text of resolv.conf, adjusted so that dnspython understands it as the C library does.
+
+    dnspython ignores the environment variables RES_OPTIONS and LOCALDOMAIN, and rejects a whole file for one bad line.
+    """
+    rows = [row for row in rows_of(RESOLV_CONF) if not _is_invalid_server(row)]
+    if not any(keyword == "nameserver" for keyword, *_ in rows):
         rows.append(["nameserver", LOCAL_SERVER])
     rows.append(["options", *os.environ.get("RES_OPTIONS", "").split()])
     if "LOCALDOMAIN" in os.environ:
-        rows.append(["search", *(os.environ["LOCALDOMAIN"].split() or ["."])])
-    rows = [[word for word in row if _is_valid(word)] for row in rows]
-    return io.StringIO("\n".join(map(" ".join, rows)))
+        domains = os.environ["LOCALDOMAIN"].split() or ["."]  # an empty value turns the search off
+        rows.append(["search", *domains])
+    lines = [" ".join(filter(_is_parsable, row)) for row in rows]
+    return io.StringIO("\n".join(lines))
 
 
-def _is_valid(word: str) -> bool:
+def _is_invalid_server(row: list[str]) -> bool:
+    match row:
+        case ["nameserver"]:
+            return True
+        case ["nameserver", address, *_]:
+            return not is_numeric(address)
+    return False
+
+
+def _is_parsable(word: str) -> bool:
     """Whether dnspython can parse it as a name, which also holds for keywords, options and addresses."""
     try:
         dns.name.from_text(word)

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """The base of local objects other than locks: the standard library's own, around a `Monitor` that can be closed.
 
-Each keeps its state under one lock and waits on conditions over it. A `Monitor` is such a condition. Once it is closed,
+A private object is *local* until another process needs it. A *move* then gives its state to a new object in the group,
+its *counterpart*, and changes the proxy's class to the shared one. `proxies.local` describes the `_local_` methods.
+
+A local object keeps its state under one lock, and a `Monitor` is a condition over that lock. Once a move has closed it,
 every caller and waiter gets `Moved`, and continues in the group with the time that is left.
 
-A thread that waits for an event or at a barrier must not miss a brief `set` or a reset while it changes over. So the
+A thread that waits for an event or at a barrier must not miss a brief `set` or a reset during the move. So the
 move begins that thread's call in the group, before anybody else can reach the object there.
 """
 
@@ -43,13 +46,15 @@ if TYPE_CHECKING:
     from collections import deque
     from collections.abc import Callable
 
-    from dthreading._client.session.calls import CallPolicy
+    from dthreading._client.calls.client import Client
+    from dthreading._client.proxies.proxy import Proxy
+    from dthreading._client.session.calls import CallPolicy, PendingCall
 
 __all__ = ["Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
 
 
 BUSY_S: Final = 5.0
-"""No call holds an object's mutex for longer than this, however busy the machine is."""
+"""How long a move waits for an object's mutex. Calls hold it only briefly, so a longer wait means a deadlock."""
 
 POLL_S: Final = 1e-4
 """How often a move checks whether that mutex is free."""
@@ -58,9 +63,11 @@ POLL_S: Final = 1e-4
 class Sleeper:
     """A thread that waits in a monitor."""
 
-    evicted = False
-    gone = False
-    call: tuple[Any, Any] | None = None
+    is_evicted = False
+    """Whether it was woken because the monitor closed."""
+    has_left = False
+    """Whether it has stopped waiting."""
+    call: tuple[Client, PendingCall] | None = None
     """The client and the call that a move has begun for this thread."""
 
     def __init__(self) -> None:
@@ -68,10 +75,11 @@ class Sleeper:
 
     def leave(self) -> None:
         """Abandons the call that was begun for this thread, and prevents a later one."""
-        self.gone = True
-        begun, self.call = self.call, None
-        if begun is not None:
-            client, call = begun
+        self.has_left = True
+        pending = self.call
+        self.call = None
+        if pending is not None:
+            client, call = pending
             client.leave(call)
 
 
@@ -88,7 +96,9 @@ class Moved(Exception):
 
     def left(self, timeout: float | None) -> float | None:
         """What is left of `timeout`."""
-        return timeout if self.remaining is None else self.remaining
+        if self.remaining is None:
+            return timeout
+        return self.remaining
 
 
 class Monitor(_threading.Condition):
@@ -101,32 +111,41 @@ class Monitor(_threading.Condition):
 
     """
 
-    _waiters: deque[Any]
+    _waiters: deque[_thread.LockType]
+    """Inherited from `threading.Condition`: the lock on which each waiter sleeps, until it is notified."""
 
     def __init__(self, lock: Any = None, *, notify_suffices: bool = False) -> None:
         self.lock = _thread.allocate_lock() if lock is None else lock
         super().__init__(self.lock)
-        self._taker = map(self.lock.acquire, itertools.repeat(True))
+        self._acquirer = map(self.lock.acquire, itertools.repeat(True))
+        """Each step acquires the lock. Unlike a call, `for` assigns the result before a signal handler can run."""
         self._exit_lock = self.lock.__exit__
         self._notify_suffices = notify_suffices
-        self._sleepers: dict[Any, Sleeper] = {}
-        self._closed_for_good: Callable[[], Exception] | None = None
-        """The value of `closed` apart from any move, as for a queue that has stayed with the parent process."""
+        self._sleepers: dict[_thread.LockType, Sleeper] = {}
+        self._make_error: Callable[[], Exception] = Moved
+        """Makes the exception for the callers and waiters of a closed monitor."""
+        self._make_final_error: Callable[[], Exception] | None = None
+        """The `_make_error` of a close that `reopen` does not undo, as for a queue that has stayed with the parent."""
         self.evicted: list[Sleeper] = []
         """The threads that were waiting when it closed, in order."""
-        self.closed: Callable[[], Exception] | None = None
-        """Once closed, makes the exception that callers get."""
+        self.is_closed = False
 
     @property
     def waiting(self) -> int:
         """How many threads are in `wait`, with those that are notified and have yet to run. The lock must be held."""
         return len(self._sleepers)
 
-    def close(self, why: Callable[[], Exception]) -> None:
-        """Closes the monitor and wakes all waiters. The lock must be held."""
-        if why is not Moved:
-            self._closed_for_good = why
-        self.closed = why
+    @property
+    def has_waiters(self) -> bool:
+        """Whether a thread is waiting and has not been notified."""
+        return bool(self._waiters)
+
+    def close(self, make_error: Callable[[], Exception]) -> None:
+        """Wakes all waiters, which raise `make_error()`, as do all later callers. The lock must be held."""
+        if make_error is not Moved:
+            self._make_final_error = make_error
+        self._make_error = make_error
+        self.is_closed = True
         self.evicted = [self._sleepers[waiter] for waiter in self._waiters]
         try:
             self._evict()
@@ -136,26 +155,29 @@ class Monitor(_threading.Condition):
 
     def _evict(self) -> None:
         for sleeper in self.evicted:
-            sleeper.evicted = True
+            sleeper.is_evicted = True
         self.notify_all()
 
-    def open(self) -> None:
+    def reopen(self) -> None:
         """Reopens after a failed move. The evicted waiters retry here."""
-        self.closed = self._closed_for_good
+        if self._make_final_error is None:
+            self.is_closed = False
+        else:
+            self._make_error = self._make_final_error
         for sleeper in self.evicted:
             sleeper.leave()
 
-    def check(self) -> None:
-        """Raises if the monitor is closed."""
-        if self.closed is not None:
+    def raise_if_closed(self) -> None:
+        """Raises the exception for which it was closed, if it is."""
+        if self.is_closed:
             raise self._closed_error()
 
     def __enter__(self) -> bool:
         taken = False
         try:
-            for taken in self._taker:
+            for taken in self._acquirer:
                 break
-            if self.closed is None:
+            if not self.is_closed:
                 return taken
         except BaseException:
             if taken:
@@ -165,24 +187,29 @@ class Monitor(_threading.Condition):
         raise self._closed_error()
 
     if not TYPE_CHECKING:
+        # The lock's own method: a Python function could be interrupted before it has released the lock.
         __exit__ = Forwarded(operator.attrgetter("_exit_lock"))
 
     def wait(self, timeout: float | None = None, *, unless: Callable[[], bool] | None = None) -> bool:
         """As `threading.Condition.wait`, but an interrupt or a timeout never swallows a notification.
 
-        `unless` is called once no notification can be missed any more. If it returns true, all waiters wake.
+        `unless` is called after the thread is listed as a waiter, and before it sleeps. If it returns true, all waiters
+        wake. This lets a caller detect a change that a signal handler has made since the caller last checked the state.
+
+        If the monitor closes, this raises with the lock held. A `Moved` then has the time that is left.
         """
-        self.check()
-        begun = 0.0 if timeout is None else monotonic()
+        self.raise_if_closed()
+        started_at = 0.0 if timeout is None else monotonic()
         waiter = _thread.allocate_lock()
         waiter.acquire()
-        sleeper, is_locked = Sleeper(), True
+        sleeper = Sleeper()
+        is_locked = True
         try:
             self._sleepers[waiter] = sleeper
             self._waiters.append(waiter)
             if unless is not None and unless():
                 self.notify_all()
-            is_locked = False
+            is_locked = False  # set first, since an interrupt can come after the release but not before it
             self.lock.release()
             if timeout is None:
                 waiter.acquire()
@@ -195,25 +222,29 @@ class Monitor(_threading.Condition):
             if not is_locked:
                 self.lock.acquire()
             if self._remove(waiter):
-                self.notify()
+                self.notify()  # passes on the notification that this thread cannot use
             raise
-        if sleeper.evicted or (self.closed is not None and not self._notify_suffices):
-            raise self._closed_error(sleeper, None if timeout is None else max(0.0, timeout - (monotonic() - begun)))
+        needs_recheck = self.is_closed and not self._notify_suffices
+        if sleeper.is_evicted or needs_recheck:
+            if timeout is not None:
+                timeout = max(0.0, timeout - (monotonic() - started_at))
+            raise self._closed_error(sleeper, timeout)
         return notified
 
     def _closed_error(self, sleeper: Sleeper | None = None, remaining: float | None = None) -> Exception:
-        error = (self.closed or Moved)()
+        error = self._make_error()  # still `Moved` if a failed move has reopened it, since the caller has to retry
         if isinstance(error, Moved):
-            error.sleeper, error.remaining = sleeper, remaining
+            error.sleeper = sleeper
+            error.remaining = remaining
         return error
 
     def _reacquire(self) -> bool:
         """Acquires the lock, and returns True before an interrupt can come."""
-        for taken in self._taker:
+        for taken in self._acquirer:
             break
         return taken
 
-    def _remove(self, waiter: Any) -> bool:
+    def _remove(self, waiter: _thread.LockType) -> bool:
         """Takes a waiter off the lists. Returns whether it was notified, perhaps only just now."""
         self._sleepers.pop(waiter, None)
         if waiter not in self._waiters:
@@ -226,17 +257,20 @@ class Monitor(_threading.Condition):
         waiters = self._waiters
         while waiters and n > 0:
             waiter = waiters[0]
-            del waiters[0]
+            del waiters[0]  # not `popleft()`: a signal handler can run after any call
             n -= 1
             waiter.release()
 
 
 class Monitored(Local):
-    """A local object whose state is guarded by monitors. Subclasses say which, and how the state moves to the group."""
+    """A local object whose state is guarded by monitors. Subclasses say which, and how the state moves to the group.
+
+    The state is in `_local`. By default its only monitor is `_local._cond`, as in the classes of `threading`.
+    """
 
     __slots__ = ()
 
-    def _local_open(self, local: Any) -> None:
+    def _local_open(self, local: object) -> None:
         """Installs the local state; the last step of the constructor."""
         self._local = local
         if has_warning(self):
@@ -258,36 +292,42 @@ class Monitored(Local):
     def _local_close(self, *, if_new: bool = False) -> bool:
         """Closes all monitors; with `if_new`, only if the object is in its initial state. Returns whether it did."""
         monitors = self._local_monitors()
-        _wait_for_others(monitors[0].lock)
-        with monitors[0].lock:
+        lock = monitors[0].lock
+        _wait_until_free(lock)
+        with lock:
             if if_new and not self._local_is_new():
                 return False
             for monitor in monitors:
                 monitor.close(Moved)
         return True
 
-    def _local_enqueue_waiters(self, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
+    def _local_enqueue_waiters(self, arguments: tuple[object, ...], policy: CallPolicy) -> None:
         """Begins `wait` in the group for each evicted waiter, under that thread's token."""
         client = runtime.client()
         for sleeper in self._local._cond.evicted:
-            if not sleeper.gone:
+            if not sleeper.has_left:
                 call = client.begin(self._proxy_target, "wait", (*arguments, token_of(sleeper.ident)), policy)
                 sleeper.call = client, call
-                client.is_parked(call)
-            if sleeper.gone:  # perhaps just now
+                client.is_parked(call)  # called to wait until the group has received the call
+            if sleeper.has_left:  # not `else`: it may have left while the call was begun
                 sleeper.leave()
 
     def _local_reopen(self) -> None:
         for monitor in self._local_monitors():
-            monitor.open()
+            monitor.reopen()
 
     def _local_move(self) -> None:
+        """Closes the monitors and sends the state to the counterpart. After an error the object stays local.
+
+        The group is reached first, so that an unreachable one does not disturb the object's users.
+        """
         if has_warning(self):
             self._local_first_use()
         try:
             counterpart = self._local_counterpart()
             attach(counterpart)
             self._local_become(counterpart)
+            # For `moving_counterpart`: the state may refer to the object itself, and is pickled below.
             moving[id(self)] = counterpart
             self._local_close()
             self._local_fill()
@@ -300,8 +340,8 @@ class Monitored(Local):
         finally:
             moving.pop(id(self), None)
 
-    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:  # noqa: ARG002 - used by locks
-        """An object in its initial state has nothing to send; the fork attaches it together with all others."""
+    def _local_before_fork(self, reference: weakref.ref[Local], seed: str) -> bool:  # noqa: ARG002 - used by locks
+        """Shares an object in its initial state, which has nothing to send. Returns False for any other."""
         self._local_make_target()
         if not self._local_close(if_new=True):
             return False
@@ -319,9 +359,11 @@ class Monitored(Local):
         self._proxy_warn()
 
 
-def _wait_for_others(lock: Any) -> None:
-    """Waits until the lock is free. Gives up after BUSY_S, since a signal handler may be sharing an object whose lock
-    its own thread holds.
+def _wait_until_free(lock: object) -> None:
+    """Waits until no other thread holds the lock, and raises RuntimeError after BUSY_S.
+
+    A signal handler may share an object whose lock its own thread holds, so a plain acquire could deadlock. An RLock
+    cannot, and is not waited for.
     """
     until = monotonic() + BUSY_S
     while isinstance(lock, _thread.LockType) and lock.locked():
@@ -330,25 +372,36 @@ def _wait_for_others(lock: Any) -> None:
         time.sleep(POLL_S)
 
 
-def attach(counterpart: Any) -> None:
-    if not counterpart._proxy_call(*counterpart._proxy_probe, WAIT_EVENT, share_timeout_s()).session:
+def attach(counterpart: Proxy) -> None:
+    """Attaches to the object in the group, by a call that changes nothing.
+
+    Raises:
+        GroupUnreachable: the group did not answer in time.
+
+    """
+    answer = counterpart._proxy_call(*counterpart._proxy_probe, WAIT_EVENT, share_timeout_s())
+    if not answer.session:
         raise GroupUnreachable(f"{counterpart._proxy_target} cannot be shared: the group does not answer")
 
 
-def moved_to(proxy: Any) -> Any:
-    """The object on which to retry a call that got `Moved`."""
+def moved_to(proxy: object) -> Any:
+    """Waits for the move to end, and returns the object on which to retry a call that got `Moved`.
+
+    That is usually `proxy` itself, whose class has changed unless the move has failed. Monitors are also closed to
+    intercept an object's first use, either to fetch it from the parent process or to warn. Both are done here.
+    """
     if not isinstance(proxy, Monitored):
         return proxy
     with sharing:
-        if isinstance(proxy, Monitored):
-            if proxy._local_is_elsewhere():
-                share(proxy)
-            elif has_warning(proxy):
-                proxy._local_first_use()
-            elif (
-                moving_counterpart(proxy) is not None
-            ):  # by a finalizer or signal handler, while this very thread moves it
-                return _SharedMethods(proxy)
+        if not isinstance(proxy, Monitored):  # another thread has finished the move
+            return proxy
+        if proxy._local_is_elsewhere():
+            share(proxy)
+        elif has_warning(proxy):
+            proxy._local_first_use()
+        elif moving_counterpart(proxy) is not None:
+            # The caller is a finalizer or signal handler, and its own thread is moving the object.
+            return _SharedMethods(proxy)
         return proxy
 
 
@@ -358,5 +411,5 @@ class _SharedMethods:
     def __init__(self, proxy: Monitored) -> None:
         self._proxy = proxy
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> Callable[..., object]:
         return functools.partial(getattr(self._proxy._local_shared, name), self._proxy)

@@ -1,155 +1,173 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The abstract Unix socket on which a process answers its forked descendants, and their turns among themselves.
+"""The Unix socket on which a process answers its forked descendants.
 
-It has an address, since a daemon closes the descriptors that it inherits. Every user of the host can see that address,
-connect to it, and bind it once the parent has ended. So both ends check the other's user, a request is a secret key,
-and the parent never waits for a connection.
+A descendant sends the key of a private queue, and the parent answers with the queue's name (see `lending`).
+
+The socket needs an address, since a daemon closes inherited descriptors. On Linux the address is abstract: every user
+of the host can see it, connect to it, and bind it once the parent has ended. So both ends check the other's user, a
+request is a secret key, and the parent never waits for a connection. Elsewhere the address is a path in a folder that
+no other user can enter (see `socket_folder`).
 """
 
 import contextlib
-import errno
-import mmap
 import os
 import select
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from dthreading._client.connection.link import NO_SIGNAL
+from dthreading._client.local import socket_folder
+from dthreading._client.local.countdown import POLL_S, Countdown
+from dthreading._client.local.descendant_mutex import DescendantMutex
+from dthreading._client.local.portable_epoll import PortableEpoll
+from dthreading._system.platforms import IS_LINUX, IS_POSIX, POLLIN, SO_NOSIGPIPE
 from dthreading.errors import GroupUnreachable
-from dthreading.wire.sockets.unix_sockets import peer_of
+from dthreading.wire.sockets.unix_sockets import AF_UNIX, peer_of
 
 __all__ = ["KEY_BYTES", "Parent", "ParentSocket"]
 
 KEY_BYTES: Final = 16
+"""The length of a request, which is a random key that only descendants know."""
 
 IDLE_MAX: Final = 64
 """The most connections that have not sent a key. Beyond that the oldest is closed, and a descendant connects again."""
 
 REQUEST_S: Final = 5.0
-"""They are all closed when nothing has happened for this long."""
+"""Connections without a key are closed when nothing has happened for this long."""
 
-WAIT_S: Final = 60.0
-"""How long a descendant waits for its answer or its turn: enough to move a queue of millions of items."""
-
-POLL_S: Final = 0.01
-"""Waits are counted in steps of this length, so that a pause of the whole program does not use them up."""
-
-_TURN_BYTES: Final = 8
-_TRY_AGAIN: Final = (ConnectionResetError, BrokenPipeError, BlockingIOError)
-
-_turns: Final[set[bytes]] = set()
-"""The addresses of the parents among whose descendants this process has the turn."""
+_READ_BYTES: Final = 65536
+_ROOT: Final = 0
+_TRY_AGAIN: Final = (ConnectionResetError, BrokenPipeError, BlockingIOError, ConnectionRefusedError)
+"""What a descendant gets if the parent's backlog is full, or the parent has closed the connection as idle."""
 
 
 class Parent(NamedTuple):
-    """What a descendant knows of the socket."""
+    """What a descendant knows of its parent."""
 
     address: bytes
     user: int
-    next_turn: mmap.mmap
-    """Shared memory with the random address of the next turn. Others learn it only once that turn has begun."""
+    mutex: DescendantMutex
 
     def ask(self, key: bytes) -> bytes | None:
         """The parent's answer; None if it has ended.
 
         Raises:
-            GroupUnreachable: it does not answer.
+            GroupUnreachable: it does not answer, or this process may not connect.
 
         """
-        steps = _steps("the process that forked this one has not handed over its private queue")
+        countdown = Countdown("the process that forked this one has not handed over its private queue")
         while True:
-            with contextlib.suppress(*_TRY_AGAIN), socket.socket(socket.AF_UNIX) as connection:
+            with contextlib.suppress(*_TRY_AGAIN), socket.socket(AF_UNIX) as connection:
+                _suppress_sigpipe(connection)
                 connection.settimeout(POLL_S)
-                try:
-                    connection.connect(self.address)
-                except ConnectionRefusedError:
+                if not self._connect(connection):
                     return None
-                if (peer := peer_of(connection)) is None or peer.user != self.user:
-                    return None
-                connection.sendall(key, socket.MSG_NOSIGNAL)
-                if answer := _read_all(connection, steps):
+                connection.sendall(key, NO_SIGNAL)
+                if answer := _read_all(connection, countdown):
                     return answer
-            next(steps)
+            countdown.count_step()
             time.sleep(POLL_S)
 
-    @contextlib.contextmanager
-    def turn(self) -> Iterator[None]:
-        """Excludes the parent's other descendants, by binding an address. Reentrant, and for one thread at a time."""
-        if self.address in _turns:
-            yield
-            return
-        for _ in _steps("another child of the same parent has not finished its first use of a private queue"):
-            with socket.socket(socket.AF_UNIX) as holder:
-                turn = self.next_turn[:]
-                if _bind(holder, b"\0dthreading-turn-" + turn.hex().encode()) and turn == self.next_turn[:]:
-                    try:
-                        _turns.add(self.address)
-                        yield
-                    finally:
-                        _turns.discard(self.address)
-                        self.next_turn[:] = os.urandom(_TURN_BYTES)
-                    return
-            time.sleep(POLL_S)
+    def _connect(self, connection: socket.socket) -> bool:
+        """Connects to the parent. Returns False if it has ended: a new owner of its address must not get a key."""
+        if not IS_LINUX:
+            return self._connect_to_path(connection)
+        try:
+            connection.connect(self.address)
+        except ConnectionRefusedError:
+            return False
+        peer = peer_of(connection)
+        return peer is not None and peer.user == self.user
+
+    def _connect_to_path(self, connection: socket.socket) -> bool:
+        """As `_connect`, outside Linux. Raises ConnectionRefusedError if the caller should try again."""
+        failure = connection.connect_ex(self.address)
+        try:
+            # Checked afterwards: if the folder is still the parent's, it was so when the connection was made.
+            if not socket_folder.is_listening(self.address, self.user):
+                return False
+        except PermissionError:
+            raise GroupUnreachable("a child that has become another user cannot use its parent's queue") from None
+        if failure:
+            raise ConnectionRefusedError(failure, os.strerror(failure))  # its backlog is full, or it is exiting
+        return True
 
 
-def _steps(failure: str) -> Iterator[int]:
-    yield from range(round(WAIT_S / POLL_S))
-    raise GroupUnreachable(f"{failure} within {WAIT_S:g} s (WAIT_S): is it stopped?")
+def _suppress_sigpipe(connection: socket.socket) -> None:
+    """Does on macOS what NO_SIGNAL does on Linux. Accepted connections inherit it from their listener."""
+    if SO_NOSIGPIPE:
+        with contextlib.suppress(OSError):
+            connection.setsockopt(socket.SOL_SOCKET, SO_NOSIGPIPE, 1)
 
 
-def _read_all(connection: socket.socket, steps: Iterator[int]) -> bytes:
+def _effective_user() -> int:
+    assert IS_POSIX
+    return os.geteuid()
+
+
+def _read_all(connection: socket.socket, countdown: Countdown) -> bytes:
+    """Reads until the other end closes. Each timeout of the socket counts as one step."""
     data = b""
     while True:
         try:
-            if not (part := connection.recv(65536)):
-                return data
-            data += part
+            part = connection.recv(_READ_BYTES)
         except TimeoutError:
-            next(steps)
-
-
-def _bind(holder: socket.socket, address: bytes) -> bool:
-    try:
-        holder.bind(address)
-    except OSError as error:
-        if error.errno != errno.EADDRINUSE:
-            raise
-        return False
-    return True
+            countdown.count_step()
+            continue
+        if not part:
+            return data
+        data += part
 
 
 class _Socket(socket.socket):
-    """Stays open until the process ends: children may ask while an exit handler waits for them."""
+    """A socket that may stay open until the process ends: children may ask while an exit handler waits for them."""
 
     def __del__(self) -> None:
         """Omits the ResourceWarning."""
 
 
 class ParentSocket:
-    """The parent's end. `answer` gives the bytes that answer a key."""
+    """The parent's end, which replies to each key with `answer(key)`.
+
+    Descendants connect through their inherited copy of `parent`. The caller may register descriptors of its own with
+    `poller`, so that one thread can wait for those too.
+    """
 
     def __init__(self, answer: Callable[[bytes], bytes]) -> None:
-        address = f"\0dthreading-{os.urandom(KEY_BYTES).hex()}".encode()
-        self.parent = Parent(address, os.geteuid(), mmap.mmap(-1, _TURN_BYTES))
-        self.parent.next_turn[:] = os.urandom(_TURN_BYTES)
         self._answer = answer
-        self._users = os.getresuid()
         self._idle: dict[int, socket.socket] = {}
+        """The connections that have not sent a key, by descriptor, oldest first."""
+        self._users: tuple[int, ...] = ()
+        """On Linux, the real, effective and saved user ids, any of which a child may adopt."""
         with contextlib.ExitStack() as stack:
-            self._listener = stack.enter_context(_Socket(socket.AF_UNIX))
+            self.poller = getattr(select, "epoll", PortableEpoll)()
+            stack.callback(self.poller.close)
+            if IS_LINUX:
+                address = f"\0dthreading-{os.urandom(KEY_BYTES).hex()}".encode()
+                self._users = os.getresuid()
+            else:
+                address = stack.enter_context(socket_folder.reserve_address())
+            self._listener = stack.enter_context(_Socket(AF_UNIX))
+            _suppress_sigpipe(self._listener)
             self._listener.setblocking(False)
             self._listener.bind(address)
             self._listener.listen(socket.SOMAXCONN)
-            self.poller = stack.enter_context(select.epoll())
-            self.poller.register(self._listener, select.EPOLLIN)
+            self.poller.register(self._listener.fileno(), POLLIN)
+            self.parent = Parent(address, _effective_user(), DescendantMutex())
             self._opened = stack.pop_all()
 
     def serve(self) -> list[int]:
         """Waits for events and handles them. Returns the ready descriptors that the caller has added to `poller`."""
-        ready = {descriptor for descriptor, _ in self.poller.poll(REQUEST_S if self._idle else -1)}
+        timeout_s = REQUEST_S if self._idle else None
+        ready = {descriptor for descriptor, _ in self.poller.poll(timeout_s)}
+        if not ready:
+            for descriptor in list(self._idle):
+                self._finish(descriptor)
+            return []
         others = list(ready - {self._listener.fileno(), *self._idle})
-        for descriptor in ready & self._idle.keys() if ready else list(self._idle):
+        for descriptor in ready & self._idle.keys():
             self._finish(descriptor)
         if self._listener.fileno() in ready:
             try:
@@ -162,27 +180,39 @@ class ParentSocket:
         """Closes this process's descriptors."""
         self._opened.close()
         while self._idle:
-            self._idle.popitem()[1].close()
+            _, connection = self._idle.popitem()
+            connection.close()
 
     def _accept(self) -> None:
-        connection = _Socket(fileno=self._listener.accept()[0].detach())
-        peer = peer_of(connection)
-        if peer is None or not (
-            peer.user in {0, *self._users} or 0 in self._users
-        ):  # root's children may become anybody
+        accepted, _ = self._listener.accept()
+        connection = _Socket(fileno=accepted.detach())
+        if not self._admits(connection):
             connection.close()
             return
         connection.setblocking(False)
-        self.poller.register(connection, select.EPOLLIN)
+        self.poller.register(connection.fileno(), POLLIN)
         self._idle[connection.fileno()] = connection
         if len(self._idle) > IDLE_MAX:
-            self._finish(next(iter(self._idle)))
+            oldest = next(iter(self._idle))
+            self._finish(oldest)
+
+    def _admits(self, connection: socket.socket) -> bool:
+        """Whether the other end runs as a user that a descendant can be."""
+        if not IS_LINUX:
+            return True  # no other user can enter the folder
+        peer = peer_of(connection)
+        if peer is None:
+            return False
+        if _ROOT in self._users:
+            return True  # root's children may become anybody
+        return peer.user in {_ROOT, *self._users}
 
     def _finish(self, descriptor: int) -> None:
         """Answers the connection if its key has come, and closes it."""
         self.poller.unregister(descriptor)
         with contextlib.suppress(OSError), self._idle.pop(descriptor) as connection:
             try:
-                connection.sendall(self._answer(connection.recv(KEY_BYTES)), socket.MSG_NOSIGNAL)
+                key = connection.recv(KEY_BYTES)
+                connection.sendall(self._answer(key), NO_SIGNAL)
             finally:
                 connection.shutdown(socket.SHUT_RDWR)  # a process that was forked meanwhile has a copy of it

@@ -9,18 +9,24 @@ __all__ = ["Permits"]
 
 
 class Permits:
-    """As `threading.Semaphore`, except that an interrupt never loses a permit."""
+    """As `threading.Semaphore`, except that an interrupt, such as Ctrl-C, never loses a permit.
+
+    Once the semaphore is shared with other processes, the monitor is closed and every method raises `Moved`.
+    """
 
     def __init__(self, value: int, *, is_bounded: bool) -> None:
         self._cond = Monitor()
+        """`Monitored` finds the monitor under this name, which the classes of `threading` use."""
         self._value = value
-        """How many are free. Negative while more are held than a lowered limit allows."""
+        """The number of free permits. Negative while more are held than a lowered limit allows."""
         self.is_bounded = is_bounded
-        self.made_with = self.limit = value
+        self.initial_limit = value
+        self.limit = value
+        """The number of permits, free or held."""
 
     @property
     def taken(self) -> int:
-        """How many more were acquired than released."""
+        """The number of permits that are held. Negative if more were released than acquired."""
         return self.limit - self._value
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
@@ -30,19 +36,26 @@ class Permits:
         taken = False
         try:
             with self._cond:
-                if self._value > 0 or (blocking and self._cond.wait_for(lambda: self._value > 0, timeout)):
+                is_free = self._value > 0
+                if not is_free and blocking:
+                    is_free = self._cond.wait_for(lambda: self._value > 0, timeout)
+                if is_free:
                     self._value -= 1
                     taken = True
             return taken
         except BaseException:
+            # The monitor would raise if it is closed, so its bare lock is used. A closed state must not change.
             with self._cond.lock:
-                if taken and self._cond.closed is None:
+                if taken and not self._cond.is_closed:
                     self._value += 1
                 self._cond.notify()  # this thread may have been woken for a permit
             raise
 
     def release(self, n: int = 1, released: list[int] | None = None) -> None:
-        """As `threading.Semaphore.release`, or that of `BoundedSemaphore`. `released` gets `n` in the same step."""
+        """As `threading.Semaphore.release`, or that of `BoundedSemaphore`.
+
+        `n` is appended to `released` in the same step, so an interrupted caller can tell whether it has released.
+        """
         if n < 1:
             raise ValueError("n must be one or more")
         with self._cond:
@@ -56,5 +69,6 @@ class Permits:
     def resize(self, limit: int) -> None:
         """Changes the number of permits."""
         with self._cond:
-            self._cond.notify(limit - self.limit)
-            self._value, self.limit = self._value + limit - self.limit, limit
+            added = limit - self.limit
+            self._cond.notify(added)
+            self._value, self.limit = self._value + added, limit  # together, so that `taken` is always right

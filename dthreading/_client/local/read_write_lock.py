@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""ReadWriteLock while local: its holders and waiters, in a `Monitor`. After a move the waiters queue again."""
+"""ReadWriteLock while local: its holders and waiters, in a `Monitor`. After a move the waiters queue again.
+
+A private object is *local* until another process needs it. A *move* then gives its state to a new object in the group,
+its *counterpart*, and changes the proxy's class to the shared one. `proxies.local` describes the `_local_` methods.
+
+A *level* is one acquire of the reader or the writer that its thread has not released yet.
+"""
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
@@ -9,10 +15,11 @@ import _thread
 from itertools import takewhile
 
 from dthreading._client.local.monitor import Monitor, Monitored, Moved, moved_to
-from dthreading._client.primitives.read_write_lock import Level, ReadWriteLock, refuse_upgrade, without_last
+from dthreading._client.primitives.read_write_lock import ReadWriteLock
 from dthreading._client.process.interpreter import holder_of
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.holding.levels import Level, refuse_upgrade, without_last
 from dthreading._client.proxies.local import share
 from dthreading._client.session.calls import TRY_ACQUIRE
 from dthreading._system.os_calls import monotonic
@@ -30,19 +37,25 @@ class MonitoredReadWriteLock:
     def __init__(self) -> None:
         self._cond = Monitor(_thread.RLock())
         self.levels: dict[int, tuple[Level, ...]] = {}
+        """The nested holds of each thread, outermost first."""
         self.line: dict[int, bool] = {}
         """The waiting threads, in order, each with whether it wants to write."""
-        self._acquires = 0
-        """How many have begun. If it changes while a thread holds the mutex, a handler has interrupted that thread."""
+        self._acquire_count = 0
+        """The number of acquires so far. It changes under a thread that holds the mutex only if a handler runs."""
 
     def acquire(self, writes: bool, seconds: float | None) -> bool:
-        """Acquires one more level for the calling thread."""
+        """Acquires one more level for the calling thread. Returns False after `seconds`.
+
+        If the thread is in line already, the caller is a handler that has interrupted an outer acquire. The handler
+        would wait behind that acquire for ever, so the outer one leaves the line, and rejoins it afterwards.
+        """
         me = _thread.get_ident()
         with self._cond:
-            self._acquires += 1
-            outer_writes = self.line.get(me)  # a handler's call must not wait behind the one that it interrupts
+            self._acquire_count += 1
+            was_in_line = me in self.line
+            outer_writes = was_in_line and self.line[me]
             try:
-                if outer_writes is not None:
+                if was_in_line:
                     self._leave_line(me)
                 self.line[me] = writes
                 granted = self._take_turn(me, writes, seconds)
@@ -51,47 +64,68 @@ class MonitoredReadWriteLock:
                 self._leave_line(me)
                 raise
             finally:
-                if outer_writes is not None:
+                if was_in_line:
                     self.line[me] = outer_writes
                     self._cond.notify_all()
         return granted
 
     def _take_turn(self, me: int, writes: bool, seconds: float | None) -> bool:
-        """Waits in line, and records the new level. False: it timed out."""
+        """Waits in line, and records the new level. Returns False after `seconds`. A holder never has to wait."""
         until = None if seconds is None else monotonic() + seconds
         while True:
-            acquires, levels = self._acquires, self.levels.get(me, ())
+            count_before = self._acquire_count
+            levels = self.levels.get(me, ())
             refuse_upgrade(levels, writes)
             if levels or self._is_turn(me, writes):
                 levels = (*levels, Level(writes))
-                self._cond.check()
-                if acquires == self._acquires:  # no handler runs before the next line: see `interpreter`
+                self._cond.raise_if_closed()
+                # If a handler has acquired meanwhile, the checks above are repeated. None can run between this test and
+                # the assignment, since no call lies between them.
+                if count_before == self._acquire_count:
                     self.levels[me] = levels
                     return True
-            elif until is not None and monotonic() >= until:
+            elif until is None:
+                self._wait(None, count_before)
+            elif monotonic() >= until:
                 return False
             else:
-                self._wait(None if until is None else until - monotonic(), acquires)
+                self._wait(until - monotonic(), count_before)
 
-    def _wait(self, seconds: float | None, acquires: int) -> None:
-        """Waits for a change. Meanwhile it also releases the mutex for the calls that this one has interrupted."""
+    def _wait(self, seconds: float | None, count_before: int) -> None:
+        """Waits for a change of the state, unless a handler has made one since `count_before` was read.
+
+        The calls that this one has interrupted also hold the mutex. It is released for them too, or no other thread
+        could release the lock.
+        """
         mutex = self._cond.lock
         interrupted = range(holder_of(mutex).depth - 1)
         for _ in interrupted:
             mutex.release()
         try:
-            self._cond.wait(seconds, unless=lambda: acquires != self._acquires or self._cond.closed is not None)
+            self._cond.wait(seconds, unless=lambda: count_before != self._acquire_count or self._cond.is_closed)
         finally:
             for _ in interrupted:
                 mutex.acquire()
 
     def _is_turn(self, me: int, writes: bool) -> bool:
+        """Whether no holder or earlier waiter conflicts. It iterates over copies, which no handler can change."""
         line = self.line.copy()
-        ahead = [line[other] for other in takewhile(me.__ne__, line)]
+        threads_ahead = list(takewhile(me.__ne__, line))
         if writes:
-            return not ahead and not self.levels
+            return not threads_ahead and not self.levels
+        is_writer_ahead = any(map(line.get, threads_ahead))
+        if is_writer_ahead:
+            return False
         # A writer is alone, so any one holder tells whether there is one.
-        return not any(ahead) and not any(level.writes for level in next(iter(self.levels.copy().values()), ()))
+        holder_levels = next(iter(self.levels.copy().values()), ())
+        return not any(level.writes for level in holder_levels)
+
+    def count_holders(self) -> tuple[int, int]:
+        """How many threads hold the reader, and how many the writer."""
+        holders = list(self.levels.values())
+        readers = sum(Level(writes=False) in levels for levels in holders)
+        writers = sum(Level(writes=True) in levels for levels in holders)
+        return readers, writers
 
     def _leave_line(self, me: int) -> None:
         self.line.pop(me, None)
@@ -105,7 +139,7 @@ class MonitoredReadWriteLock:
             _, rest = without_last(self.levels.get(me, ()), writes)
             if self.line:
                 self._cond.notify_all()  # first, so that an interrupt after the change leaves nobody asleep
-            self._cond.check()  # a handler may have moved this level to the group
+            self._cond.raise_if_closed()  # a handler may have moved this level to the group
             if rest:
                 self.levels[me] = rest
             else:
@@ -124,9 +158,10 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
 
     def _held_levels(self) -> tuple[Level, ...]:
         local = self._local
-        return (
-            local.levels.get(_thread.get_ident(), ()) if local._cond.closed is None else moved_to(self)._held_levels()
-        )
+        if not local._cond.is_closed:
+            return local.levels.get(_thread.get_ident(), ())
+        moved: ReadWriteLock = moved_to(self)
+        return moved._held_levels()
 
     def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
         try:
@@ -145,11 +180,14 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
 
     def _proxy_status(self) -> tuple[int, int]:
         local = self._local
-        sides = [level.writes for levels in list(local.levels.values()) for level in set(levels)]
-        return (sides.count(False), sides.count(True)) if local._cond.closed is None else moved_to(self)._proxy_status()
+        status = local.count_holders()
+        if not local._cond.is_closed:  # tested afterwards, so that the counts are from before any move
+            return status
+        moved: ReadWriteLock = moved_to(self)
+        return moved._proxy_status()
 
     def _own_fence(self, writes: bool) -> int | None:
-        share(self)
+        share(self)  # only the group has fences
         return ReadWriteLock._own_fence(self, writes)
 
     def _local_is_new(self) -> bool:
@@ -157,16 +195,22 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
 
     def _local_fill(self) -> None:
         """Acquires each hold under its thread's token. Nobody else knows the counterpart yet."""
+        waits = False
         for ident, levels in self._local.levels.items():
-            thread, granted = token_of(ident), {}
+            thread = token_of(ident)
+            granted = {}
+            # The write side comes first, since a reader cannot upgrade.
             for writes in sorted({level.writes for level in levels}, reverse=True):
-                granted[writes] = Level(writes, *self._proxy_call("acquire", (False, thread, writes), TRY_ACQUIRE))
-            self._proxy_holds.note(thread, tuple(granted[level.writes] for level in levels))
-            fencing.note_moved(self._proxy_holds, thread, granted[levels[0].writes].session)
+                fence, session = self._proxy_call("acquire", (waits, thread, writes), TRY_ACQUIRE)
+                granted[writes] = Level(writes, fence, session)
+            moved_levels = tuple(granted[level.writes] for level in levels)
+            self._proxy_holds.note(thread, moved_levels)
+            fencing.note_moved(self._proxy_holds, thread, moved_levels[0].session)
 
     def _local_inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
         """Keeps this thread's holds, since the child may be inside its parent's `with`. The other threads are gone."""
-        me, levels = _thread.get_ident(), self._local.levels
+        me = _thread.get_ident()
+        levels = self._local.levels
         self._local = MonitoredReadWriteLock()
         if me in levels:
             self._local.levels[me] = levels[me]

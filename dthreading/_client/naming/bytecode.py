@@ -1,27 +1,37 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads from CPython's bytecode where the result of a call goes, and whether the call is in a loop. So naming needs no
-source.
+"""Reads from CPython's bytecode what a call calls, and where its result goes.
+
+This lets `lock = Lock()` be named after its variable even where no source is available. A parameter `call` is the
+offset of the call's instruction, as in a frame's `f_lasti`. An *operation* is the name of an opcode.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from types import CodeType
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 __all__ = [
-    "StoreInstruction", "attribute_store_after", "called_name", "inside_loop", "instruction_at", "is_collected",
-    "is_stored_under_key", "next_store", "operation_after", "operation_at", "store_after",
+    "JUMPS", "TERMINATORS", "UNIT", "StoreInstruction", "attribute_store_after", "cache_last_code", "called_name",
+    "instruction_at", "instructions", "is_collected", "is_stored_under_key", "next_store", "operation_after",
+    "operation_at", "store_after",
 ]  # fmt: skip
+
+T = TypeVar("T")
+
+UNIT: Final = 2
+"""The bytes of an instruction, or of a cache entry behind one. Offsets count bytes, and jumps count these units."""
+
+_NO_OPERATION: Final = ""
+"""The operation of an instruction that was not found."""
 
 _SKIPPED: Final = frozenset({"COPY", "NOP"})
 """What may come between a call and the store of its result: `a = b = Lock()` copies it first."""
 
-_JUMPS: Final = frozenset(opname[operation] for operation in hasjrel)
+JUMPS: Final = frozenset(opname[operation] for operation in hasjrel)
 
-_TERMINATORS: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
+TERMINATORS: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
 """Prefixes of the instructions that never fall through to the next one. (Conditional jumps have other names.)"""
 
 _NAME_STORES: Final = frozenset({"STORE_NAME", "STORE_GLOBAL"})
@@ -33,17 +43,21 @@ _PUSHES: Final = frozenset({"LOAD_NAME", "LOAD_GLOBAL", "LOAD_CONST", "LOAD_SMAL
 _SEQUENCES: Final = frozenset({"BUILD_TUPLE", "BUILD_LIST"})
 
 _DISPLAYS: Final = _SEQUENCES | {"BUILD_MAP", "BUILD_CONST_KEY_MAP"}
-_COMPREHENDING: Final = frozenset({"LIST_APPEND", "MAP_ADD", "YIELD_VALUE"})
+"""The instructions that build a display, such as `[a, b]` or `{key: a}`."""
+
+_COMPREHENSION_ADDS: Final = frozenset({"LIST_APPEND", "MAP_ADD", "YIELD_VALUE"})
+"""The instructions that take one item of a comprehension or generator expression."""
 
 
 _Instruction: TypeAlias = tuple[int, str, int]
-"""Offset, operation and argument."""
+"""Offset, operation and argument. A plain tuple, since a large module has very many."""
 
 
-def _instructions(code: CodeType, start: int = 0) -> Iterator[_Instruction]:
+def instructions(code: CodeType, start: int = 0) -> Iterator[_Instruction]:
     """Decodes the code from that offset on. (`dis` is slow to import, and always decodes all of it.)"""
-    raw, argument = code.co_code, 0
-    for offset in range(start, len(raw), 2):
+    raw = code.co_code
+    argument = 0
+    for offset in range(start, len(raw), UNIT):
         operation = opname[raw[offset]]
         if operation == "EXTENDED_ARG":
             argument = (argument | raw[offset + 1]) << 8
@@ -52,13 +66,18 @@ def _instructions(code: CodeType, start: int = 0) -> Iterator[_Instruction]:
             argument = 0
 
 
-def _after(code: CodeType, offset: int, *, skipping: tuple[str, ...] = ()) -> _Instruction:
-    """The next instruction that matters. `skipping`: prefixes of further operations that do not."""
-    for instruction in _instructions(code, offset + 2):
+def _next_significant(code: CodeType, offset: int, *, skipping: tuple[str, ...] = ()) -> _Instruction:
+    """The first instruction after `offset` that is not in `_SKIPPED`, and has none of the prefixes in `skipping`."""
+    for instruction in instructions(code, offset + UNIT):
         _, operation, _ = instruction
         if operation not in _SKIPPED and not operation.startswith(skipping):
             return instruction
-    return len(code.co_code), "", 0
+    return _end_of(code)
+
+
+def _end_of(code: CodeType) -> _Instruction:
+    """Stands for the instruction after the last one."""
+    return len(code.co_code), _NO_OPERATION, 0
 
 
 class StoreInstruction(NamedTuple):
@@ -69,12 +88,21 @@ class StoreInstruction(NamedTuple):
     """Whether the name is declared `global`."""
 
 
+def _store(code: CodeType, operation: str, argument: int) -> StoreInstruction:
+    return StoreInstruction(code.co_names[argument], is_global=operation == "STORE_GLOBAL")
+
+
 def store_after(code: CodeType, call: int) -> StoreInstruction | None:
-    """What takes the result of the call at offset `call`, if one plain store does, also in `a, b = Lock(), Lock()`."""
+    """The instruction that assigns the call's result to a variable of a module or class; None if none does.
+
+    It need not follow the call directly, as in `a, b = Lock(), Lock()`.
+    """
     if not 0 <= call < len(code.co_code) or not operation_at(code, call).startswith(("CALL", "PRECALL")):
-        return None  # no call made the object, but a `defaultdict` or an iterator
+        return None  # C code has called the constructor, as a `defaultdict` or an iterator does
     _, operation, argument = _consumer(code, call)
-    return StoreInstruction(code.co_names[argument], operation == "STORE_GLOBAL") if operation in _NAME_STORES else None
+    if operation not in _NAME_STORES:
+        return None
+    return _store(code, operation, argument)
 
 
 def is_collected(code: CodeType, call: int) -> bool:
@@ -83,14 +111,19 @@ def is_collected(code: CodeType, call: int) -> bool:
     is_in_display = operation in _DISPLAYS
     while operation in _DISPLAYS:
         offset, operation, _ = _consumer(code, offset)
-    return operation in _COMPREHENDING or (is_in_display and operation.startswith((*_NAME_STORES, "UNPACK_")))
+    if operation in _COMPREHENSION_ADDS:
+        return True
+    return is_in_display and operation.startswith((*_NAME_STORES, "UNPACK_"))
 
 
 def next_store(code: CodeType, start: int) -> StoreInstruction | None:
-    """The store that ends the statement at that offset, if it binds a name. A `for` statement's variable is none."""
-    for offset, operation, argument in _instructions(code, start):
+    """The assignment to a variable that ends the statement at offset `start`.
+
+    Returns None if the statement assigns to an attribute or item, is a `for` statement, or discards a call's result.
+    """
+    for offset, operation, argument in instructions(code, start):
         if operation in _NAME_STORES:
-            return StoreInstruction(code.co_names[argument], operation == "STORE_GLOBAL")
+            return _store(code, operation, argument)
         if operation in {"STORE_ATTR", "STORE_SUBSCR", "FOR_ITER"} and offset > start:
             break
         if operation.startswith("CALL") and operation_after(code, offset) == "POP_TOP":
@@ -99,55 +132,91 @@ def next_store(code: CodeType, start: int) -> StoreInstruction | None:
 
 
 def _consumer(code: CodeType, call: int) -> _Instruction:
-    """The instruction that takes the call's result from the stack, which is followed while other values lie on it.
-    Its operation is "" if that depends on a condition.
+    """The instruction that takes the call's result from the stack.
+
+    Steps through the instructions after the call, and tracks how deep in the stack the result lies. Branches are not
+    followed: if one comes while the result is below the top, the operation returned is `_NO_OPERATION`.
     """
-    above = 0
-    offset, operation, argument = _after(code, call)
-    while operation:
+    depth = 0  # how many values lie on the result
+    offset, operation, argument = _next_significant(code, call)
+    while operation != _NO_OPERATION:
         if operation == "JUMP_FORWARD":  # the first branch of `a if c else b`
-            offset += 2 * argument
-        elif operation in _JUMPS or operation.startswith(_TERMINATORS):
-            return offset, "" if above else operation, argument
+            offset += UNIT * argument
+        elif operation in JUMPS or operation.startswith(TERMINATORS):
+            if depth:
+                return offset, _NO_OPERATION, argument
+            break
         elif operation == "SWAP":
-            above = {0: argument - 1, argument - 1: 0}.get(above, above)
-        elif operation in _SEQUENCES and _after(code, offset)[1:] == ("UNPACK_SEQUENCE", argument):
-            offset, _, _ = _after(code, offset)
-            above = argument - 1 - above if above < argument else above  # together they reverse the values
+            depth = _depth_after_swap(depth, argument - 1)
+        elif operation in _SEQUENCES and _is_unpacked(code, offset, argument):
+            offset, _, _ = _next_significant(code, offset)
+            if depth < argument:  # packing and unpacking reverse the values
+                depth = argument - 1 - depth
         else:
-            number = opmap[operation]
-            effect = stack_effect(number, argument if number >= HAVE_ARGUMENT else None)
-            only_pushes = operation in _PUSHES or (operation.startswith("BUILD_") and effect > 0)
-            results = 0 if operation.startswith("STORE_") else 1
-            if not only_pushes and (above == 0 or above + effect < results):
+            effect = _stack_effect(operation, argument)
+            if _takes_value_at(depth, operation, effect):
                 break
-            above += effect
-        offset, operation, argument = _next(code, offset) if above else _after(code, offset)
+            depth += effect
+        if depth:  # a COPY of another value adds to the depth, and must not be skipped
+            offset, operation, argument = _next_instruction(code, offset)
+        else:
+            offset, operation, argument = _next_significant(code, offset)
     return offset, operation, argument
 
 
-def _next(code: CodeType, offset: int) -> _Instruction:
-    return next(_instructions(code, offset + 2), (len(code.co_code), "", 0))
+def _depth_after_swap(depth: int, swapped: int) -> int:
+    """Where the value at `depth` is once the top of the stack has changed places with the value at `swapped`."""
+    if depth == 0:
+        return swapped
+    if depth == swapped:
+        return 0
+    return depth
+
+
+def _is_unpacked(code: CodeType, offset: int, length: int) -> bool:
+    """Whether the sequence that is built at `offset` is unpacked at once."""
+    _, operation, argument = _next_significant(code, offset)
+    return operation == "UNPACK_SEQUENCE" and argument == length
+
+
+def _stack_effect(operation: str, argument: int) -> int:
+    number = opmap[operation]
+    if number < HAVE_ARGUMENT:
+        return stack_effect(number)
+    return stack_effect(number, argument)
+
+
+def _takes_value_at(depth: int, operation: str, effect: int) -> bool:
+    """Whether an instruction with that net effect on the stack pops the value at `depth`."""
+    if operation in _PUSHES or (operation.startswith("BUILD_") and effect > 0):
+        return False
+    results = 0 if operation.startswith("STORE_") else 1
+    operands = results - effect
+    return depth == 0 or depth < operands
+
+
+def _next_instruction(code: CodeType, offset: int) -> _Instruction:
+    return next(instructions(code, offset + UNIT), _end_of(code))
 
 
 def attribute_store_after(code: CodeType, call: int) -> str | None:
-    """The `lock` of `self.worker.lock = Lock()`: between the call and the store the attribute's owner is loaded."""
-    _, operation, argument = _after(code, call, skipping=("LOAD",))
-    return code.co_names[argument] if operation == "STORE_ATTR" else None
+    """The attribute to which the call's result is assigned, such as "lock" for `self.worker.lock = Lock()`."""
+    _, operation, argument = _next_significant(code, call, skipping=("LOAD",))
+    if operation != "STORE_ATTR":
+        return None
+    return code.co_names[argument]
 
 
 def is_stored_under_key(code: CodeType, call: int) -> bool:
     """Whether the result goes into a table: `locks[key] = Lock()`, or `lock = locks[key] = Lock()`."""
-    _, operation, _ = _after(code, call, skipping=("LOAD", "STORE_FAST"))
+    _, operation, _ = _next_significant(code, call, skipping=("LOAD", "STORE_FAST"))
     return operation == "STORE_SUBSCR"
 
 
 def instruction_at(code: CodeType, offset: int) -> int:
-    """The offset at which that instruction begins: a frame that has called a Python function may point into the call's
-    caches.
-    """
+    """The offset at which an instruction begins, given an `f_lasti`, which may point into the caches behind it."""
     while offset > 0 and operation_at(code, offset) == "CACHE":
-        offset -= 2
+        offset -= UNIT
     return offset
 
 
@@ -157,123 +226,57 @@ def operation_at(code: CodeType, offset: int) -> str:
 
 
 def operation_after(code: CodeType, call: int) -> str:
-    """The name of the instruction that takes the call's result."""
-    _, operation, _ = _after(code, call)
+    """The operation that follows the call, apart from those in `_SKIPPED`."""
+    _, operation, _ = _next_significant(code, call)
     return operation
 
 
-T = TypeVar("T")
-
-
-def _of_last_code(read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType], list[T]]:
+def cache_last_code(read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType], list[T]]:
     """Caches the result for the last code object. (`functools.cache` would hash the whole code at each call.)"""
-    last: list[tuple[Any, list[T]]] = [(None, [])]
+    last: tuple[CodeType | None, list[T]] = None, []  # one tuple, so that threads replace both at once
 
-    def remembered(code: CodeType) -> list[T]:
-        last_code, result = last[0]
+    def cached(code: CodeType) -> list[T]:
+        nonlocal last
+        last_code, result = last
         if last_code is not code:
-            _, result = last[0] = code, list(read(code))
+            result = list(read(code))
+            last = code, result
         return result
 
-    return remembered
+    return cached
 
 
-_starts: Final = _of_last_code(lambda code: ((line, column) for line, _, column, _ in code.co_positions()))
+@cache_last_code
+def _starts(code: CodeType) -> Iterator[tuple[int | None, int | None]]:
+    """For each unit, the line and column at which its source text begins."""
+    for line, _, column, _ in code.co_positions():
+        yield line, column
 
 
 def called_name(code: CodeType, call: int) -> str | None:
     """The name under which the callable of the call at offset `call` was looked up, where it is a plain name."""
     starts = _starts(code)
-    unit = call // 2
-    line, column = starts[unit] if 0 <= unit < len(starts) else (None, None)
+    unit = call // UNIT
+    if not 0 <= unit < len(starts):
+        return None
+    line, column = starts[unit]
     if column is None:
         return None  # compiled without columns: -X no_debug_ranges
     # The callable is the last thing loaded at the line and column where the call's source text begins.
     for earlier in range(unit - 1, -1, -1):
-        operation = operation_at(code, 2 * earlier)
+        operation = operation_at(code, UNIT * earlier)
         if starts[earlier] == (line, column) and operation.startswith(("LOAD", "CALL")):
-            return _loaded_name(code, 2 * earlier) if operation in {"LOAD_NAME", "LOAD_GLOBAL"} else None
+            return _loaded_name(code, UNIT * earlier)
     return None
 
 
-def _loaded_name(code: CodeType, offset: int) -> str:
-    while offset > 0 and operation_at(code, offset - 2) == "EXTENDED_ARG":
-        offset -= 2
-    _, operation, argument = next(_instructions(code, offset))
-    # LOAD_GLOBAL's lowest bit says whether it pushes a null first; LOAD_NAME has no such bit.
-    return code.co_names[argument >> 1 if operation == "LOAD_GLOBAL" else argument]
-
-
-# --- loops ---------------------------------------------------------------------------------------------------------
-
-
-class _Jump(NamedTuple):
-    """An instruction after which control may not reach the next one: a jump, a return or a raise."""
-
-    position: int
-    target: int
-    """-1: none within this code."""
-    is_terminator: bool
-    """Whether it never falls through to the next instruction."""
-
-
-def inside_loop(code: CodeType, offset: int) -> bool:
-    """Whether some path leads from the instruction at `offset` back to it.
-
-    A backward jump over it does not prove that: from 3.12 on the compiler moves cold code, such as the clean-up of a
-    `with` and the handlers of a `try`, to the end, from where it jumps back.
-    """
-    jumps = _jumps(code)
-    if not any(jump.target <= offset < jump.position for jump in jumps if jump.target >= 0):
-        return False
-    handlers = _handlers(code)
-    positions = [jump.position for jump in jumps]
-    visited: set[int] = set()
-    waiting = [offset + 2]
-    while waiting:
-        begin = waiting.pop()
-        if begin in visited:
-            continue
-        visited.add(begin)
-        # From here control falls through up to the first terminator.
-        end = len(code.co_code)
-        for jump in jumps[bisect_left(positions, begin) :]:
-            if jump.target >= 0:
-                waiting.append(jump.target)
-            if jump.is_terminator:
-                end = jump.position + 2
-                break
-        if begin <= offset < end:
-            return True
-        waiting.extend(target for first, behind, target in handlers if first < end and begin < behind)
-    return False
-
-
-@_of_last_code
-def _jumps(code: CodeType) -> Iterator[_Jump]:
-    for offset, operation, argument in _instructions(code):
-        is_terminator = operation.startswith(_TERMINATORS)
-        if operation in _JUMPS:
-            following = offset + 2
-            while following < len(code.co_code) and operation_at(code, following) == "CACHE":
-                following += 2
-            target = following + (-2 if "JUMP_BACKWARD" in operation else 2) * argument
-            yield _Jump(offset, target, is_terminator)
-        elif is_terminator:
-            yield _Jump(offset, -1, is_terminator)
-
-
-@_of_last_code
-def _handlers(code: CodeType) -> Iterator[tuple[int, int, int]]:
-    """The exception table, as (start, end, handler). CPython stores four numbers an entry, each as a big-endian varint
-    of six bits a byte.
-    """
-    numbers: list[int] = []
-    number = 0
-    for byte in code.co_exceptiontable:
-        number = number << 6 | byte & 63
-        if not byte & 64:
-            numbers.append(number)
-            number = 0
-    for start, length, target in zip(numbers[::4], numbers[1::4], numbers[2::4], strict=True):
-        yield 2 * start, 2 * (start + length), 2 * target
+def _loaded_name(code: CodeType, offset: int) -> str | None:
+    """The variable that the instruction at `offset` loads; None unless it belongs to a module or class."""
+    while offset > 0 and operation_at(code, offset - UNIT) == "EXTENDED_ARG":
+        offset -= UNIT
+    _, operation, argument = next(instructions(code, offset))
+    if operation == "LOAD_NAME":
+        return code.co_names[argument]
+    if operation == "LOAD_GLOBAL":  # its lowest bit says whether it pushes a null first
+        return code.co_names[argument >> 1]
+    return None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group's answers to reads that have several fields."""
+"""Names the fields of the group's answers to reads. They arrive as plain sequences, so the order of fields is fixed."""
 
 from typing import NamedTuple
 
@@ -7,7 +7,7 @@ __all__ = ["BarrierState", "HolderAnswer", "QueueState"]
 
 
 class HolderAnswer(NamedTuple):
-    """The answer to `holder` of a lock that is held."""
+    """The answer to a lock's `holder` operation, if the lock is held."""
 
     session: int
     thread: int
@@ -16,7 +16,7 @@ class HolderAnswer(NamedTuple):
 
 
 class BarrierState(NamedTuple):
-    """The answer to `state` of a barrier."""
+    """The answer to a barrier's `state` operation."""
 
     parties: int
     waiting: int
@@ -24,7 +24,7 @@ class BarrierState(NamedTuple):
 
 
 class QueueState(NamedTuple):
-    """The answer to `state` of a queue."""
+    """The answer to a queue's `state` operation."""
 
     size: int
     maxsize: int

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Defaults that can be told from the same values given: a named object takes an argument that is left out as it is."""
+"""Default values of constructors, which can be distinguished from an equal argument.
+
+`Semaphore(name="s")` accepts whatever value the named object has already, while `Semaphore(1, name="s")` insists on 1.
+"""
 
 from typing import Any, Final
 
@@ -8,11 +11,15 @@ from dthreading.wire.handles import EDITS, left_out
 __all__ = ["NONE", "ONE", "ZERO", "flags_for", "plain"]
 
 
-class _Number(int):
+class _DefaultInt(int):
+    """An int whose type shows that the caller has left the argument out."""
+
     __slots__ = ()
 
 
-class _None:
+class _DefaultNone:
+    """The same for None, which cannot be subclassed. It looks like None in signatures."""
+
     def __repr__(self) -> str:
         return "None"
 
@@ -20,16 +27,28 @@ class _None:
         return False
 
 
-ZERO: Final[int] = _Number(0)
-ONE: Final[int] = _Number(1)
-NONE: Final[Any] = _None()
+ZERO: Final[int] = _DefaultInt(0)
+ONE: Final[int] = _DefaultInt(1)
+NONE: Final[Any] = _DefaultNone()
+"""Typed as Any, so that it can be the default of any optional parameter."""
 
 
 def flags_for(*arguments: object) -> int:
-    """The flags of a handle for an object with these arguments, in the order of its `Attach`."""
-    return EDITS + sum(left_out(at) for at, one in enumerate(arguments) if type(one) in {_Number, _None})
+    """Returns the flags of a handle (see `wire.handles`) that tell the group which arguments were left out.
+
+    The arguments must be in the order in which `Attach` sends them.
+    """
+    flags = EDITS
+    for position, argument in enumerate(arguments):
+        if type(argument) in {_DefaultInt, _DefaultNone}:
+            flags += left_out(position)
+    return flags
 
 
 def plain(argument: Any) -> Any:
-    """The argument, or the value that a default stands for."""
-    return int(argument) if type(argument) is _Number else None if type(argument) is _None else argument
+    """Replaces ZERO, ONE or NONE by the ordinary value, and returns any other argument unchanged."""
+    if type(argument) is _DefaultInt:
+        return int(argument)
+    if type(argument) is _DefaultNone:
+        return None
+    return argument

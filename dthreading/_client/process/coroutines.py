@@ -1,45 +1,69 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What our coroutines need to know about other libraries: trio, anyio, and those that inspect functions."""
+"""What our coroutines need to know about other libraries: asyncio, trio, anyio, and those that inspect functions."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import inspect
 import sys
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
-__all__ = ["coroutine_function", "is_from_anyio", "require_loop"]
+from dthreading._client.process.thread_ids import coroutines_of
 
-F = TypeVar("F", bound="Callable[..., Any]")
+__all__ = ["after_next_step", "coroutine_function", "is_from_anyio", "is_handling_cancellation", "require_loop"]
+
+F = TypeVar("F", bound="Callable[..., object]")
 
 _ANYIO_MESSAGES: Final = ("Cancelled via cancel scope ", "Cancelled by cancel scope ")
-"""anyio recognises its own cancellations by their message too. The second form is that of its earlier versions."""
+"""How the message of a cancellation by anyio begins, in its current and its earlier versions. The exception has no
+other mark, and anyio itself recognises it in this way.
+"""
 
 
 def require_loop() -> asyncio.AbstractEventLoop:
     """As `asyncio.get_running_loop`, but under trio the RuntimeError says what to do."""
     loop = asyncio._get_running_loop()  # noqa: SLF001 - exported, and returns None instead of raising
-    if loop is None and _is_in_trio():
+    if loop is not None:
+        return loop
+    if _is_in_trio():
         raise RuntimeError(
             "dthreading's coroutines need asyncio's event loop, and this task runs on trio. With anyio, choose"
             ' backend="asyncio". Otherwise use the classes for threads, such as dthreading.Lock, in a function that'
             " trio.to_thread.run_sync calls"
         )
-    return loop or asyncio.get_running_loop()
+    return asyncio.get_running_loop()  # raises asyncio's own error
 
 
 def _is_in_trio() -> bool:
     if (trio := sys.modules.get("trio")) is not None:
-        with contextlib.suppress(RuntimeError):
+        with contextlib.suppress(RuntimeError):  # raised outside a task of trio
             return trio.lowlevel.current_task() is not None
     return False
 
 
 def is_from_anyio(cancelled: asyncio.CancelledError) -> bool:
-    """Whether a cancel scope of anyio caused it. Such a scope cancels every further await that is not shielded."""
+    """Whether a cancel scope of anyio caused the cancellation. Such a scope cancels every further unshielded await."""
     return bool(cancelled.args) and str(cancelled.args[0]).startswith(_ANYIO_MESSAGES)
+
+
+def after_next_step(task: asyncio.Task[object], callback: Callable[[], None]) -> None:
+    """Calls `callback` when the suspended task has run on to its next await, or has ended."""
+    awaited = getattr(task, "_fut_waiter", None)  # asyncio has no public way to get the future that a task awaits
+    if awaited is None:  # its step is already scheduled
+        task.get_loop().call_soon(callback)
+    else:  # callbacks run in order, and the task's own was added first
+        awaited.add_done_callback(lambda _: callback())
+
+
+def is_handling_cancellation(task: asyncio.Task[object]) -> bool:
+    """Whether the task is suspended in a `finally`, an `except` or an `__aexit__` that a cancellation has led to."""
+    # Only the garbage collector shows the exception that a suspended coroutine is handling. It also shows the
+    # coroutine's variables, so a task that stores a CancelledError in one counts as handling it.
+    referents = gc.get_referents(*coroutines_of(task))
+    return any(issubclass(type(referent), asyncio.CancelledError) for referent in referents)
 
 
 def coroutine_function(function: F) -> F:

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the primitives rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
 
-Python runs a signal handler when a function begins, when a loop turns, and after a call; not inside C code that does
-not wait. So Ctrl-C cannot come before an `Exit` has released its lock, nor between the grant and the assignment in
-`for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`, nor between the steps of
-`run_uninterrupted` or `exhaust`.
+Python runs a signal handler when a function begins, at a loop's backward jump, and after a call, but never inside C
+code that does not wait. So an *interrupt*, an exception from a handler such as KeyboardInterrupt, cannot come:
 
-Also relied on, where they are used:
+- between the call of an `Exit` and the release of its lock;
+- between the grant and the assignment in `for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`;
+- between the steps of `run_uninterrupted` or `exhaust`.
+
+Other modules also rely on the following:
 
 - The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
-- The private attributes of the classes in `threading` and `asyncio`, from which a move reads their state.
+- The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
 - `dict.update` and `deque.extend` consume an iterator atomically, also without the GIL (`note_once`).
 - `os.environ._data`, which constructors read for speed (`config.is_naming_silent`).
 """
@@ -18,7 +20,7 @@ import operator
 import re
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, MutableSequence
 from typing import Any, Final, NamedTuple
 
 __all__ = [
@@ -38,35 +40,44 @@ CO_OPTIMIZED: Final = 0x1
 """The bit of `co_flags` that functions have, and module and class bodies do not. (`inspect` is slow to import.)"""
 
 
-def run_uninterrupted(steps: Iterable[Callable[[], Any]], results: Any) -> None:
-    """Calls these C functions and appends their results to `results`. No interrupt can come between the calls."""
+def run_uninterrupted(steps: Iterable[Callable[[], object]], results: MutableSequence[Any]) -> None:
+    """Calls these C functions and appends their results to `results`. No interrupt can come between the calls.
+
+    `results` must be a list or deque. The caller supplies it, since an interrupt could lose a returned value.
+    """
     results.extend(map(operator.call, steps))
 
 
-exhaust: Final = deque[Any](maxlen=0).extend
+exhaust: Final = deque[object](maxlen=0).extend
 """Runs an iterator to its end. If that calls only C functions, no interrupt can come between its steps."""
 
 
 class Decisions(dict[str, Any]):
-    """`decide(question, answer)` returns the answer of the thread that came first. Atomic, also without the GIL."""
+    """Lets racing threads agree without a mutex.
+
+    `decide(question, answer)` proposes an answer, and returns the first that any thread has proposed. It is
+    `dict.setdefault` itself, which is atomic also without the GIL.
+    """
 
     __slots__ = ()
     decide = dict[str, Any].setdefault
 
 
 class Forwarded(property):
-    """A method that forwards to the callable that `fget` returns, with no Python frame in between. Looked up on the
-    class it is callable too, as `ExitStack` requires.
+    """A property that acts as a method: `fget` returns the callable, so no Python frame precedes its call.
+
+    The property itself is callable too, since `ExitStack` calls `type(manager).__exit__(manager, ...)`.
     """
 
-    def __call__(self, owner: Any, *arguments: Any) -> Any:
+    def __call__(self, owner: object, *arguments: object) -> Any:
         assert self.fget is not None
         return self.fget(owner)(*arguments)
 
 
 class Exit:
-    """A callable whose target can be replaced. `with` looks up `__exit__` on entry, so this is how the exit of a
-    running `with` is redirected.
+    """A callable whose target is replaced by assigning to its `__call__` slot. A call adds no Python frame.
+
+    `with` looks up `__exit__` on entry, so only such an object can redirect the exit of a block that is running.
     """
 
     __slots__ = ("__call__",)
@@ -79,21 +90,24 @@ def wait_for_exits() -> None:
     The GIL guarantees that. Without it, `sys._current_frames` stops every thread, and none stops in the middle of C
     code.
     """
-    if not getattr(sys, "_is_gil_enabled", lambda: True)():
-        sys._current_frames()  # noqa: SLF001
+    is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # new in Python 3.13
+    if is_gil_enabled is not None and not is_gil_enabled():
+        sys._current_frames()  # noqa: SLF001 - called only to stop the other threads
 
 
 class LocalHolder(NamedTuple):
-    """Who has an RLock, and how many times."""
+    """The thread that holds a `_thread.RLock`, and its depth of recursion."""
 
     ident: int
     depth: int
 
 
-NOBODY: Final = LocalHolder(0, 0)
+NOBODY: Final = LocalHolder(ident=0, depth=0)
 
 
-def holder_of(lock: Any) -> LocalHolder:
+def holder_of(lock: object) -> LocalHolder:
     """The holder of a `_thread.RLock`, which other threads can read only from its repr."""
-    found = re.search(r"owner=([1-9]\d*) count=([1-9]\d*)", repr(lock))
-    return NOBODY if found is None else LocalHolder(int(found[1]), int(found[2]))
+    match = re.search(r"owner=(?P<ident>[1-9]\d*) count=(?P<depth>[1-9]\d*)", repr(lock))
+    if match is None:
+        return NOBODY
+    return LocalHolder(int(match["ident"]), int(match["depth"]))

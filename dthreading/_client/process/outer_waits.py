@@ -4,7 +4,8 @@
 The interrupted acquire cannot go on before the handler returns. If it kept its place in line, the handler would wait
 behind it for ever. So it gives way, as the interpreter's own acquire does: it is undone, and asks again afterwards.
 
-Whichever of the two pops the thread's entry decides, and popping is atomic.
+The outer wait may end just as the handler starts. Both sides therefore pop the thread's entry from `_waits`, which is
+atomic: if `leave` gets the entry, the acquire stands, and if the handler's `enter` gets it, the acquire is undone.
 """
 
 from collections.abc import Callable
@@ -27,6 +28,6 @@ def enter(give_way: Callable[[], object]) -> None:
 
 
 def leave(give_way: Callable[[], object]) -> bool:
-    """Called when the wait is over. False: it had to give way, so whatever it was granted is not its own."""
+    """Called when the wait is over. Returns False if the acquire was undone, so that its grant must not be used."""
     thread = thread_token()
     return _waits.get(thread) is give_way and _waits.pop(thread, None) is not None

@@ -4,8 +4,8 @@
 `to_thread(lock.acquire)` and a web framework's `with lock: yield` acquire in one job and release in another, in any
 thread. Meanwhile the thread runs other jobs, and whatever those wait for does not delay the release.
 
-So a pool's thread notes the frame that acquires. The hold is the running job's only if that frame is still on the stack
-and has moved on. Other threads note nothing.
+So a pool's thread notes the frame and the instruction at which it acquires. The hold belongs to the running job only if
+that frame is still on the stack, at another instruction. Threads outside pools note nothing.
 """
 
 # ruff: noqa: SLF001 - there is no other way to see who calls
@@ -33,7 +33,7 @@ _WRAPPERS: Final = frozenset({"__enter__", "enter_context"})
 class _Place(NamedTuple):
     """A frame and its instruction. It does not refer to the frame, which would keep the job's variables alive."""
 
-    frame: int
+    frame_id: int
     code: CodeType
     instruction: int
 
@@ -41,10 +41,11 @@ class _Place(NamedTuple):
 class _Own(threading.local):
     def __init__(self) -> None:
         self.places = _by_thread[thread_token()] = weakref.WeakKeyDictionary[Any, _Place]()
-        """Where this thread last acquired each lock or semaphore, by its record."""
+        """Where this thread last acquired each lock or semaphore, by its `process_records.Record`."""
 
 
 _by_thread: Final = weakref.WeakValueDictionary[int, weakref.WeakKeyDictionary[Any, _Place]]()
+"""The `places` of each live thread, by its token, for the thread that reports deadlocks."""
 _own: Final = _Own()
 
 
@@ -61,23 +62,33 @@ def is_pool_thread() -> bool:
 
 
 def note_grant(record: Any, skip: int = 0) -> bool:
-    """Notes where the calling thread, a pool's, has acquired that object. False: there is no need, since only this
-    thread can release it. `skip`: how many frames, from the caller's outwards, are known to be ours.
+    """Notes where the calling thread, which belongs to a pool, has acquired a lock or semaphore.
+
+    Args:
+        record: the object's `process_records.Record`, a class of a higher layer.
+        skip: how many frames, from the caller's outwards, are known to belong to this package.
+
+    Returns:
+        False if nothing was noted, because only the acquiring thread can release an object of this kind.
+
     """
-    if record.label.startswith(("RLock", "ReadWriteLock")):
+    if record.label.startswith(("RLock", "ReadWriteLock")):  # a label begins with the object's kind
         return False
     frame = sys._getframe(1 + skip)
-    while (caller := frame.f_back) is not None and _is_wrapper(frame, caller):
+    while (caller := frame.f_back) is not None:
+        if not _is_wrapper(frame, caller):
+            break
         frame = caller
     place = id(frame), frame.f_code, frame.f_lasti
-    _own.places[record] = tuple.__new__(_Place, place)  # for benchmarks/latency/kept_locks.py
+    _own.places[record] = tuple.__new__(_Place, place)  # faster than `_Place(...)`, for the sake of kept locks
     return True
 
 
 def _is_wrapper(frame: FrameType, caller: FrameType) -> bool:
     """Whether the frame acquires for its caller: it is ours, enters a context manager, or is the generator of one."""
     if is_ours(frame):
-        return frame.f_code.co_name != "locked"  # a decorated function holds for as long as it runs
+        # `locked` wraps a function that is decorated with a lock, and is itself the holder while that runs.
+        return frame.f_code.co_name != "locked"
     return frame.f_code.co_name in _WRAPPERS or caller.f_code.co_name == "__enter__"
 
 
@@ -87,10 +98,16 @@ def left_behind(thread: int, frames: Iterable[FrameType]) -> Iterator[Any]:
         return
     running = {(id(frame), frame.f_code): frame.f_lasti for frame in frames}
     for reference in places.keyrefs():
-        if (record := reference()) is None or (place := places.get(record)) is None:
+        record = reference()
+        if record is None:
             continue
-        # At the same instruction, it is the pool's own frame, or another call of the function at the same address.
-        if running.get((place.frame, place.code), place.instruction) == place.instruction:
+        place = places.get(record)
+        if place is None:
+            continue
+        instruction = running.get((place.frame_id, place.code))
+        # A frame that is still at the acquiring instruction is not the holder. It is either the pool's loop, which now
+        # calls another job, or a new frame of the same function that has reused the id.
+        if instruction is None or instruction == place.instruction:
             yield record
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds the calls that a suspended asyncio task is blocked on, from another thread, for deadlock detection.
 
-An `await` records nothing, so this inspects the task's coroutines and asyncio's links between futures. Whatever it does
-not recognise is not counted as a wait.
+An `await` records nothing, so this module inspects the task's coroutines and the links between futures. Those links are
+private attributes of asyncio and anyio, and are read with defaults: a wait that is not recognised is not reported.
 """
 
 from __future__ import annotations
@@ -16,63 +16,77 @@ from collections.abc import Callable, Iterator
 from contextvars import Context
 from itertools import islice
 from types import FrameType, FunctionType, MethodType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from dthreading._client.process.thread_ids import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
 
 __all__ = ["endless_calls"]
 
+T = TypeVar("T")
+
 FOLLOWED_MAX: Final = 100
-"""The most tasks that are followed from one, which may gather a million."""
+"""The most futures or references that are followed from one object. A single task may gather a million others."""
 
 TIMER_DEPTH: Final = 4
 """How many references lead from a timer to its task at most: a partial, its arguments, a timeout object, the task."""
 
 
-def endless_calls(task: asyncio.Task[Any], timed: dict[Any, set[int]]) -> Iterator[tuple[PendingCall, list[FrameType]]]:
+def endless_calls(
+    task: asyncio.Task[object], timed: dict[object, set[int]]
+) -> Iterator[tuple[PendingCall, list[FrameType]]]:
     """The calls without a timeout that `task` awaits, directly or through other tasks, each with its frames.
 
     `timed` caches, by loop, the ids of the futures that timers may cancel: a loop may have very many timers.
     """
     loop = task.get_loop()
-    for one in _reached(task, _awaited):
-        for call in _in_use(one, PendingCall):
+    for future in _reachable(task, _awaited):
+        for call in _locals_of_type(future, PendingCall):
             if loop not in timed:
-                timed[loop] = set(map(id, _to_be_cancelled(loop)))
+                timed[loop] = set(map(id, _futures_with_timers(loop)))
             # No timeout ends the wait of a Condition before it has its lock back.
-            above = [] if call.policy.interrupt_keeps else _reached(one, _awaiting)
-            if not any(_has_timeout(future, timed[loop]) for future in above):
-                yield call, frames_in(one)
+            if call.policy.interrupt_keeps or not _may_time_out(future, timed[loop]):
+                yield call, frames_in(future)
 
 
-def _reached(first: Any, following: Callable[[Any], Iterator[Any]]) -> list[Any]:
+def _may_time_out(future: object, timed: set[int]) -> bool:
+    """Whether a timeout applies to the future itself, or to an outer future whose cancellation would reach it."""
+    return any(_has_timeout(outer, timed) for outer in _reachable(future, _awaiters))
+
+
+def _reachable(first: object, neighbours: Callable[[object], Iterator[object]]) -> list[Any]:
+    """The futures that a breadth-first search from `first` finds, `FOLLOWED_MAX` at most."""
     futures = [first]
-    for future in futures:
-        for one in islice(following(future), FOLLOWED_MAX - len(futures)):
-            if one not in futures:
-                futures.append(one)
+    for future in futures:  # also visits the futures that are appended below
+        for neighbour in islice(neighbours(future), FOLLOWED_MAX - len(futures)):
+            if neighbour not in futures:
+                futures.append(neighbour)
     return futures
 
 
-def _in_use(future: Any, kind: type) -> list[Any]:
+def _locals_of_type(future: Any, kind: type[T]) -> Iterator[T]:
     """The objects of that type in a task's local variables or `with` statements."""
-    held = gc.get_referents(*coroutines_of(future)) if hasattr(future, "get_coro") else ()
-    return [one for each in held if type(one := each.__self__ if type(each) is MethodType else each) is kind]
+    if not hasattr(future, "get_coro"):
+        return
+    for referent in gc.get_referents(*coroutines_of(future)):
+        # A `with` statement holds the bound exit method of its context manager.
+        value = referent.__self__ if type(referent) is MethodType else referent
+        if type(value) is kind:
+            yield value
 
 
-def _awaited(future: Any) -> Iterator[Any]:
-    """The futures that it waits for: by `await`, by `gather`, or at the end of a TaskGroup."""
+def _awaited(future: object) -> Iterator[object]:
+    """The futures that `future` waits for: by `await`, by `gather`, or at the end of a TaskGroup."""
     yield from getattr(future, "_children", ())
     if (awaited := getattr(future, "_fut_waiter", None)) is not None:
         yield awaited
-        for group in _in_use(future, asyncio.TaskGroup):
+        for group in _locals_of_type(future, asyncio.TaskGroup):
             if getattr(group, "_on_completed_fut", None) is awaited:
                 yield from list(getattr(group, "_tasks", ()))
 
 
-def _awaiting(future: Any) -> Iterator[Any]:
-    """The reverse: the futures that would pass a cancellation down to it."""
+def _awaiters(future: object) -> Iterator[object]:
+    """The futures that wait for `future`, and so pass a cancellation down to it. Each has added a callback to it."""
     for callback in _callbacks(future):
         owner = getattr(callback, "__self__", None)
         if getattr(owner, "_fut_waiter", None) is future:
@@ -80,65 +94,99 @@ def _awaiting(future: Any) -> Iterator[Any]:
         elif type(owner) is asyncio.TaskGroup:
             yield getattr(owner, "_parent_task", None)
         else:
-            yield from (one for one in _closure(callback, "gather.") if hasattr(one, "_children"))
+            variables = _closure_of(callback, qualname_prefix="gather.")
+            yield from (value for value in variables if hasattr(value, "_children"))  # the future of `gather`
 
 
-def _to_be_cancelled(loop: Any) -> Iterator[Any]:
+def _futures_with_timers(loop: object) -> Iterator[object]:
     """The futures that a timer may cancel: those that its callback has as arguments, variables or attributes."""
     for timer in _timers(loop):
-        reached = [one for one in gc.get_referents(timer) if one is not loop]
-        for _ in range(TIMER_DEPTH):
-            yield from (one for one in reached if _is_future(one))
-            reached = [part for one in reached if not _is_future(one) and one is not loop for part in _parts(one)]
+        yield from _futures_of_timer(timer, loop)
 
 
-def _timers(loop: Any) -> list[Any]:
+def _futures_of_timer(timer: object, loop: object) -> Iterator[object]:
+    """The futures that are at most `TIMER_DEPTH` references away from the timer, other than through its loop."""
+    level = gc.get_referents(timer)
+    for _ in range(TIMER_DEPTH):
+        next_level = []
+        for value in level:
+            if _is_future(value):
+                yield value
+            elif value is not loop:
+                next_level += _referents(value)
+        level = next_level
+
+
+def _timers(loop: object) -> list[object]:
+    """The handles of the loop's pending timers."""
     if hasattr(loop, "_scheduled"):
         return list(loop._scheduled)  # noqa: SLF001 - asyncio has no public API for this
-    sets = [list(one) for one in gc.get_referents(loop) if type(one) is set]  # uvloop's
-    return [one for members in sets for one in members if type(one).__name__ == "TimerHandle"]
+    timers = []
+    for referent in gc.get_referents(loop):
+        if type(referent) is set:  # uvloop keeps its timers in a set that it does not expose
+            timers += [member for member in list(referent) if type(member).__name__ == "TimerHandle"]
+    return timers
 
 
 def _is_future(value: object) -> bool:
-    return issubclass(type(value), asyncio.Future)
+    return issubclass(type(value), asyncio.Future)  # `isinstance` could run a `__class__` property of the program
 
 
-def _parts(value: Any) -> list[Any]:
+def _referents(value: object) -> list[object]:
     """What a callback can reach through `value`, other than through global names or a collection."""
-    kind = type(value)
-    if kind is FunctionType:
-        return [*gc.get_referents(*value.__closure__ or ()), *(value.__defaults__ or ())]
-    if issubclass(kind, (type, ModuleType, Context, list, set, dict, deque)):
+    if type(value) is FunctionType:
+        defaults = value.__defaults__ or ()
+        return [*_cell_contents(value), *defaults]
+    if issubclass(type(value), (type, ModuleType, Context, list, set, dict, deque)):
         return []
     parts = gc.get_referents(value)[:FOLLOWED_MAX]
-    return parts + [one for part in parts if type(part) is dict for one in gc.get_referents(part)[:FOLLOWED_MAX]]
+    attributes = []
+    for part in parts:
+        if type(part) is dict:  # its `__dict__`, or a partial's keywords
+            attributes += gc.get_referents(part)[:FOLLOWED_MAX]
+    return parts + attributes
 
 
-def _has_anyio_deadline(task: Any) -> bool:
+def _has_anyio_deadline(task: object) -> bool:
     """Whether a cancel scope around the task has a deadline. Such scopes extend to the tasks of anyio's task groups."""
     states = getattr(sys.modules.get("anyio._backends._asyncio"), "_task_states", {})
     scope: Any = getattr(states.get(task), "cancel_scope", None)
-    while scope is not None and scope.deadline == math.inf and not scope.shield:
+    while scope is not None:
+        if scope.deadline < math.inf:
+            return True
+        if scope.shield:  # outer scopes cannot cancel it
+            return False
         scope = getattr(scope, "_parent_scope", None)
-    return scope is not None and bool(scope.deadline < math.inf)
+    return False
 
 
-def _has_timeout(future: Any, timed: set[int]) -> bool:
-    """Whether a timer or a cancel scope may end it, or `asyncio.wait`, or `wait_for`, a callback up to Python 3.11."""
+def _has_timeout(future: object, timed: set[int]) -> bool:
+    """Whether a timer, a cancel scope, `asyncio.wait` or `asyncio.wait_for` may end the future."""
     if id(future) in timed or _has_anyio_deadline(future):
         return True
-    return any(
-        getattr(getattr(callback, "func", None), "__name__", "") == "_release_waiter"
-        or any(hasattr(one, "when") for one in _closure(callback, "_wait."))
-        for callback in _callbacks(future)
-    )
+    return any(map(_is_of_timed_wait, _callbacks(future)))
 
 
-def _closure(callback: Any, within: str) -> list[Any]:
-    """The variables that `callback` closes over, if it was defined inside that asyncio function."""
-    is_that = type(callback) is FunctionType and callback.__qualname__.startswith(within)
-    return gc.get_referents(*callback.__closure__ or ()) if is_that else []
+def _is_of_timed_wait(callback: object) -> bool:
+    """Whether the callback was added by `asyncio.wait_for` (up to Python 3.11), or by `asyncio.wait` with a timeout."""
+    function = getattr(callback, "func", None)
+    if getattr(function, "__name__", "") == "_release_waiter":
+        return True
+    variables = _closure_of(callback, qualname_prefix="_wait.")
+    return any(hasattr(value, "when") for value in variables)  # a timer's handle has `when`
 
 
-def _callbacks(future: Any) -> list[Any]:
+def _closure_of(callback: object, *, qualname_prefix: str) -> list[object]:
+    """The values that `callback` closes over, if its qualified name has that prefix."""
+    if type(callback) is FunctionType and callback.__qualname__.startswith(qualname_prefix):
+        return _cell_contents(callback)
+    return []
+
+
+def _cell_contents(function: FunctionType) -> list[object]:
+    cells = function.__closure__ or ()
+    return gc.get_referents(*cells)  # unlike `cell_contents`, it does not raise for an empty cell
+
+
+def _callbacks(future: object) -> list[object]:
     return [callback for callback, _ in getattr(future, "_callbacks", None) or ()]

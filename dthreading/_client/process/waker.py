@@ -4,19 +4,24 @@
 from __future__ import annotations
 
 import contextlib
-import select
 import socket
 import weakref
+from typing import Final
 
-from dthreading._system.os_calls import Pipe
+from dthreading._system.os_calls import Pipe, Poller
 from dthreading._system.platforms import IS_POSIX, POLLIN
 from dthreading.errors import GroupUnreachable
 
 __all__ = ["Waker"]
 
+_DRAIN_BYTES: Final = 4096
+
 
 class SocketPair:
-    """Replaces `Pipe` on Windows, where only sockets can be polled."""
+    """Replaces `Pipe` on Windows, where only sockets can be polled.
+
+    As there, `write` and `drain` return False if the program has closed the descriptors.
+    """
 
     def __init__(self) -> None:
         self._reading, self._writing = socket.socketpair()
@@ -32,12 +37,12 @@ class SocketPair:
         try:
             self._writing.send(b"!")
         except OSError as error:
-            return isinstance(error, BlockingIOError)
+            return isinstance(error, BlockingIOError)  # a full buffer wakes the reader anyway
         return True
 
     def drain(self) -> bool:
         try:
-            return bool(self._reading.recv(4096))
+            return bool(self._reading.recv(_DRAIN_BYTES))
         except OSError as error:
             return isinstance(error, BlockingIOError)
 
@@ -47,14 +52,19 @@ class SocketPair:
 
 
 class Waker:
-    """Any thread may call `wake`. The rest is for the thread that sleeps."""
+    """Interrupts the service thread's poll. Any thread may call `wake`; only the service thread calls the rest.
+
+    The program may close the pipe's descriptors, for example when it becomes a daemon. `begin` then makes a new pipe.
+    """
 
     def __init__(self) -> None:
         self._woken = False
+        """Whether a wake-up was written in this iteration of the service thread's loop."""
         self._pipe: Pipe | SocketPair | None = None
         """None: not created yet, or closed by the program."""
 
     def wake(self) -> None:
+        """Ends the thread's poll, or its next one. Only the first call in an iteration writes to the pipe."""
         pipe = self._pipe
         if self._woken or pipe is None:
             return
@@ -65,9 +75,10 @@ class Waker:
         except BaseException:
             self._woken = False  # or all later wake-ups would be skipped
             raise
-        # The thread notices when it next wakes: at once if poll reports the closed pipe, else for a keepalive.
+        # The pipe is closed. The service thread still wakes: at once if its poll reports that, or else for its next
+        # keepalive.
         self._woken = False
-        self._lose(pipe)
+        self._forget_closed(pipe)
 
     def begin(self) -> None:
         """Starts an iteration: any `wake` from here on causes another one.
@@ -86,20 +97,21 @@ class Waker:
             weakref.finalize(self, pipe.close).atexit = False
             self._pipe = pipe
 
-    def listen(self, poll: select.poll) -> None:
+    def listen(self, poll: Poller) -> None:
         """Registers the pipe with `poll`."""
         if self._pipe is not None:
             poll.register(self._pipe.fileno(), POLLIN)
 
-    def woke(self, descriptor: int) -> bool:
-        """Whether `descriptor` is the pipe, which is then drained."""
+    def drain_if_own(self, descriptor: int) -> bool:
+        """Handles a descriptor that the poll has reported: drains it and returns True if it is the pipe."""
         pipe = self._pipe
         if pipe is None or descriptor != pipe.fileno():
             return False
         if not pipe.drain():
-            self._lose(pipe)
+            self._forget_closed(pipe)
         return True
 
-    def _lose(self, pipe: Pipe | SocketPair) -> None:
+    def _forget_closed(self, pipe: Pipe | SocketPair) -> None:
+        """Forgets a pipe that was found closed, unless `begin` has replaced it already."""
         if self._pipe is pipe:
             self._pipe = None

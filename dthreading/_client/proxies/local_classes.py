@@ -1,51 +1,59 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes the classes of local objects pass for the public classes that they stand in for.
 
-`type(lock)()` makes another lock, `isinstance(lock, type(other))` holds whichever of the two has been shared, and a
-table by class has one entry for both.
+A private object has a *local class* until it is shared (see `local`), and programs must not notice. So `type(lock)()`
+makes another lock, `isinstance(lock, type(other))` holds whichever of the two has been shared, and a dict that is keyed
+by class has one entry for both classes.
 """
 
 from __future__ import annotations
 
 import copyreg
 import operator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 __all__ = ["LocalClass"]
+
+T = TypeVar("T")
 
 
 class LocalClass(type):
     """The metaclass of local classes. Their `shared=` names the public class."""
 
-    def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, Any], **words: Any) -> Any:
-        if not words and any(known(base) is not base for base in bases):  # somebody derives from `type(queue)`
-            return type(name, tuple(map(known, bases)), body)
-        return super().__new__(cls, name, bases, body, **words)
+    def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, object], **keywords: object) -> Any:
+        # A user's class that derives from `type(queue)` gets the public class as its base.
+        if not keywords and any(_public_class(base) is not base for base in bases):
+            return type(name, tuple(map(_public_class, bases)), body)
+        return super().__new__(cls, name, bases, body, **keywords)
 
     if not TYPE_CHECKING:
-        # No frame of ours may stand between a constructor and its caller, whose frame names the object.
+        # Calling a local class calls its public class. A method would add a stack frame, and an object is named after
+        # the frame that calls its constructor. This property returns the public class without adding one.
         __call__ = property(operator.attrgetter("_local_shared"))
 
-    def __instancecheck__(cls, instance: Any) -> bool:
-        return type.__instancecheck__(known(cls), instance)
+    def __instancecheck__(cls, instance: object) -> bool:
+        return type.__instancecheck__(_public_class(cls), instance)
 
     def __subclasscheck__(cls, other: type) -> bool:
-        return type.__subclasscheck__(known(cls), other)
+        return type.__subclasscheck__(_public_class(cls), other)
 
     def __eq__(cls, other: object) -> bool:
-        return known(cls) is known(other)
+        return _public_class(cls) is _public_class(other)
 
     def __hash__(cls) -> int:
-        return type.__hash__(known(cls))
+        return type.__hash__(_public_class(cls))
 
 
-def known(cls: Any) -> Any:
+def _public_class(cls: T) -> T:
     """The public class for a local class; any other class unchanged."""
-    return getattr(cls, "_local_shared", cls) if isinstance(cls, LocalClass) else cls
+    if isinstance(cls, LocalClass):
+        return getattr(cls, "_local_shared", cls)
+    return cls
 
 
 def _reduce(cls: LocalClass) -> tuple[Any, ...]:
-    return operator.itemgetter(0), ((known(cls),),)
+    """Pickles a local class as its public class. A reduction must be a call, so it takes the class out of a tuple."""
+    return operator.itemgetter(0), ((_public_class(cls),),)
 
 
 copyreg.pickle(LocalClass, _reduce)

@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of what each kind of operation returns or raises when its session ends. Each `CallPolicy` names its row.
 
-`before`: the session ended before the call left this process, or the call depends on a grant of a session that has
-ended (the outer hold of an RLock, the turn to run a barrier's action). `during`: the call may have been in flight. A
-session that ends after the answer is the `before` case of the next call that uses the answer.
+A session that ends after the answer has arrived does not affect that call, only later calls that depend on its grant.
 """
 
 from enum import Enum
@@ -15,35 +13,44 @@ __all__ = ["ACTS", "CHANGES", "GATHERS", "TAKES", "USES", "Ending", "OnLost", "l
 
 
 class OnLost(Enum):
-    """What the caller gets."""
+    """What a caller does when the session of its call has ended. The values only serve as descriptions."""
 
-    RETRY = "asked again in a new session: nothing that it took has survived the old one"
+    RETRY = "retries in a new session: the call has left no effect in the old one"
     LOCK_LOST = "raises LockLost: what was held is gone"
     UNKNOWN = "raises OutcomeUnknown: it happened once or not at all"
-    BROKEN = "raises BrokenBarrierError: the end of a session breaks the barriers that it has to do with"
+    BROKEN = "raises BrokenBarrierError: the end of a session breaks the barriers that it takes part in"
 
 
 class Ending(NamedTuple):
-    """One row of the table."""
+    """One row of the table: the outcome of a call, by the moment at which its session ends."""
 
     before: OnLost
+    """The call had not left this process, or depends on a grant of an ended session, such as an RLock's outer hold."""
     during: OnLost
+    """The call may have reached the group."""
 
     def without_retry(self) -> "Ending":
         """The row for a call that depends on a hold, and so cannot be made in another session."""
-        return Ending(*(OnLost.LOCK_LOST if how is OnLost.RETRY else how for how in self))
+        before, during = self
+        if before is OnLost.RETRY:
+            before = OnLost.LOCK_LOST
+        if during is OnLost.RETRY:
+            during = OnLost.LOCK_LOST
+        return Ending(before, during)
 
 
 TAKES: Final = Ending(before=OnLost.RETRY, during=OnLost.RETRY)
-"""acquire, get, Event.wait, join, and whatever only reads."""
+"""Calls that take or read something: acquire, get, Event.wait, join, and all reads."""
 USES: Final = Ending(before=OnLost.LOCK_LOST, during=OnLost.LOCK_LOST)
-"""release of a lock, notify, Condition.wait, and acquire of an RLock by the thread that holds it."""
+"""Calls that use a held lock: release, notify, Condition.wait, and acquire of an RLock by its holder."""
 CHANGES: Final = Ending(before=OnLost.RETRY, during=OnLost.UNKNOWN)
-"""put, Semaphore.release, Event.set and clear, task_done, Barrier.reset and abort, methods of a user's own class."""
+"""Calls whose effect outlasts their session: put, Semaphore.release, Event.set and clear, task_done, Barrier.reset
+and abort, and the methods of users' classes.
+"""
 GATHERS: Final = Ending(before=OnLost.RETRY, during=OnLost.BROKEN)
-"""Barrier.wait."""
+"""Barrier.wait, while the parties gather."""
 ACTS: Final = Ending(before=OnLost.BROKEN, during=OnLost.BROKEN)
-"""The end of a barrier's action, which Barrier.wait reports."""
+"""The call by which Barrier.wait reports the end of the barrier's action."""
 
 
 def loss(how: OnLost, what: str, why: str) -> Exception:
@@ -53,5 +60,5 @@ def loss(how: OnLost, what: str, why: str) -> Exception:
         case OnLost.LOCK_LOST:
             return LockLost(f"{what}: the session is lost: {why}")
         case OnLost.BROKEN:
-            return from_wire("broken", "")
+            return from_wire("broken", "")  # a BrokenBarrierError
     return OutcomeUnknown(f"{what} may have happened, once, or not at all: session lost: {why}")

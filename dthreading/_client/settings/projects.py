@@ -1,30 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
 """The default namespaces: which programs share an object when nothing is configured.
 
-**An unnamed object belongs to the file that makes it, a named one to that file's project.** The processes that import
-the file share the first, the programs of the project the second.
+**An unnamed object belongs to the file that makes it, a named one to that file's project.** So an unnamed object is
+shared by the processes that import the file, and a named one by all programs of the project.
 
 - A file's *project* is the nearest folder above it with a `pyproject.toml`, a `setup.py` or a repository; where there
   is none, the nearest with a `manage.py` or `requirements.txt`; else the folder above its packages.
-- What installed code makes belongs to the project that uses it.
+- Objects of installed code belong to the project that uses it: that of the main script, or of the module that an
+  installed launcher runs.
 - A worker of Dask, Ray, Spark or joblib belongs to its driver's project, and so do the modules copied for it.
-- What was typed in has no file. Unnamed, it is that interpreter's own; named, it belongs to the project of the folder
-  that the interpreter was started in.
+- Interactive code has no file. Its unnamed objects belong to that one interpreter, and its named objects to the project
+  of the folder in which the interpreter was started.
 - A test run is a project of its own.
 
-So a namespace is a project's folder, or a file; or `PROJECT: FILE`, where the file alone does not say whose it is.
-Neither the working folder nor the way in which a file was started or imported changes anything.
+So a namespace is a project's folder, or a file; or `PROJECT: FILE`, if the file does not determine the project.
+Neither the working folder nor the way in which a file was started or imported changes that file's project.
 """
-
-from __future__ import annotations
 
 import os
 import sys
 from collections.abc import Iterator
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dthreading._client.settings import runner_process, workers
+from dthreading._system.modules.dotted_names import attributes
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.module_names import file_of, of_run, readable
 from dthreading._system.modules.project_root import (
@@ -34,90 +34,120 @@ from dthreading._system.modules.project_root import (
     project_of,
     project_of_folder,
 )
+from dthreading._system.real_paths import real_path
 from dthreading._system.start_directory import SCRIPT, STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
 
 __all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
 
-TYPED: Final = ("<stdin>", "<python-input-")
+TYPED_CODE_FILES: Final = ("<stdin>", "<python-input-")
 """The file names of code that is typed after `python -i program.py`, which runs in that program's globals."""
 
-_OURS: Final = PACKAGE_FOLDER + os.sep
+_PACKAGE_PREFIX: Final = PACKAGE_FOLDER + os.sep
+
+
+class _Origin(NamedTuple):
+    """Where a module comes from."""
+
+    file: str
+    """Its real path, or another text that identifies it."""
+    module: str
+    """Its import name, however it was started; "" for interactive code."""
+    is_own: bool
+    """Whether the file is the user's own, so that its path determines the project."""
 
 
 class Place:
-    """Where a module's source is. Looked up when it makes its first object, since its folder may be moved later."""
+    """The file and project of a module.
+
+    A place is determined when the module makes its first object, since its folder may be moved later.
+
+    Args:
+        file: the module's `__file__`; None for interactive code.
+
+    """
 
     __slots__ = ("_is_own", "_project", "file", "module")
 
     def __init__(self, file: str | None) -> None:
-        runner_process.notice()
-        self._is_own = False
-        """Whether the file is the user's own, so that its path determines the project."""
-        self._project = ""
+        runner_process.detect_unittest()
         if file is None:
-            self.file = f"typed in {os.urandom(8).hex()}"
-            self.module = ""
-            return
-        file = os.path.join(STARTED_IN, file)
-        self.file = os.path.realpath(file)
-        """Its real path; for a worker's copy that of the original, or else its path among the copies."""
-        path = self.file
-        if (relative := workers.copied_as(path)) is not None:
-            original = workers.original_of(relative, program())
-            self.file, path = original or relative, original or path
-            if original is not None:
-                self._is_own = True
-                self._project = project_of(original)
-        elif _is_users(file) and _is_users(self.file):
-            self._is_own = True
-            self._project = project_of(self.file)
-        folder, name = os.path.split(os.path.splitext(path)[0])
-        below = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
-        self.module = readable(".".join(filter(None, (below, "" if name == "__init__" else name))))
-        """The module's import name, however it was started; "" for what was typed in."""
+            origin = _Origin(f"typed in {os.urandom(8).hex()}", module="", is_own=False)
+        else:
+            origin = _origin_of(os.path.join(STARTED_IN, file))
+        self.file = origin.file
+        self.module = origin.module
+        self._is_own = origin.is_own
+        self._project = project_of(origin.file) if origin.is_own else None
 
     def namespace(self, *, named: bool) -> str:
         """The namespace of the named, or the unnamed, objects that this module makes."""
-        if not self._project:
+        if self._project is None:
             self._project = program()  # at first use, when it is known which program runs
         run = runner_process.current()
         project = of_run(self._project, run) if run else self._project
         if named:
             return _within_limit(project)
-        return _within_limit(self.file if self._is_own and not run else f"{project}: {self.file}")
+        if self._is_own and not run:
+            return _within_limit(self.file)
+        return _within_limit(f"{project}: {self.file}")
 
 
-def _is_users(file: str) -> bool:
-    """Whether the file is neither installed nor ours, which may run from a clone."""
-    return not is_installed(file) and not file.startswith(_OURS)
+def _origin_of(file: str) -> _Origin:
+    """The origin of a module that has a file. A copy that was made for a worker stands for its original."""
+    path = real_path(file)
+    relative = workers.copied_as(path)
+    if relative is None:
+        return _Origin(path, _import_name(path), is_own=_is_users_file(file) and _is_users_file(path))
+    original = workers.original_of(relative, program())
+    if original is None:  # it is not on this machine, but the relative path is the same in all workers
+        return _Origin(relative, _import_name(path), is_own=False)
+    return _Origin(original, _import_name(original), is_own=True)
 
 
-_places: Final[dict[tuple[str | None, Any], Place]] = {}
+def _import_name(path: str) -> str:
+    stem, _ = os.path.splitext(path)
+    folder, name = os.path.split(stem)
+    package = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
+    if name == "__init__":
+        return readable(package)
+    return readable(".".join(part for part in (package, name) if part))
 
 
-def place_of(module: dict[str, Any], text: str) -> Place:
-    """The place of the module with these globals. `text` is the `co_filename` of the calling code."""
-    if text[:1] != "<":
+def _is_users_file(file: str) -> bool:
+    """Whether the file is neither installed nor part of dthreading, which may run from a clone."""
+    return not is_installed(file) and not file.startswith(_PACKAGE_PREFIX)
+
+
+_places: Final[dict[tuple[str | None, object], Place]] = {}
+"""The cache of `place_of`, by the file and the name of the module."""
+
+
+def place_of(module: dict[str, Any], code_file: str) -> Place:
+    """The place of the module with these globals. `code_file` is the `co_filename` of the calling code."""
+    if code_file[:1] != "<":  # a fast path for code in real files, since constructors call this function
         try:
             return _places[module["__file__"], module["__name__"]]
         except (KeyError, TypeError):  # not cached yet, or `__file__` is missing or unhashable
             pass
-    file = None if text.startswith(TYPED) else file_of(module)
+    file = None if code_file.startswith(TYPED_CODE_FILES) else file_of(module)
     key = file, module.get("__name__")
     place = _places.get(key)
-    return place if place is not None else _places.setdefault(key, Place(file))
+    if place is None:
+        place = _places.setdefault(key, Place(file))
+    return place
 
 
 def _within_limit(namespace: str) -> str:
-    """`namespace` in a form that can be sent: paths may be longer than the limit on names."""
+    """Returns `namespace` in a form that can be sent. One that is too long is shortened to its digest and its end."""
     encoded = readable(namespace).encode()
     if len(encoded) <= NAME_BYTES_MAX:
         return encoded.decode()
     with loading():
-        import hashlib  # noqa: PLC0415 - brings OpenSSL, which takes milliseconds, for the longest paths alone
-    digest = hashlib.sha256(encoded).hexdigest()[:32]
-    return f"{digest}...{encoded[len(digest) + 3 - NAME_BYTES_MAX :].decode(errors='ignore')}"
+        import hashlib  # noqa: PLC0415 - rarely needed, and loading OpenSSL takes milliseconds
+    prefix = hashlib.sha256(encoded).hexdigest()[:32] + "..."
+    room = NAME_BYTES_MAX - len(prefix)
+    return prefix + encoded[-room:].decode(errors="ignore")
 
 
 def shown(namespace: str) -> str:
@@ -128,62 +158,111 @@ def shown(namespace: str) -> str:
     return f"{project}: {os.path.relpath(namespace, project)}"
 
 
-# --- the program ---------------------------------------------------------------------------------------------------
+# --- the program ---
 
 _inherited: Final[list[str]] = []
-"""The parent's program, in a child of `multiprocessing`."""
-_known: Final[list[str]] = []
-"""Else this process's own, once one of its files has shown it."""
+"""Holds the argument of `inherit`, which overrides the process's own project. Empty if there was no such call."""
+_cached: Final[list[str]] = []
+"""Holds the result of `program` once it is final. If threads race to append it, all use the first element."""
 
 
-def inherit(parents: str) -> None:
-    """Makes this process belong to its parent's program."""
-    _inherited[:] = [parents]
+def inherit(project: str) -> None:
+    """Sets the result of `program`, as for a child of `multiprocessing`, which belongs to its parent's project."""
+    _inherited[:] = [project]
 
 
 def program() -> str:
     """The project of the running program, which owns the objects that installed or typed-in code makes."""
     if _inherited:
         return _inherited[0]
-    if not _known:
+    if not _cached:
         main = file_of(getattr(sys.modules.get("__main__"), "__dict__", {}))
         if main is None:
-            return _started_in()
-        project = workers.drivers_project(main) or next(map(project_of, _own_files(main)), None)
+            return _project_at(STARTED_IN)
+        project = _find_program(main)
         if project is None:
-            return sys.prefix  # all of it is installed so far: the programs of one environment are one project
-        _known.append(project)
-    return _known[0]
+            # Only installed code has run so far, so the environment serves as the project. This is not cached, since a
+            # module of the user's may still be imported.
+            return sys.prefix
+        _cached.append(project)
+    return _cached[0]
 
 
-def _own_files(main: str) -> Iterator[str]:
-    """The real paths of the program's files that are the user's own."""
-    for path in _running(main):
+def _find_program(main: str) -> str | None:
+    """The project of this worker's driver, or else that of the program's first file that is the user's own."""
+    if project := workers.drivers_project(main):
+        return project
+    for path in _candidate_files(main):
         file = os.path.join(STARTED_IN, path)
-        if _is_users(file) and workers.copied_as(file) is None:
-            yield os.path.realpath(file)
+        if _is_users_file(file) and workers.copied_as(file) is None:
+            return project_of(real_path(file))
+    return None
 
 
 def of_typed(folder: str | None = None) -> str:
-    """The namespace of names given on a command line: the same as in an interpreter started in that folder."""
-    inherit(_started_in(folder or STARTED_IN))
+    """Returns the namespace of names on a command line: that of an interactive interpreter started in `folder`.
+
+    This also makes that folder's project the project of this process.
+    """
+    inherit(_project_at(folder or STARTED_IN))
     return Place(None).namespace(named=True)
 
 
-def _started_in(folder: str = STARTED_IN) -> str:
-    return project_of_folder(os.path.realpath(folder))
+def _project_at(folder: str) -> str:
+    return project_of_folder(real_path(folder))
 
 
-def _running(main: str) -> Iterator[str]:
-    """The program's files: the main script, the script that a launcher was given, then the modules in import order."""
+def _candidate_files(main: str) -> Iterator[str]:
+    """The program's files, first those that are most certainly its own.
+
+    A library that was installed with `pip install -e` looks like the user's own code. The order of `sys.modules` does
+    not tell the two apart: a module moves to the end when its import is complete, behind the libraries that it uses.
+    """
     yield main
     for script in (SCRIPT, *getattr(sys, "argv", ())[:1]):  # the launcher itself may have imported dthreading
         if os.path.isfile(os.path.join(STARTED_IN, script)):
             yield script
-    modules: list[tuple[str, Any]] = list(sys.modules.items())  # not all are modules
+    files = _users_modules()
+    if not files:
+        return
+    for name in _launched_names(main):
+        if name in files:
+            yield files[name]
+    for folder in (*sys.path[:1], STARTED_IN):  # a launcher puts the application's folder first
+        project = _project_at(os.path.join(STARTED_IN, folder))
+        yield from (file for file in files.values() if project_of(real_path(file)) == project)
+    yield from files.values()
+
+
+def _users_modules() -> dict[str, str]:
+    """The files of the imported modules that are not installed, by name."""
+    files = {}
+    modules: list[tuple[str, object]] = list(sys.modules.items())  # not all are modules
     for name, module in modules:
-        # Not by getattr: modules that are loaded lazily would be loaded.
-        file = object.__getattribute__(module, "__dict__").get("__file__") if isinstance(module, ModuleType) else None
         # "sitecustomize" and gunicorn's "__config__" belong to the machine, not to the program.
-        if isinstance(file, str) and not name.startswith("__") and not name.endswith("customize"):
-            yield file
+        if name.startswith("__") or name.endswith("customize") or not isinstance(module, ModuleType):
+            continue
+        file = attributes(module).get("__file__")
+        if not isinstance(file, str):
+            continue
+        path = os.path.join(STARTED_IN, file)
+        if _is_users_file(path):
+            files[name] = path
+    return files
+
+
+def _launched_names(main: str) -> Iterator[str]:
+    """The words that may name the module which the installed script `main` runs."""
+    with loading():
+        import linecache  # noqa: PLC0415 - few programs get here
+
+        lines = linecache.getlines(main, vars(sys.modules["__main__"]))
+    for line in lines:
+        match line.split():
+            case "from", entry_point, "import", _:  # as pip writes a project's commands
+                yield entry_point
+    for argument in getattr(sys, "argv", ())[1:]:  # such as shop.wsgi:application, or --app=shop
+        before_attribute, _, _ = str(argument).partition(":")
+        _, _, name = before_attribute.rpartition("=")
+        yield name
+    yield os.environ.get("DJANGO_SETTINGS_MODULE", "")

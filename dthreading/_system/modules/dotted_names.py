@@ -1,98 +1,131 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The dotted name under which every process finds an object: a module's global, or an attribute of a class or an object
-that is one. Searched for among the loaded modules, without running code of theirs.
-"""
+"""Finds the dotted name under which every process can look up an object, such as `STOP` or `Pipeline.STOP` in a module.
 
-from __future__ import annotations
+The search covers the globals of the loaded modules, and their attributes. It avoids running any of their code, and so
+tests `issubclass(type(x), ...)`: `isinstance` would read `__class__`, which a lazy object may compute. A module is
+represented by the dictionary of its globals.
+"""
 
 import sys
 from collections.abc import Mapping
-from types import FunctionType, ModuleType
-from typing import Any, Final
+from itertools import pairwise
+from types import FunctionType, MappingProxyType, ModuleType
+from typing import Any, Final, NamedTuple
 
 from dthreading._system.modules.module_names import MAINS, file_of, find_module, module_name
 from dthreading._system.modules.project_root import is_installed
 
-__all__ = ["attributes", "dotted_name", "is_own"]
+__all__ = ["DottedName", "attributes", "dotted_name", "is_own"]
 
 DOTS_MAX: Final = 2
-"""`Pipeline.Queue.STOP`, `app.store.locks`."""
+"""How deep the search goes: enough for `Pipeline.Queue.STOP` and `app.store.locks`."""
 
 
-def dotted_name(value: object, *, installed: bool = True) -> tuple[dict[str, Any], str] | None:
-    """The globals of the module that makes `value`, rather than imports it, and its name there.
+class DottedName(NamedTuple):
+    """The globals of a module, and the name of an object there."""
+
+    module: dict[str, Any]
+    dotted: str
+
+
+def dotted_name(value: object, *, installed: bool = True) -> DottedName | None:
+    """Returns a name of `value`, or None. The module that creates it is preferred to those that import it.
 
     Args:
         value: the object.
         installed: whether to search installed modules, too.
 
     """
-    modules = [names for module in list(sys.modules.values()) if isinstance(names := attributes(module), dict)]
-    modules = [names for names in modules if installed or is_own(names)]
-    found: list[tuple[dict[str, Any], str]] = []
+    loaded = list(sys.modules.values())  # a copy, since another thread may import meanwhile
+    modules = [module for module in map(attributes, loaded) if isinstance(module, dict)]
+    if not installed:
+        modules = [module for module in modules if is_own(module)]
+    candidates = []
     for dots in range(DOTS_MAX + 1):
-        found += [(names, name) for names in modules if (name := _name_in(names, value, dots)) and _is_known(names)]
-        if any(names.get("__name__") not in MAINS for names, _ in found):
-            break  # others may run another script, so a longer name in a module is the better one
-    if len(found) > 1:
-        found.sort(key=lambda each: (not _is_made_in(*each), each[0].get("__name__") in MAINS))
-    return found[0] if found else None
+        for module in modules:
+            dotted = _name_in(module, value, dots)
+            if dotted and _is_found_by_name(module):
+                candidates.append(DottedName(module, dotted))
+        # Other processes may run another script, so a longer name in a module is better than one in the script.
+        if not all(map(_is_in_main, candidates)):
+            break
+    if len(candidates) == 1:  # ranking it would load its module's code
+        return candidates[0]
+    return min(candidates, key=_rank, default=None)
+
+
+def _rank(name: DottedName) -> tuple[bool, bool]:
+    """A sort key that puts the creating module first, and among equals the main script last."""
+    return not _is_made_in(name.module, name.dotted), _is_in_main(name)
+
+
+def _is_in_main(name: DottedName) -> bool:
+    return name.module.get("__name__") in MAINS
 
 
 def attributes(owner: object) -> Mapping[str, Any]:
     """The object's own attributes. Avoids `vars`, which would load a lazy module or make a proxy call its target."""
     try:
         base: Any = type if issubclass(type(owner), type) else object
-        found: Mapping[str, Any] = base.__getattribute__(owner, "__dict__")
-    except Exception:  # noqa: BLE001 - it has none, or computes them
+        namespace: Mapping[str, Any] = base.__getattribute__(owner, "__dict__")
+    except Exception:  # noqa: BLE001 - the object has no `__dict__`, or a property of that name has failed
         return {}
-    return found if type(found) in {dict, type(type.__dict__)} else {}
+    if type(namespace) not in {dict, MappingProxyType}:
+        return {}
+    return namespace
 
 
-def is_own(names: Mapping[str, Any]) -> bool:
+def is_own(module: Mapping[str, object]) -> bool:
     """Whether the module with these globals is a file of the user's."""
-    file = file_of(names)
-    is_ours = str(names.get("__name__")).partition(".")[0] == "dthreading"
-    return file is not None and not is_ours and not is_installed(file)
+    file = file_of(module)
+    package, _, _ = str(module.get("__name__")).partition(".")
+    return file is not None and package != "dthreading" and not is_installed(file)
 
 
-def _is_known(names: dict[str, Any]) -> bool:
+def _is_found_by_name(module: dict[str, object]) -> bool:
     """Whether `find_module` finds this module by its name."""
-    return attributes(find_module(module_name(names) or "")) is names
+    return attributes(find_module(module_name(module) or "")) is module
 
 
-def _name_in(names: dict[str, Any], value: object, dots: int) -> str | None:
-    """The name of `value` with exactly `dots` dots. Looks into a module's own classes, and into objects in users'
-    modules.
+def _name_in(module: dict[str, object], value: object, dots: int) -> str | None:
+    """Returns a name of `value` in this module that has exactly `dots` dots, or None.
+
+    The search descends into the classes that the module defines. In the user's own modules it also descends into other
+    objects, except modules and functions.
     """
-    level, objects = list(names.items()), dots and is_own(names)
+    searches_objects = dots > 0 and is_own(module)
+
+    def is_searched(owner: object) -> bool:
+        if issubclass(type(owner), type):
+            return attributes(owner).get("__module__") == module.get("__name__")
+        return searches_objects and not issubclass(type(owner), ModuleType | FunctionType)
+
+    level = list(module.items())
     for _ in range(dots):
-        level = [
-            (f"{name}.{attribute}", inner)
-            for name, owner in level
-            if (
-                attributes(owner).get("__module__") == names.get("__name__")
-                if issubclass(type(owner), type)
-                else objects and not issubclass(type(owner), ModuleType | FunctionType)
-            )
-            for attribute, inner in list(attributes(owner).items())
-        ]
-    return next((name for name, found in level if found is value), None)
+        next_level = []
+        for name, owner in level:
+            if is_searched(owner):
+                next_level += [(f"{name}.{key}", inner) for key, inner in list(attributes(owner).items())]
+        level = next_level
+    return next((name for name, candidate in level if candidate is value), None)
 
 
-def _is_made_in(names: dict[str, Any], dotted: str) -> bool:
-    """Whether the module's own code assigns that name, rather than importing it or copying an attribute."""
+def _is_made_in(module: dict[str, Any], dotted: str) -> bool:
+    """Whether the module creates the global with which `dotted` begins.
+
+    That is so if its bytecode stores the name, other than directly after `from ... import` or reading an attribute.
+    """
     from dis import get_instructions  # noqa: PLC0415 - few objects are known to several modules
 
-    loader, name = names.get("__loader__"), dotted.partition(".")[0]
+    name, _, _ = dotted.partition(".")
     try:
-        code = loader.get_code(getattr(loader, "name", names["__name__"]))  # type: ignore[union-attr]
-        before = ""
-        for instruction in get_instructions(code):
-            is_taken = before in {"IMPORT_FROM", "LOAD_ATTR"}
-            if instruction.opname == "STORE_NAME" and instruction.argval == name and not is_taken:
-                return True
-            before = instruction.opname
+        loader = module["__loader__"]
+        code = loader.get_code(getattr(loader, "name", module["__name__"]))
+        instructions = list(get_instructions(code))
     except Exception:  # noqa: BLE001 - no source, or another kind of loader
         return False
+    for previous, instruction in pairwise(instructions):
+        is_copied = previous.opname in {"IMPORT_FROM", "LOAD_ATTR"}
+        if instruction.opname == "STORE_NAME" and instruction.argval == name and not is_copied:
+            return True
     return False

@@ -14,8 +14,9 @@ from typing import Final
 __all__ = ["loading"]
 
 TIMEOUT_S: Final = 1.0
-"""Another fork hook may wait for a thread that needs to import. After this long that thread imports
-without the lock.
+"""How long an import waits for the lock before it goes on without it.
+
+This prevents a deadlock: while a forking thread holds the lock, another fork hook may wait for the importing thread.
 """
 
 
@@ -26,7 +27,7 @@ class _ImportLock:
         self.reset()
 
     def reset(self) -> None:
-        """Makes a new lock: in a forked child no other thread holds it."""
+        """Makes a new lock. A forked child needs one, since it inherits the old lock in its held state."""
         self.lock = threading.RLock()
         self.process = os.getpid()
 
@@ -42,8 +43,9 @@ _import_lock: Final = _ImportLock()
 
 @contextlib.contextmanager
 def loading() -> Iterator[None]:
-    """Keeps forks out while the body imports."""
-    if _import_lock.process != os.getpid():  # for a hook of the child that comes before ours
+    """Makes other threads' forks wait until the body, which imports a module, has finished."""
+    # In a forked child, another fork hook may import before ours has replaced the lock.
+    if _import_lock.process != os.getpid():
         _import_lock.reset()
     lock = _import_lock.lock
     is_held = lock.acquire(timeout=TIMEOUT_S)

@@ -18,31 +18,48 @@ class MainModule(NamedTuple):
 
     name: str
     file: str
-    """"" where the program was typed or piped in."""
+    """Empty if the program was typed or piped in."""
 
     @classmethod
     def here(cls) -> MainModule:
         """The main module of this process."""
         main = sys.modules.get("__main__")
-        return cls(module_name(vars(main)) or "__main__", readable(_file_of(main))) if main else cls("__main__", "")
+        if not main:
+            return cls("__main__", "")
+        return cls(module_name(vars(main)) or "__main__", readable(_absolute_file(main)))
 
 
 def find_loaded(main_module: MainModule) -> str | None:
-    """The name in `sys.modules` under which that program is loaded here: as `__main__` too, or imported."""
+    """The key in `sys.modules` of another process's main module; None if it is not loaded here.
+
+    The key is "__main__" if this process runs the same program, and an ordinary name if it has imported the file.
+    """
     # A file that does not exist here is another machine's. Our copy may be elsewhere, so match by name.
     is_remote = bool(main_module.file) and not os.path.exists(main_module.file)
-    path = os.path.splitext(main_module.file)[0].replace("\\", "/")  # it may be a path of Windows
+    matches = _matches_by_name if is_remote else _matches_by_file
+    # The two most likely names are tried first.
     for key in ("__main__", main_module.name, *sys.modules.copy()):
         module = sys.modules.get(key)
-        if module is None:
-            continue
-        if is_remote:
-            name = module_name(vars(module)) if key == "__main__" else key
-            if name and (name == main_module.name or path.endswith(f"/{name.replace('.', '/')}")):
-                return key
-        elif (main_module.file or key == "__main__") and _is_same(_file_of(module), main_module.file):
+        if module is not None and matches(main_module, key, module):
             return key
     return None
+
+
+def _matches_by_name(main_module: MainModule, key: str, module: object) -> bool:
+    """Whether `module`, loaded as `key`, has the name of `main_module`, or a name that fits the end of its path."""
+    name = module_name(vars(module)) if key == "__main__" else key
+    if not name:
+        return False
+    stem, _ = os.path.splitext(main_module.file)
+    path = stem.replace("\\", "/")  # it may be a path of Windows
+    return name == main_module.name or path.endswith("/" + name.replace(".", "/"))
+
+
+def _matches_by_file(main_module: MainModule, key: str, module: object) -> bool:
+    """Whether `module`, loaded as `key`, has the file of `main_module`. Two main modules without files match."""
+    if not main_module.file and key != "__main__":  # a program without a file cannot have been imported
+        return False
+    return _is_same_file(_absolute_file(module), main_module.file)
 
 
 def is_own_program(name: str) -> bool:
@@ -56,18 +73,20 @@ def is_own_program(name: str) -> bool:
         spec = find_spec(name)
     except (ImportError, ValueError):
         return False
-    return spec is None or _is_same(_file_of(main), spec.origin or "")
+    return spec is None or _is_same_file(_absolute_file(main), spec.origin or "")
 
 
-def _file_of(module: object) -> str:
-    path = file_of(getattr(module, "__dict__", {}))  # a lazy module would be loaded for an attribute
-    return os.path.join(STARTED_IN, path) if path else ""
+def _absolute_file(module: object) -> str:
+    path = file_of(getattr(module, "__dict__", {}))  # reading `__file__` could load a lazy module
+    if not path:
+        return ""
+    return os.path.join(STARTED_IN, path)
 
 
-def _is_same(one: str, other: str) -> bool:
+def _is_same_file(one: str, other: str) -> bool:
     if one == other:
         return True
-    if os.path.basename(one) != os.path.basename(other):
+    if os.path.basename(one) != os.path.basename(other):  # saves two system calls for nearly every module
         return False
     try:
         return os.path.samefile(one, other)

@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Names of modules that are the same in every process, for primitives and sentinels; and namespaces of test runs."""
+"""Names that are the same in every process: those of modules, and the namespaces of test runs.
+
+Unnamed objects and sentinels are identified by their module. Its `__name__` is not enough for that, since one process
+may run a file as `__main__` while another imports it.
+"""
+
+# ruff: noqa: PTH119, PTH122 - pathlib costs more to import than all of this module
 
 from __future__ import annotations
 
@@ -7,7 +13,7 @@ import os
 import sys
 from collections.abc import Mapping
 from types import ModuleType
-from typing import Any, Final
+from typing import Final
 
 __all__ = ["MAINS", "file_of", "find_module", "is_in_run", "module_name", "of_run", "readable", "run_in"]
 
@@ -18,14 +24,16 @@ _TEST_RUN: Final = " (test run "
 
 
 def of_run(project: str, run: str) -> str:
-    """The project that a test run of `project` is; `run` names the process that runs the tests."""
+    """The namespace of a test run in `project`, as in `/shop (test run 12.345)`. `run` names the runner's process."""
     return f"{project}{_TEST_RUN}{run})"
 
 
 def run_in(namespace: str) -> str:
-    """The `run` in a namespace that `of_run` made; else ""."""
+    """The name of the runner's process in a namespace that `of_run` has made; "" for any other namespace."""
     before, _, run = namespace.rpartition(_TEST_RUN)
-    return run[:-1] if before and run.endswith(")") else ""
+    if not before or not run.endswith(")"):
+        return ""
+    return run.removesuffix(")")
 
 
 def is_in_run(namespace: str) -> bool:
@@ -38,35 +46,38 @@ def readable(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def file_of(namespace: Mapping[str, Any]) -> str | None:
+def file_of(module_globals: Mapping[str, object]) -> str | None:
     """The file of the module with these globals; None for a program that is typed or piped in.
 
-    CPython deletes a script's `__file__` after its last line, though threads and exit handlers may run on. Its loader
-    still has the path, as it has that of a PYTHONSTARTUP file, which is not on the command line.
+    CPython deletes a script's `__file__` after its last line, though threads and exit handlers may run on. The path is
+    then taken from the module's loader, but only if it is on the command line: in an interactive interpreter the loader
+    may have the path of the PYTHONSTARTUP file.
     """
-    path = namespace.get("__file__")
-    if path is None and namespace.get("__name__") == "__main__":
-        path = getattr(namespace.get("__loader__"), "path", None)
-        if isinstance(path, str) and os.path.split(path)[1] not in [os.path.split(word)[1] for word in sys.orig_argv]:
+    path = module_globals.get("__file__")
+    if path is None and module_globals.get("__name__") == "__main__":
+        path = getattr(module_globals.get("__loader__"), "path", None)
+        if isinstance(path, str) and os.path.basename(path) not in map(os.path.basename, sys.orig_argv):
             return None
-    return path if isinstance(path, str) and not path.startswith("<") else None
+    if not isinstance(path, str) or path.startswith("<"):
+        return None
+    return path
 
 
-def module_name(namespace: dict[str, Any]) -> str | None:
+def module_name(module_globals: Mapping[str, object]) -> str | None:
     """The name by which every process knows the module with these globals, or None where there is none."""
-    name = namespace.get("__name__")
+    name = module_globals.get("__name__")
     if not isinstance(name, str):
         return None
     if name not in MAINS:
         return name
-    spec_name = getattr(namespace.get("__spec__"), "name", None)
+    spec_name = getattr(module_globals.get("__spec__"), "name", None)
     if isinstance(spec_name, str) and spec_name not in MAINS:
         return spec_name
-    return _script_stem(file_of(namespace)) or "__main__"
+    return _script_stem(file_of(module_globals)) or "__main__"
 
 
 def find_module(name: str) -> ModuleType | None:
-    """The loaded module that `module_name` calls `name`."""
+    """The loaded module for which `module_name` returns `name`, if any."""
     for candidate in map(sys.modules.get, (*MAINS, name)):
         if candidate is not None and module_name(vars(candidate)) == name:
             return candidate
@@ -77,8 +88,8 @@ def _script_stem(path: str | None) -> str | None:
     if path is None:
         return None
     folder, file = os.path.split(path)
-    stem = os.path.splitext(file)[0]  # noqa: PTH122 - pathlib costs more to import than all of this module
+    stem, _ = os.path.splitext(file)
     if stem == "__main__":
         # `python folder` and `python program.pyz` run a `__main__.py`: the folder or archive is what has a name.
-        stem = os.path.splitext(os.path.basename(folder))[0]  # noqa: PTH119, PTH122
+        stem, _ = os.path.splitext(os.path.basename(folder))
     return readable(stem) or None

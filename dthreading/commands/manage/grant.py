@@ -11,13 +11,14 @@ import secrets
 import stat
 import sys
 import time
-from typing import Any
+from typing import Final
 
 from dthreading._client.discovery.client_credentials import read_key
 from dthreading._system.platforms import IS_POSIX
 from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import say
-from dthreading.commands.queries import settings_of
+from dthreading.commands.queries import configure_client
+from dthreading.commands.subcommands import Subcommands
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.certificates import NEEDED, make_certificate
 from dthreading.wire.auth.grants import GRANT_BYTES_MAX, Grant, key_of
@@ -25,33 +26,33 @@ from dthreading.wire.auth.rights import CLIENT, OPERATOR
 
 __all__ = ["add_parser"]
 
-ID_BYTES = 4
+ID_BYTES: Final = 4
 """Long enough to avoid collisions; short, since it is typed to revoke the grant."""
 
 
-def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
+def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
     about = "print a credential that allows less than the group's secret"
-    granting = commands.add_parser("grant", parents=[common], help=about, description=about)
-    granting.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="its role (default: client)")
-    granting.add_argument(
+    parser = commands.add_parser("grant", parents=[common], help=about, description=about)
+    parser.add_argument("--role", choices=(CLIENT, OPERATOR), default=CLIENT, help="its role (default: client)")
+    parser.add_argument(
         "--namespace",
         action="append",
         default=[],
         metavar="PATTERN",
         help='a namespace that it covers, where "*" is any text; may be repeated',
     )
-    granting.add_argument("--until", default="", metavar="DATE", help="its expiry in UTC, as in 2027-01-31T18:00")
-    granting.add_argument("--id", default="", metavar="ID", help="the id by which to revoke it (default: a new one)")
-    granting.set_defaults(run=_run)
+    parser.add_argument("--until", default="", metavar="DATE", help="its expiry in UTC, as in 2027-01-31T18:00")
+    parser.add_argument("--id", default="", metavar="ID", help="the id by which to revoke it (default: a new one)")
+    parser.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
     try:
-        line = _line(arguments)
+        line = _make_grant_line(arguments)
     except NotAuthenticated as error:
         raise CommandRefused(str(error)) from None
-    except ImportError:
+    except ImportError:  # making a certificate needs an optional package, which the message names
         raise CommandRefused(NEEDED) from None
     _make_output_private()
     say(line)
@@ -60,16 +61,18 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _make_output_private() -> None:
     """Makes a redirected output file private: the usual umask lets others read it, and programs refuse such a file."""
-    with contextlib.suppress(OSError, ValueError):  # no file, or another user's
+    with contextlib.suppress(OSError, ValueError):  # the output has no descriptor, or is another user's file
         output = sys.stdout.fileno()
         if IS_POSIX and stat.S_ISREG(os.fstat(output).st_mode):
             os.fchmod(output, 0o600)
 
 
-def _line(arguments: argparse.Namespace) -> str:
-    key = read_key(settings_of(arguments).secret)
+def _make_grant_line(arguments: argparse.Namespace) -> str:
+    """Returns the grant's text, followed by the key that is derived from that text and the group's secret."""
+    key = read_key(configure_client(arguments).secret)
     if key.grant:
-        raise CommandRefused("the secret file holds a grant itself: only the group's secret makes others")
+        raise CommandRefused("the secret file holds a grant itself: only the group's secret can make grants")
+    # The grant's holder lacks the secret, and recognizes the replicas by the digest of their certificate.
     certificate, _ = make_certificate(key.secret, key.group)
     grant = Grant(
         group=key.group,
@@ -79,9 +82,9 @@ def _line(arguments: argparse.Namespace) -> str:
         until=arguments.until,
         certificate=hashlib.sha256(certificate).hexdigest(),
     )
-    text = str(Grant.parse(str(grant)))
+    text = str(Grant.parse(str(grant)))  # parsing checks the fields
     if grant.has_ended(time.time()):
         raise CommandRefused(f"--until {arguments.until} has passed already (it is UTC)")
     if len(text) > GRANT_BYTES_MAX:
-        raise CommandRefused(f"the grant takes {len(text)} bytes, and {GRANT_BYTES_MAX} are the most")
+        raise CommandRefused(f"the grant takes {len(text)} bytes, and the limit is {GRANT_BYTES_MAX}")
     return f"{text} {key_of(text, key.secret).hex()}"

@@ -1,39 +1,46 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading secret`: make the file that all replicas and clients of a group share."""
+"""`dthreading secret`: makes the file that all replicas and clients of a group share."""
 
 from __future__ import annotations
 
 import argparse
 from pathlib import Path
-from typing import Any
 
 from dthreading._system.spellings import NOT_A_PATH, is_secret
 from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import say
+from dthreading.commands.subcommands import Subcommands
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.keys import default_secret_path, make_keys
 
 __all__ = ["add_parser"]
 
 
-def add_parser(commands: Any) -> None:
+def add_parser(commands: Subcommands) -> None:
     """Registers the subcommand."""
-    making = commands.add_parser("secret", help="make the file that all replicas and clients of a group share")
-    where = "where to write it (default: this user's secret file)"
-    making.add_argument("file", nargs="?", default="", metavar="FILE", help=where)
-    making.set_defaults(run=_run)
+    parser = commands.add_parser("secret", help="make the file that all replicas and clients of a group share")
+    parser.add_argument(
+        "file", nargs="?", default="", metavar="FILE", help="where to write it (default: this user's secret file)"
+    )
+    parser.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    """Print where the secret is, which is made if there is none."""
-    if is_secret(arguments.file):
+    """Makes the secret file unless it exists, and prints its path."""
+    if is_secret(arguments.file):  # the user has given a secret itself instead of a path
         raise CommandRefused(f"FILE {NOT_A_PATH}")
     try:
-        path = Path(arguments.file).absolute() if arguments.file else Path(default_secret_path())
+        path = _path(arguments.file)
         make_keys(path)
-    except (NotAuthenticated, RuntimeError) as error:
+    except (NotAuthenticated, RuntimeError) as error:  # the existing file is unusable, or the user has no home
         raise CommandRefused(str(error)) from None
     except OSError as error:
         raise CommandRefused(f"the secret file cannot be written: {error.filename}: {error.strerror}") from None
     say(str(path))
     return 0
+
+
+def _path(typed: str) -> Path:
+    if typed:
+        return Path(typed).absolute()
+    return Path(default_secret_path())

@@ -6,7 +6,9 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from typing import Any, Final
+from typing import Final
+
+from dthreading.commands.subcommands import Subcommands
 
 __all__ = ["add_parser"]
 
@@ -22,7 +24,7 @@ VERBS: Final = {
 }
 
 
-def add_parser(commands: Any) -> None:
+def add_parser(commands: Subcommands) -> None:
     """Registers the subcommand."""
     about = "set up and start a group on other hosts over ssh, or bring it in line with the file"
     up = commands.add_parser("up", help=about, description=about, epilog="`dthreading docs ssh` says more.")
@@ -34,13 +36,22 @@ def add_parser(commands: Any) -> None:
         parser.set_defaults(verb=verb)
     parsers["logs"].add_argument("host", nargs="?", default="", metavar="HOST", help="only this host's log")
     parsers["replace"].add_argument("host", metavar="HOST", help="the member's name in the file, or its address")
-    where = "the new replica's host (default: a spare host, else HOST itself)"
-    parsers["replace"].add_argument("successor", nargs="?", default="", metavar="NEW", help=where)
+    parsers["replace"].add_argument(
+        "successor",
+        nargs="?",
+        default="",
+        metavar="NEW",
+        help="the new replica's host (default: a spare host, else HOST itself)",
+    )
     parsers["run"].add_argument("words", nargs=argparse.REMAINDER, metavar="WORDS", help="the command")
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    """Replaces this process with the deployer, since `dthreading` may not import `replicas`."""
     if sys.platform == "win32":
         raise ValueError("`up` runs on Linux and macOS; on Windows use it in WSL")
+    # The deployer takes its arguments by position, with "" for those that the verb lacks.
     words = [arguments.file, arguments.verb, arguments.host, arguments.successor, *arguments.words]
-    os.execv(sys.executable, [sys.executable, "-P", "-m", "replicas.installing.remote", *words])  # noqa: S606 - ours
+    # -P keeps modules in the current folder from hiding ours.
+    command = [sys.executable, "-P", "-m", "replicas.installing.remote", *words]
+    os.execv(sys.executable, command)  # noqa: S606 - our own program

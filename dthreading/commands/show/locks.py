@@ -4,75 +4,81 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from collections.abc import Iterator
 
-from dthreading.commands.lookup import list_objects, similar_name
-from dthreading.commands.printing import escaped, print_error, print_json, print_table, say, who
-from dthreading.commands.queries import settings_of
+from dthreading.commands.lookup import list_objects, similar_name_hint
+from dthreading.commands.phrases import place_of, who
+from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
+from dthreading.commands.queries import configure_client
+from dthreading.commands.subcommands import Subcommands
+from dthreading.wire.admin.answers import ShownObject
 from dthreading.wire.admin.listing import by_urgency, state_of
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
 __all__ = ["add_parser"]
 
-OBJECT_COLUMNS: Final = ("kind", "name", "namespace", "state", "held by, then waiting", "waiting")
-_PROJECT_COLUMNS: Final = tuple("project" if column == "namespace" else column for column in OBJECT_COLUMNS)
-"""Of the embedded group, where the namespace is a project or one of its files."""
 
-
-def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
+def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
-    listing = commands.add_parser("locks", parents=[common], help="list the objects, with their holders and waiters")
-    listing.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
-    listing.set_defaults(run=_run)
+    parser = commands.add_parser("locks", parents=[common], help="list the objects, with their holders and waiters")
+    parser.add_argument("name", nargs="?", default="", metavar="NAME", help="only objects whose name contains this")
+    parser.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    settings = settings_of(arguments)
-    answer, objects = list_objects(settings, arguments.name)
+    settings = configure_client(arguments)
+    status, objects = list_objects(settings, arguments.name)
     if arguments.json:
-        print_json({"asked": answer["asked"], "replica": answer.get("replica"), "objects": objects})
+        print_json({"asked": status["asked"], "replica": status.get("replica"), "objects": objects})
     elif arguments.name and not objects:
-        hint = similar_name(settings, answer["asked"], arguments.name)
+        hint = similar_name_hint(settings, status["asked"], arguments.name)
         say(escaped(f"no objects whose name contains {arguments.name!r}{hint}"))
     else:
-        _print_objects(objects, _PROJECT_COLUMNS if settings.embedded else OBJECT_COLUMNS)
+        _print_objects(objects, is_embedded=settings.embedded)
     if len(objects) == OBJECTS_LISTED_MAX:
-        _say_what_is_missing(arguments.name, answer.get("objects", 0))
+        _warn_of_truncation(arguments.name, status.get("objects", 0))
     return 0
 
 
-def _say_what_is_missing(part: str, there: int) -> None:
+def _warn_of_truncation(part: str, total: int) -> None:
+    """Warns that the list is incomplete. `part` is the text that was searched for, and `total` counts all objects."""
     if part:
-        print_error(f"{OBJECTS_LISTED_MAX} objects are listed, and no more fit an answer: give more of the name")
-    elif there > OBJECTS_LISTED_MAX:
+        print_error(f"{OBJECTS_LISTED_MAX} objects are listed, which is the limit: give more of the name")
+    elif total > OBJECTS_LISTED_MAX:
         print_error(
-            f"{OBJECTS_LISTED_MAX} objects of {there} are listed, those first that are held or waited for: `dthreading"
-            " locks NAME` lists those whose name contains NAME"
+            f"{OBJECTS_LISTED_MAX} objects of {total} are listed, beginning with those that are held or waited for:"
+            " `dthreading locks NAME` lists those whose name contains NAME"
         )
 
 
-def _print_objects(objects: Iterable[dict[str, Any]], columns: Sequence[str]) -> None:
-    _, _, place_column, *_ = columns
-    rows: list[tuple[str, ...]] = []
-    for entry in by_urgency(objects):
-        holders = [who(holder) for holder in entry["holders"]]
-        rows.append(
-            (
-                entry["kind"],
-                entry["name"],
-                entry[place_column],
-                "broken: " + entry["fault"] if entry["fault"] else state_of(entry) or "-",
-                holders[0] if holders else "-",
-                str(entry["waiting"] or "-"),
-            )
-        )
-        rows += [("", "", "", "", holder, "") for holder in holders[1:]]
-        waiters = entry["waiters"]
-        rows += [("", "", "", "", f"{place}. {who(waiter)}", "") for place, waiter in enumerate(waiters, 1)]
-        if len(waiters) < entry["waiting"]:
-            rows.append(("", "", "", "", f"... and {entry['waiting'] - len(waiters)} more", ""))
-    if rows:
-        print_table(columns, rows)
-    else:
+def _print_objects(objects: list[ShownObject], *, is_embedded: bool) -> None:
+    if not objects:
         say("no objects: all are in their initial state, and nobody uses one")
+        return
+    # In the embedded group, a namespace is a project or one of its files.
+    place = "project" if is_embedded else "namespace"
+    rows = [row for entry in by_urgency(objects) for row in _rows(entry)]
+    print_table(("kind", "name", place, "state", "held by, then waiting", "waiting"), rows)
+
+
+def _rows(entry: ShownObject) -> Iterator[tuple[str, ...]]:
+    """A row for the object and its first holder, and one for each further holder and waiter."""
+    state = state_of(entry) or "-"
+    if entry["fault"]:
+        state = f"broken: {entry['fault']}"
+    first, *others = _parties(entry)
+    yield entry["kind"], entry["name"], place_of(entry), state, first, str(entry["waiting"] or "-")
+    for party in others:
+        yield "", "", "", "", party, ""
+
+
+def _parties(entry: ShownObject) -> Iterator[str]:
+    """Yields a cell for each holder, or "-" if there is none, and then a numbered cell for each waiter."""
+    if not entry["holders"]:
+        yield "-"
+    yield from map(who, entry["holders"])
+    for number, waiter in enumerate(entry["waiters"], 1):
+        yield f"{number}. {who(waiter)}"
+    more = entry["waiting"] - len(entry["waiters"])
+    if more > 0:
+        yield f"... and {more} more"

@@ -1,41 +1,52 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading page`: opens the page that a replica serves, with a key that has this command's own rights."""
+"""`dthreading page`: opens the page that a replica serves, with a key that has this command's own rights.
+
+A printed address contains that key. A browser is started with a *ticket* instead, which the page exchanges for the key
+once: other users of this host can read the browser's command line.
+"""
 
 from __future__ import annotations
 
 import argparse
 import os
 import sys
-from typing import Any, Final
+from typing import Final
 
 from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import escaped, print_error, say
-from dthreading.commands.queries import ask_one, replicas_with_overview, settings_of
+from dthreading.commands.queries import ask_one, configure_client, replicas_with_overview
+from dthreading.commands.subcommands import Subcommands
+from dthreading.wire.admin.overview import PageAddress
 
 __all__ = ["add_parser"]
 
 ABOUT: Final = "open the live page in a browser"
 
 
-def add_parser(commands: Any, connection_options: argparse.ArgumentParser) -> None:
+def add_parser(commands: Subcommands, connection_options: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
-    opening = commands.add_parser("page", parents=[connection_options], help=ABOUT, description=ABOUT)
-    opening.add_argument("--print", action="store_true", help="only print its address, which is valid for a day")
-    only = 'show only this namespace, where "*" is any text; may be repeated'
-    opening.add_argument("--namespace", action="append", default=[], metavar="PATTERN", help=only)
-    opening.set_defaults(run=_run)
+    parser = commands.add_parser("page", parents=[connection_options], help=ABOUT, description=ABOUT)
+    parser.add_argument("--print", action="store_true", help="only print its address, which is valid for a day")
+    parser.add_argument(
+        "--namespace",
+        action="append",
+        default=[],
+        metavar="PATTERN",
+        help='show only this namespace, where "*" is any text; may be repeated',
+    )
+    parser.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    page = _find(settings_of(arguments), arguments.namespace)
+    page = _find_page(configure_client(arguments), arguments.namespace)
     if page["fingerprint"]:
         print_error(
             "The browser will warn of the certificate, which the replica has made itself. Go on if its SHA-256"
             f" fingerprint is {escaped(page['fingerprint'])}"
         )
     if not arguments.print:
-        if _open(f"{page['url']}#ticket={page['ticket']}"):
+        if _open_in_browser(f"{page['url']}#ticket={page['ticket']}"):
             say(escaped(f"opened {page['url']}"))
             return 0
         print_error("There is no browser here. Open this address in one; whoever has it can look, for a day:")
@@ -43,22 +54,27 @@ def _run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any]:
+def _find_page(settings: Settings, namespaces: list[str]) -> PageAddress:
     """The address and key from the first replica that serves a page."""
+    # Replicas that were started with --page are asked first. The embedded one begins to serve when it is asked.
     for replica in sorted(replicas_with_overview(settings), key=lambda replica: not replica["serves_page"]):
-        answer: dict[str, Any] | None = ask_one(settings, replica["asked"], "page", *namespaces)
-        if answer and "refused" in answer:
+        answer: PageAddress | None = ask_one(settings, replica["asked"], "page", *namespaces)
+        if not answer:
+            continue
+        if "refused" in answer:
             raise CommandRefused(answer["refused"])
-        if answer:
-            return answer
+        return answer
     raise CommandRefused(
         "no replica that answers serves a page: start one with --page HOST:PORT. `dthreading top` needs none"
     )
 
 
-def _open(url: str) -> bool:
+def _open_in_browser(url: str) -> bool:
+    """Opens the address, and returns whether it could. It comes from a replica, so only HTTP and HTTPS are opened."""
     import webbrowser  # noqa: PLC0415 - slow to import
 
     # Without a display `webbrowser` would start a text browser, which runs no script.
     has_screen = sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")))
-    return has_screen and url.startswith(("http://", "https://")) and webbrowser.open(url)
+    if not has_screen or not url.startswith(("http://", "https://")):
+        return False
+    return webbrowser.open(url)

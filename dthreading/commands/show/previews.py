@@ -3,95 +3,78 @@
 
 from __future__ import annotations
 
-import pickletools
+import math
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final, TypedDict
 
 from dthreading._client.containers.keys import decode_key
+from dthreading.commands.show.pickle_outline import outline
 from dthreading.errors import ProtocolError
 from dthreading.wire.kinds.containers import SPELLED, identity_of, spelled
-from dthreading.wire.values import PICKLED, PLAIN, decode_item
+from dthreading.wire.values import PICKLED, PLAIN, SERIALIZED, decode_item
 
-__all__ = ["key_text", "preview"]
+__all__ = ["ValuePreview", "key_text", "preview"]
 
 _DAMAGED: Final = (ProtocolError, TypeError, ValueError, IndexError, RecursionError)
+"""What decoding can raise: a client may store any bytes, and a replica cuts long ones short."""
 
-_CHANGING: Final = frozenset({"ADDITEMS", "APPEND", "APPENDS", "BUILD", "SETITEM", "SETITEMS"})
-"""The opcodes that leave their first operand on the stack."""
+_RAW_BYTES_MAX: Final = 60
+"""How much is shown of a value that cannot be decoded."""
 
-_CALLING: Final = frozenset({"NEWOBJ", "NEWOBJ_EX", "REDUCE"})
+ValuePreview = TypedDict("ValuePreview", {"text": str, "size": int, "value": object, "class": str}, total=False)
+"""A value as text. It also has the "value" itself if JSON can express it, or the "class" of a pickle.
 
-_FACTORIES: Final = ("builtins.getattr", "copyreg.", "dthreading.wire.")
-"""These functions have the class as their first argument."""
+It is declared by a call because "class" is a keyword.
+"""
 
 
-class _Refusing:
-    """With a serializer, `decode_item` loads no pickle."""
+class _RefusingSerializer:
+    """Keeps `decode_key` from unpickling, which it does only if it is given no serializer."""
 
-    def dumps(self, item: Any, /) -> bytes:
+    def dumps(self, item: object, /) -> bytes:
         raise TypeError(item)
 
     loads = dumps
 
 
-def preview(body: bytes, size: int) -> dict[str, Any]:
-    """Describes a value of `size` bytes that begins with `body`: as "text", and by its "value" or "class" if known."""
-    if body[:1] == PICKLED:
-        name = _class_in(body[1:])
-        return {"text": f"<pickled {name}, {size} bytes>", "class": name, "size": size}
-    if body[:1] == PLAIN and len(body) == size:
+def preview(body: bytes, size: int) -> ValuePreview:
+    """Describes a value of `size` bytes that begins with `body`."""
+    tag, payload = body[:1], body[1:]
+    is_whole = len(body) == size
+    if tag == PICKLED:
+        name, contents = outline(payload)
+        return {"text": f"<pickled {name}, {size} bytes> {contents}".rstrip(), "class": name, "size": size}
+    if tag == PLAIN and is_whole:
         with suppress(*_DAMAGED):
             value = decode_item(body)
-            return {"text": repr(value), **({"value": value} if _is_json(value) else {}), "size": size}
-    return {"text": f"<{size} bytes that begin with {body[1:61]!r}>", "size": size}
+            if _is_json(value):
+                return {"text": repr(value), "value": value, "size": size}
+            return {"text": repr(value), "size": size}
+    if tag == SERIALIZED and is_whole:
+        with suppress(UnicodeDecodeError):
+            return {"text": payload.decode(), "size": size}
+    return {"text": f"<{size} bytes that begin with {payload[:_RAW_BYTES_MAX]!r}>", "size": size}
 
 
-def _is_json(value: Any) -> bool:
+def _is_json(value: object) -> bool:
+    """Whether JSON can express the value."""
     if isinstance(value, dict):
-        return all(type(key) is str and _is_json(each) for key, each in value.items())
-    if type(value) in {list, tuple}:
+        return all(type(key) is str and _is_json(item) for key, item in value.items())
+    if type(value) is list or type(value) is tuple:
         return all(map(_is_json, value))
-    return value is None or type(value) in {str, int, bool} or (type(value) is float and value - value == 0)
+    if type(value) is float:
+        return math.isfinite(value)
+    return value is None or type(value) in {str, int, bool}
 
 
 def key_text(key: bytes) -> str:
-    """The key of a container's entry."""
+    """The stored key of a container's entry, as text."""
     if key[:1] == SPELLED:
-        original = key[len(spelled(identity_of(key), b"")) :]
-        return str(preview(original, len(original))["text"])
+        # Such a key has two parts: the bytes by which it is compared, and the encoded value that the program gave.
+        # Encoding it again with an empty second part shows where that part begins.
+        prefix = spelled(identity_of(key), b"")
+        original = key[len(prefix) :]
+        return preview(original, len(original))["text"]
     with suppress(*_DAMAGED):
-        return repr(decode_key(key, _Refusing()))
+        return repr(decode_key(key, _RefusingSerializer()))
     return repr(key)
-
-
-def _class_in(pickle: bytes) -> str:
-    """The class of a pickle's outermost object, by following its opcodes with names in the place of objects."""
-    stack: list[tuple[str, str]] = []  # a type, and what a string says, a class is called, or a tuple begins with
-    memo: list[tuple[str, str]] = []
-    with suppress(*_DAMAGED):  # a large pickle is cut short, and its first object is still at the bottom
-        for code, argument, _ in pickletools.genops(pickle):
-            if code.name == "MEMOIZE":
-                memo.append(stack[-1])
-            elif code.name in {"BINGET", "LONG_BINGET"}:
-                stack.append(memo[argument or 0])
-            elif code.name != "STOP":
-                count = len(code.stack_before)
-                if pickletools.markobject in code.stack_before:
-                    count = code.stack_before.index(pickletools.markobject)
-                    while stack.pop()[0] != "mark":
-                        pass
-                taken = [stack.pop() for _ in range(count)][::-1]
-                stack += [_result(code.name, after.name, argument, taken) for after in code.stack_after]
-    kind, name = stack[0] if stack else ("mark", "")
-    return {"mark": "object", "type": name, "int_or_bool": "int"}.get(kind, kind)
-
-
-def _result(code: str, kind: str, argument: Any, taken: list[tuple[str, str]]) -> tuple[str, str]:
-    if code in _CHANGING:
-        return taken[0]
-    if code == "STACK_GLOBAL":
-        return "type", f"{taken[0][1]}.{taken[1][1]}"
-    if code in _CALLING:
-        (_, called), (_, first) = taken[:2]
-        return first if first and called.startswith(_FACTORIES) else called, ""
-    return kind, taken[0][1] if taken else argument if type(argument) is str else ""

@@ -1,13 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading sessions`: the programs that use the group, one a line."""
+"""`dthreading sessions`: lists the programs that use the group, one per line."""
 
 from __future__ import annotations
 
 import argparse
-from typing import Any, Final
+from typing import Final
 
-from dthreading.commands.printing import duration_of, print_error, print_json, print_table, say
-from dthreading.commands.queries import best_answer, settings_of
+from dthreading.commands.phrases import and_more, duration_cell
+from dthreading.commands.printing import print_error, print_json, print_table, say
+from dthreading.commands.queries import best_answer, configure_client
+from dthreading.commands.subcommands import Subcommands
+from dthreading.wire.admin.answers import ShownSession
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
 __all__ = ["add_parser"]
@@ -15,42 +18,44 @@ __all__ = ["add_parser"]
 ABOUT: Final = "list the programs, with what each holds and waits for"
 
 COLUMNS: Final = ("session", "program", "namespace", "here", "lease", "holds", "waits for")
+"""The column "here" says how long the session has existed."""
 
 
-def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
+def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
     """Registers the subcommand."""
-    listing = commands.add_parser("sessions", parents=[common], help=ABOUT, description=ABOUT)
-    listing.set_defaults(run=_run)
+    parser = commands.add_parser("sessions", parents=[common], help=ABOUT, description=ABOUT)
+    parser.set_defaults(run=_run)
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    answer, sessions = best_answer(settings_of(arguments), "sessions")
+    status, sessions = best_answer(configure_client(arguments), "sessions")
     if arguments.json:
-        print_json({"asked": answer["asked"], "replica": answer.get("replica"), "sessions": sessions})
+        print_json({"asked": status["asked"], "replica": status.get("replica"), "sessions": sessions})
     elif sessions:
         print_table(COLUMNS, map(_row, sessions))
     else:
         say("no sessions: no program uses the group")
-    if answer.get("sessions", 0) > len(sessions) == OBJECTS_LISTED_MAX:
-        print_error(f"{OBJECTS_LISTED_MAX} sessions of {answer['sessions']} are listed, the oldest")
+    if len(sessions) == OBJECTS_LISTED_MAX and status.get("sessions", 0) > OBJECTS_LISTED_MAX:
+        print_error(f"{OBJECTS_LISTED_MAX} sessions of {status['sessions']} are listed, the oldest")
     return 0
 
 
-def _row(session: dict[str, Any]) -> tuple[str, ...]:
+def _row(session: ShownSession) -> tuple[str, ...]:
     lease = f"{session['ttl_ms'] / 1000:g} s"
-    if "lease_left_s" in session:
+    if "lease_left_s" in session:  # present only if the session has been silent for half its lease
         lease += f", ends in {session['lease_left_s']:.0f} s: it is silent"
     return (
         str(session["session"]),
         session["label"] or "?",
         session["namespace"],
-        duration_of(session).removeprefix("for ") or "-",
+        duration_cell(session),
         lease,
-        _some(session["holds"]),
-        _some(session["waits"]),
+        _names_cell(session["holds"]),
+        _names_cell(session["waits"]),
     )
 
 
-def _some(names: list[str]) -> str:
-    first, *others = names or ["-"]
-    return first + (f" and {len(others)} more" if others else "")
+def _names_cell(names: list[str]) -> str:
+    if not names:
+        return "-"
+    return and_more(names[0], len(names))

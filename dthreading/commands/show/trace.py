@@ -1,66 +1,79 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading why --trace`: what a replica records of one object, written as the trace events that Perfetto opens.
 
-The object is one process in the trace, with a counter of waiters, rows of holds and rows of waits. Each span is named
-after its program, which gives it its colour.
+The object is one process in the trace, with a counter of waiters, rows of holds and rows of waits. A *span* is one hold
+or wait. It is named after its program, which gives it its colour. Rows are threads in the format, and are reused.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import functools
 import heapq
 import json
 import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TextIO
+from typing import Any, Final, NamedTuple
 
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import CommandRefused
-from dthreading.commands.lookup import described
+from dthreading.commands.failures import CannotWrite, CommandRefused
+from dthreading.commands.phrases import described, moment_of
 from dthreading.commands.printing import escaped, print_error, print_json, say
 from dthreading.commands.queries import NoAnswer
 from dthreading.errors import DThreadingError
+from dthreading.wire.admin.answers import ShownObject
+from dthreading.wire.admin.status import ReplicaStatus
+from dthreading.wire.admin.traces import SpanEnd, SpanStart, TracePart, is_start
 
-__all__ = ["RECORDED_S", "record"]
+__all__ = ["DEFAULT_DURATION_S", "record"]
 
-RECORDED_S: Final = 10.0
+DEFAULT_DURATION_S: Final = 10.0
+"""How long a recording lasts by default."""
 
 POLL_S: Final = 0.25
-"""The interval of fetching: the replica buffers about one second of the busiest lock."""
+"""How often changes are fetched. The replica buffers about one second of the busiest lock."""
 
-_PROCESS: Final = {"pid": 1}
+_PROCESS_FIELDS: Final = {"pid": 1}
+
+# The types ("phases") of trace events.
+_METADATA: Final = "M"
+_SPAN: Final = "X"
+_INSTANT: Final = "i"
+_COUNTER: Final = "C"
+
+_GLOBAL_SCOPE: Final = "g"
+"""Draws an instant event across all rows."""
+
+_DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
+"""The fields of a holder or waiter that are shown with its span."""
 
 
-def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], arguments: argparse.Namespace) -> None:
-    """Records that object and writes the file, even if the replica is lost midway."""
-    seconds, server = RECORDED_S if arguments.seconds is None else arguments.seconds, replica["asked"]
+def record(settings: Settings, replica: ReplicaStatus, entry: ShownObject, arguments: argparse.Namespace) -> None:
+    """Records the object `entry` in the file `arguments.trace`, even if the replica is lost midway."""
+    seconds = DEFAULT_DURATION_S if arguments.seconds is None else arguments.seconds
+    server = replica["asked"]
     trace: _Trace | None = None
     failure: NoAnswer | None = None
 
     def follow(ask: Callable[..., Any]) -> None:
         nonlocal trace
         ends_s = time.monotonic() + seconds
-        first = ask("trace", entry["namespace"], entry["name"])
+        fetch_changes = functools.partial(ask, "trace", entry["namespace"], entry["name"])
+        first = fetch_changes()
         if "refused" in first:
             raise CommandRefused(first["refused"])
-        try:
-            file = Path(arguments.trace).open("w", encoding="utf-8")  # noqa: SIM115 - the trace closes it
-        except OSError as error:
-            raise ValueError(f"cannot write {arguments.trace!r}: {error.strerror}") from None
-        trace = _Trace(file, described(entry), first)
-        # Ctrl-C only brings the end forward: the last changes are still taken, and no event is cut in two.
-        interrupts: list[int] = []
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, lambda number, _: interrupts.append(number))
+        trace = _Trace(_EventFile(arguments.trace), described(entry), first)
+        interrupts = _catch_interrupts()
         print_error(f"recording {described(entry)} for {seconds:g} s; Ctrl-C ends it sooner")
         is_over = False
         while not is_over:
             time.sleep(max(0, min(POLL_S, ends_s - time.monotonic())))
             is_over = bool(interrupts) or time.monotonic() >= ends_s
-            trace.add(ask("trace", entry["namespace"], entry["name"]))
+            trace.add(fetch_changes())
 
     try:
         admin_client.with_connection(settings, server, follow)
@@ -68,99 +81,165 @@ def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], a
         failure = NoAnswer.of(server, error)
     if trace is not None:
         trace.close()
-        if arguments.json:
-            print_json({"file": arguments.trace, "holds": trace.holds, "waits": trace.waits, "gaps": trace.gaps})
-        else:
-            say(escaped(f"wrote {arguments.trace} (holds: {trace.holds}, waits: {trace.waits}) for ui.perfetto.dev"))
-        if trace.gaps:
-            print_error("More has happened than was taken in time: the trace has marks where something is missing")
+        _print_result(trace, arguments)
     if failure:
         raise failure
 
 
+def _catch_interrupts() -> list[int]:
+    """Returns a list to which SIGINT and SIGTERM are appended from now on, instead of stopping the process.
+
+    The recording can then fetch its last changes, and never writes half an event.
+    """
+    interrupts: list[int] = []
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda received, _: interrupts.append(received))
+    return interrupts
+
+
+def _category_of(party: SpanStart) -> str:
+    if party["waits"]:
+        return "wait"
+    return "hold"
+
+
+def _backdated(first: TracePart) -> list[SpanStart | SpanEnd]:
+    """Moves the start of each span that was already open back by its age, and returns the sorted changes."""
+    for start in filter(is_start, first["changes"]):
+        start["at_us"] -= int(start.get("for_s", 0) * 1e6)
+    return sorted(first["changes"], key=lambda change: change["at_us"])
+
+
+def _print_result(trace: _Trace, arguments: argparse.Namespace) -> None:
+    if arguments.json:
+        print_json({"file": arguments.trace, "holds": trace.holds, "waits": trace.waits, "gaps": trace.gaps})
+    else:
+        say(escaped(f"wrote {arguments.trace} (holds: {trace.holds}, waits: {trace.waits}) for ui.perfetto.dev"))
+    if trace.gaps:
+        print_error("Changes came faster than they could be fetched: the trace marks where something is missing")
+
+
+class _EventFile:
+    """A JSON file with a list of trace events.
+
+    A failed write closes the file, and raises `CannotWrite`: an OSError would be taken for an error of the connection.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        try:
+            self._file = Path(path).open("w", encoding="utf-8")  # noqa: SIM115 - see `close`
+        except OSError as error:
+            raise ValueError(f"cannot write {path!r}: {error.strerror}") from None
+        self._before_next_event = '{"traceEvents": [\n'
+
+    def write(self, **event: object) -> None:
+        try:
+            self._file.write(self._before_next_event + json.dumps(event | _PROCESS_FIELDS))
+        except OSError as error:
+            with contextlib.suppress(OSError):  # closing flushes, which fails in the same way
+                self._file.close()
+            raise CannotWrite(self._path, error) from None
+        self._before_next_event = ",\n"
+
+    def close(self) -> None:
+        """Ends the list, which must have at least one event."""
+        try:
+            with self._file:
+                self._file.write("\n]}\n")
+        except OSError as error:
+            raise CannotWrite(self._path, error) from None
+
+
+class _OpenSpan(NamedTuple):
+    start: SpanStart
+    row: int
+
+
 class _Trace:
-    """Writes each span when it has ended, so a day takes no more memory than a second.
+    """Writes each span when it has ended, so memory does not grow with the length of the recording.
 
     Args:
-        file: where to.
-        title: the object, for people.
+        file: the output, which `close` closes.
+        title: the description of the object.
         first: the replica's first answer. Holds and waits that began earlier are drawn from their start, the earliest
             at time 0.
 
     """
 
-    def __init__(self, file: TextIO, title: str, first: dict[str, Any]) -> None:
+    def __init__(self, file: _EventFile, title: str, first: TracePart) -> None:
         self._file = file
-        self._open: dict[int, tuple[dict[str, Any], int]] = {}
+        self._open_spans: dict[int, _OpenSpan] = {}
         """The open spans by number, each with its row."""
-        self._free: dict[bool, list[int]] = {False: [], True: []}
-        """The rows without an open span: those for holds (False), and those for waits (True)."""
-        self._rows = self._waiting = self._now_us = 0
-        self.holds = self.waits = self.gaps = 0
-        for change in first["changes"]:
-            change["at_us"] -= int(change.get("for_s", 0) * 1e6)
-        changes = sorted(first["changes"], key=lambda change: change["at_us"])
+        self._free_rows: dict[str, list[int]] = {"hold": [], "wait": []}
+        """By category, a heap of the rows without an open span, so that the topmost is reused first."""
+        self._row_count = 0
+        self._waiting = 0
+        self._now_us = 0
+        self.holds = 0
+        self.waits = 0
+        self.gaps = 0
+        changes = _backdated(first)
         self._zero_us = changes[0]["at_us"] if changes else first["now_us"]
-        began = time.strftime(
-            "%Y-%m-%d %H:%M:%S %Z", time.localtime(time.time() - (first["now_us"] - self._zero_us) / 1e6)
-        )
-        named = {"ph": "M", "name": "process_name", **_PROCESS, "args": {"name": f"{title}, from {began}"}}
-        file.write(f'{{"traceEvents": [\n{json.dumps(named)}')
+        age_s = (first["now_us"] - self._zero_us) / 1e6
+        began = moment_of(time.time() - age_s)
+        file.write(ph=_METADATA, name="process_name", args={"name": f"{title}, from {began}"})
         self.add({**first, "changes": changes})
 
-    def add(self, answer: dict[str, Any]) -> None:
+    def add(self, answer: TracePart) -> None:
         """Adds the replica's next answer."""
         for change in answer["changes"]:
             self._now_us = change["at_us"] - self._zero_us
-            if "session" in change:
+            if is_start(change):
                 self._begin(change)
             else:
                 self._end(change["span"])
         if answer["has_gap"]:
             self.gaps += 1
-            self._write(ph="i", s="g", name="changes are missing from here on", tid=1, ts=self._now_us)
+            self._file.write(
+                ph=_INSTANT, s=_GLOBAL_SCOPE, name="changes are missing from here on", tid=1, ts=self._now_us
+            )
         self._now_us = answer["now_us"] - self._zero_us
 
     def close(self) -> None:
         """Ends the open spans, and closes the file."""
-        with self._file:
-            self._count(0)
-            for span in list(self._open):
-                self._end(span, goes_on=True)
-            self._file.write("\n]}\n")
+        self._update_counter(change=0)  # extends the counter to the end of the trace
+        for span in list(self._open_spans):
+            self._end(span, goes_on=True)
+        self._file.close()
 
-    def _begin(self, party: dict[str, Any]) -> None:
-        waits = party["waits"]
-        if not self._free[waits]:
-            self._rows += 1
-            self._free[waits].append(self._rows)
-            self._write(ph="M", name="thread_name", tid=self._rows, args={"name": "waits" if waits else "holds"})
-        self._open[party["span"]] = party, heapq.heappop(self._free[waits])
-        if waits:
-            self._count(1)
+    def _begin(self, party: SpanStart) -> None:
+        category = _category_of(party)
+        if self._free_rows[category]:
+            row = heapq.heappop(self._free_rows[category])
+        else:
+            self._row_count += 1
+            row = self._row_count
+            self._file.write(ph=_METADATA, name="thread_name", tid=row, args={"name": f"{category}s"})
+        self._open_spans[party["span"]] = _OpenSpan(party, row)
+        if party["waits"]:
+            self._update_counter(change=1)
 
     def _end(self, span: int, *, goes_on: bool = False) -> None:
-        party, row = self._open.pop(span)
-        waits, began_us = party["waits"], party["at_us"] - self._zero_us
-        heapq.heappush(self._free[waits], row)
-        self.waits += waits
-        self.holds += not waits
-        about = {key: party[key] for key in ("session", "thread", "operation", "fence", "or_longer") if party.get(key)}
-        self._write(
-            ph="X",
-            name=party["label"] or "?",
-            cat="wait" if waits else "hold",
-            tid=row,
-            ts=began_us,
-            dur=self._now_us - began_us,
-            args=about | ({"goes_on": True} if goes_on else {}),
+        """Writes a span and frees its row. `goes_on` says that only the recording has ended."""
+        party, row = self._open_spans.pop(span)
+        category = _category_of(party)
+        heapq.heappush(self._free_rows[category], row)
+        if party["waits"]:
+            self.waits += 1
+        else:
+            self.holds += 1
+        details = {field: party.get(field) for field in _DETAILS if party.get(field)}
+        if goes_on:
+            details["goes_on"] = True
+        name = party["label"] or "?"
+        began_us = party["at_us"] - self._zero_us
+        self._file.write(
+            ph=_SPAN, name=name, cat=category, tid=row, ts=began_us, dur=self._now_us - began_us, args=details
         )
-        if waits and not goes_on:
-            self._count(-1)
+        if party["waits"] and not goes_on:
+            self._update_counter(change=-1)
 
-    def _count(self, more: int) -> None:
-        self._waiting += more
-        self._write(ph="C", name="waiting", ts=self._now_us, args={"calls": self._waiting})
-
-    def _write(self, **event: Any) -> None:
-        self._file.write(f",\n{json.dumps(event | _PROCESS)}")
+    def _update_counter(self, *, change: int) -> None:
+        self._waiting += change
+        self._file.write(ph=_COUNTER, name="waiting", ts=self._now_us, args={"calls": self._waiting})

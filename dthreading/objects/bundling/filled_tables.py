@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds the containers that a module fills while it is imported, such as a table that a decorator adds to.
 Once the import is over they are constants, although the source changes them.
+
+A *filler* is a top-level function that changes the container, directly or through other fillers, or a class that
+changes it in a *hook* (`WHILE_DEFINED`). Throughout, `name` is the name of the container.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ import sys
 from types import FrameType
 from typing import Final, TypeAlias
 
-from dthreading.objects.bundling.source import changed_by, is_changed, parse
+from dthreading.objects.bundling.source_files import parse
+from dthreading.objects.bundling.statements import changed_by, is_changed
 from dthreading.objects.bundling.stripped_source import locals_of
 
 __all__ = ["WHILE_DEFINED", "filling_statements", "is_registry", "is_running_before"]
@@ -29,71 +33,98 @@ def filling_statements(name: str, file: str) -> list[ast.stmt] | None:
     fillers = _fillers(name, body)
     if fillers is None:
         return None
-    found = [one for one in body if any(_fills(part, name, set(fillers)) for part in _run_at_import(one))]
-    used = {used for one in (*found, *fillers.values()) for used in _names_in(one)}
-    is_unused = any(own not in used and not _is_for_importers(one) for own, one in fillers.items())
-    return None if is_unused or any(map(_is_for_main, found)) else found
+    statements = [statement for statement in body if _fills_at_import(statement, name, set(fillers))]
+    if any(map(_is_for_main, statements)):
+        return None  # the contents depend on whether the file is run or imported
+    used_names: set[str] = set()
+    for statement in (*statements, *fillers.values()):
+        used_names |= _names_in(statement)
+    for filler_name, filler in fillers.items():
+        if filler_name not in used_names and not _is_for_importers(filler):
+            return None  # the import does not call it, so it is meant to be called later
+    return statements
 
 
 def is_registry(name: str, file: str) -> bool:
     """Whether the class attribute of that name is changed, but only by the definitions of subclasses."""
-    statements = filling_statements(name, file) if is_changed(name, file) else None
+    if not is_changed(name, file):
+        return False
+    statements = filling_statements(name, file)
     return statements is not None and all(isinstance(statement, ast.ClassDef) for statement in statements)
 
 
 def is_running_before(file: str, line: int) -> bool:
     """Whether this thread is running the top-level code of that file, and has not passed that line yet."""
     frame: FrameType | None = sys._getframe()  # noqa: SLF001 - the only way to see how far an import is
-    while frame is not None and (frame.f_code.co_name, frame.f_code.co_filename) != ("<module>", file):
+    while frame is not None:
+        if frame.f_code.co_name == "<module>" and frame.f_code.co_filename == file:
+            return frame.f_lineno <= line
         frame = frame.f_back
-    return frame is not None and frame.f_lineno <= line
+    return False
 
 
 def _fillers(name: str, body: list[ast.stmt]) -> dict[str, ast.stmt] | None:
-    """The top-level functions, and the classes with hooks, whose use fills the container. None: a method does."""
-    found: dict[str, ast.stmt] = {}
-    while True:
-        before = len(found)
+    """The fillers among the top-level statements, by name.
+
+    Returns None if other code changes the container, such as an ordinary method, which may run after the import.
+    """
+    fillers: dict[str, ast.stmt] = {}
+    while True:  # until there are no more, since whatever uses a filler is a filler too
+        before = len(fillers)
         for statement in body:
-            for function in [one for one in _outer_functions(statement) if _body_fills(one, name, found)]:
-                if isinstance(statement, _Function) or (
-                    isinstance(statement, ast.ClassDef) and getattr(function, "name", "") in WHILE_DEFINED
-                ):
-                    found[statement.name] = statement
-                else:
-                    return None
-            if isinstance(statement, ast.ClassDef) and any(_hooks(found) & _names_in(one) for one in statement.bases):
-                found[statement.name] = statement
-        if len(found) == before:
-            return found
+            functions = [function for function in _outer_functions(statement) if _body_fills(function, name, fillers)]
+            if isinstance(statement, ast.ClassDef) and all(map(_is_hook, functions)):
+                if functions or _inherits_from(statement, _classes(fillers)):
+                    fillers[statement.name] = statement
+            elif functions and isinstance(statement, _Function):
+                fillers[statement.name] = statement
+            elif functions:
+                return None
+        if len(fillers) == before:
+            return fillers
 
 
-def _hooks(fillers: dict[str, ast.stmt]) -> set[str]:
+def _is_hook(function: _Function | ast.Lambda) -> bool:
+    return isinstance(function, _Function) and function.name in WHILE_DEFINED
+
+
+def _inherits_from(statement: ast.ClassDef, classes: set[str]) -> bool:
+    return any(classes & _names_in(base) for base in statement.bases)
+
+
+def _classes(fillers: dict[str, ast.stmt]) -> set[str]:
     return {name for name, statement in fillers.items() if isinstance(statement, ast.ClassDef)}
 
 
+def _fills_at_import(statement: ast.stmt, name: str, fillers: set[str]) -> bool:
+    return any(_fills(part, name, fillers) for part in _parts_run_at_import(statement))
+
+
 def _body_fills(function: _Function | ast.Lambda, name: str, fillers: dict[str, ast.stmt]) -> bool:
+    """Whether calling the function changes the container. Its local names hide fillers of the same name."""
     body = [function.body] if isinstance(function, ast.Lambda) else function.body
-    called = fillers.keys() - _hooks(fillers) - locals_of(function)
+    called = fillers.keys() - _classes(fillers) - locals_of(function)
     return any(_fills(part, name, called) for part in body)
 
 
 def _fills(tree: ast.AST, name: str, fillers: set[str]) -> bool:
+    """Whether the code changes the container, or mentions one of the fillers."""
     return name in changed_by(tree) or not fillers.isdisjoint(_names_in(tree))
 
 
 def _outer_functions(tree: ast.AST) -> list[_Function | ast.Lambda]:
+    """The functions and lambdas in the tree that are not inside another function."""
     if isinstance(tree, _Function | ast.Lambda):
         return [tree]
     return [function for inner in ast.iter_child_nodes(tree) for function in _outer_functions(inner)]
 
 
-def _run_at_import(statement: ast.stmt) -> list[ast.AST]:
+def _parts_run_at_import(statement: ast.stmt) -> list[ast.AST]:
     """The parts of a statement that run when it does: all but the bodies of functions."""
     if isinstance(statement, _Function):
         return [*statement.decorator_list]
     if isinstance(statement, ast.ClassDef):
-        inner = [part for one in statement.body for part in _run_at_import(one)]
+        inner = [part for member in statement.body for part in _parts_run_at_import(member)]
         return [*statement.decorator_list, *statement.bases, *inner]
     return [statement]
 
@@ -103,13 +134,20 @@ def _names_in(tree: ast.AST) -> set[str]:
 
 
 def _is_for_main(statement: ast.stmt) -> bool:
+    """Whether it is `if __name__ == "__main__":` or similar."""
     return isinstance(statement, ast.If) and "__name__" in _names_in(statement.test)
 
 
 def _is_for_importers(filler: ast.stmt) -> bool:
-    """Whether it is a base class, or looks like a decorator: it returns its argument or an inner function."""
+    """Whether other modules are likely to use the filler while they are imported.
+
+    That is so for a class, and for what looks like a decorator: it returns its argument or an inner function.
+    """
     if not isinstance(filler, _Function):
         return True
-    own = {one.arg for one in filler.args.args} | {one.name for one in filler.body if isinstance(one, _Function)}
-    last = filler.body[-1]
-    return isinstance(last, ast.Return) and isinstance(last.value, ast.Name) and last.value.id in own
+    parameters = {parameter.arg for parameter in filler.args.args}
+    inner_functions = {statement.name for statement in filler.body if isinstance(statement, _Function)}
+    match filler.body[-1]:
+        case ast.Return(value=ast.Name(id=name)):
+            return name in parameters or name in inner_functions
+    return False

@@ -1,24 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Strips from a class what has no effect at run time: annotations, docstrings, type parameters, and `@replicated`. So a
-class is the same whether it is annotated or not, on every version of Python.
+"""Prepares the source of a replicated class for the *worker*, the process that runs its methods.
+
+It strips what has no effect at run time: annotations, docstrings, type parameters, and `@replicated`. So a class has
+the same digest whether it is annotated or not, on every version of Python. It also rewrites the uses of the user's
+other modules, and of constant containers.
+
+Throughout, `names` has the values of the globals that the source uses. A generated name that begins with "$" cannot
+clash with the user's names.
 """
 
 from __future__ import annotations
 
 import ast
-import sys
 import typing
 from collections.abc import Container, Iterator
+from contextlib import suppress
 from types import ModuleType
-from typing import Any, Final
+from typing import Final
 
-from dthreading._system.modules.module_names import file_of
-from dthreading.objects.bundling.source import assigned_names, changed_by
+from dthreading.objects.bundling.own_modules import is_own
+from dthreading.objects.bundling.statements import assigned_names, changed_by
 from dthreading.wire.classes.program import READY
 
-__all__ = ["SHARED", "annotated", "is_in_every_worker", "is_own", "locals_of", "strip"]
+__all__ = ["CONSTANT_CONTAINERS", "annotation_values", "locals_of", "strip"]
 
-SHARED: Final = frozenset({list, dict, set})
+CONSTANT_CONTAINERS: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
 
 _NO_OP_BASES: Final = (typing.Generic, typing.Protocol, object)
@@ -33,44 +39,57 @@ _FIELD_MARKS: Final = frozenset({"InitVar", "KW_ONLY"})
 """Annotations that a dataclass reads."""
 
 
-def meaning(node: ast.AST, names: dict[str, Any]) -> Any:
+def resolve(node: ast.AST, names: dict[str, object]) -> object:
     """The value of a name or dotted name, such as `shop.Order`; None if it is unknown."""
     match node:
         case ast.Name(id=name):
             return names.get(name)
         case ast.Attribute(value=owner, attr=name):
-            return getattr(meaning(owner, names), name, None)
+            return getattr(resolve(owner, names), name, None)
     return None
 
 
-def annotated(statement: ast.AST, names: dict[str, Any]) -> Iterator[Any]:
-    """What the annotations of a class or function name."""
+def annotation_values(statement: ast.AST, names: dict[str, object]) -> Iterator[object]:
+    """Yields the value of each name in the annotations of a class or function, including those in quotes."""
     for node in ast.walk(statement):
-        annotations = [getattr(node, "annotation", None), getattr(node, "returns", None)]
-        pending = [annotation for annotation in annotations if annotation is not None]
-        while pending:
-            for inner in ast.walk(pending.pop()):
-                if isinstance(inner, ast.Name | ast.Attribute):
-                    yield meaning(inner, names)
-                elif isinstance(inner, ast.Constant) and isinstance(inner.value, str):
-                    try:
-                        pending.append(ast.parse(inner.value, mode="eval").body)
-                    except SyntaxError:
-                        continue  # a Literal, say
+        if isinstance(node, ast.arg | ast.AnnAssign) and node.annotation is not None:
+            yield from _values_in(node.annotation, names)
+        elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.returns is not None:
+            yield from _values_in(node.returns, names)
 
 
-def strip(statement: Any, names: dict[str, Any], *, typed: bool = False, filled: frozenset[str] = frozenset()) -> Any:
+def _values_in(annotation: ast.expr, names: dict[str, object]) -> Iterator[object]:
+    pending = [annotation]
+    while pending:
+        for node in ast.walk(pending.pop()):
+            if isinstance(node, ast.Name | ast.Attribute):
+                yield resolve(node, names)
+            elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+                with suppress(SyntaxError):  # the string is no type, as in `Literal["a b"]`
+                    pending.append(ast.parse(node.value, mode="eval").body)
+
+
+def strip(
+    statement: ast.stmt,
+    names: dict[str, object],
+    *,
+    keeps_annotations: bool = False,
+    filled: frozenset[str] = frozenset(),
+) -> ast.stmt:
     """Strips the statement in place, and returns it.
 
     Args:
         statement: a class or function.
         names: the values of its names. Each attribute of a user's module, as in `helpers.total()`, is replaced by a new
             name, which is added here; "$" plus that name gives its module and original name.
-        typed: whether a library reads the annotations of its attributes, which then stay as strings.
-        filled: the containers that are filled at import. A statement that fills one does not work on a copy.
+        keeps_annotations: whether a library reads the annotations of its attributes, which then stay as strings.
+        filled: the containers that are filled at import. Unlike other constants, they are not copied in a statement
+            that fills them.
 
     """
-    return _Stripper(names, typed, changed_by(statement) & filled).visit(statement)
+    stripper = _Stripper(names, keeps_annotations=keeps_annotations, filled=changed_by(statement) & filled)
+    stripped: ast.stmt = stripper.visit(statement)
+    return stripped
 
 
 def locals_of(statement: ast.AST) -> frozenset[str]:
@@ -79,72 +98,82 @@ def locals_of(statement: ast.AST) -> frozenset[str]:
     return frozenset(arguments | {node.id for node in assigned_names(statement)})
 
 
-def is_in_every_worker(module: str) -> bool:
-    """Whether every worker has this module: it is part of Python or of dthreading."""
-    package = module.partition(".")[0]
-    return package in sys.stdlib_module_names or package == "dthreading"
-
-
-def is_own(module: Any, names: dict[str, Any]) -> bool:
-    """Whether a module is the user's: neither Python's nor installed, unless the class is installed with it."""
-    if not isinstance(module, ModuleType) or is_in_every_worker(module.__name__):
-        return False
-    is_installed = "-packages" in (file_of(vars(module)) or "-packages")
-    return not is_installed or module.__name__.partition(".")[0] == str(names.get("__name__")).partition(".")[0]
-
-
 class _Stripper(ast.NodeTransformer):
-    def __init__(self, names: dict[str, Any], typed: bool, filled: frozenset[str]) -> None:
-        self._names, self._typed, self._filled = names, typed, filled
+    """Implements `strip`, which describes the arguments."""
+
+    def __init__(self, names: dict[str, object], *, keeps_annotations: bool, filled: frozenset[str]) -> None:
+        self._names = names
+        self._keeps_annotations = keeps_annotations
+        self._filled = filled
         self._locals: frozenset[str] = frozenset()
 
     def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
-        module = self._meaning(node.value)
-        is_read = isinstance(node.ctx, ast.Load) and self._locals.isdisjoint(_first_name(node))
-        is_bundled = is_own(module, self._names) or (isinstance(module, ModuleType) and module.__name__ == READY)
-        if is_read and is_bundled and hasattr(module, node.attr):
-            name = f"{module.__name__.replace('.', '_')}_{node.attr}"
-            name = name.upper() if node.attr.isupper() else name
-            value = getattr(module, node.attr)
-            if name not in self._locals and self._names.setdefault(name, value) is value:
-                self._names[f"${name}"] = module, node.attr
-                return self.visit_Name(ast.copy_location(ast.Name(name, node.ctx), node))
+        """Replaces `helpers.total` with a plain name if `helpers` is bundled, since a worker cannot import it."""
+        name = self._add_name_for(node)
+        if name is not None:
+            return self.visit_Name(ast.copy_location(ast.Name(name, node.ctx), node))
         self.generic_visit(node)
         return node
 
+    def _add_name_for(self, node: ast.Attribute) -> str | None:
+        """Adds and returns a name for an attribute of a bundled module; None if the node has to stay."""
+        module = self._resolve(node.value)
+        if not isinstance(node.ctx, ast.Load) or _first_name(node) in self._locals:
+            return None
+        if not isinstance(module, ModuleType):
+            return None
+        is_bundled = is_own(module, self._names) or module.__name__ == READY
+        if not is_bundled or not hasattr(module, node.attr):
+            return None
+        name = f"{module.__name__.replace('.', '_')}_{node.attr}"
+        if node.attr.isupper():  # `visit_Name` recognizes a constant by its capitals
+            name = name.upper()
+        value = getattr(module, node.attr)
+        is_taken = name in self._locals or self._names.get(name, value) is not value
+        if is_taken:
+            return None
+        self._names[name] = value
+        self._names[f"${name}"] = module, node.attr
+        return name
+
     def visit_Name(self, node: ast.Name) -> ast.expr:
-        """Copies a constant list, dict or set at each use: the group keeps no state that objects share."""
-        is_constant = type(self._names.get(node.id)) in SHARED and node.id.isupper() and node.id not in self._filled
+        """Wraps each use of a constant list, dict or set in the worker's built-in function `$copy`.
+
+        Otherwise a method could change the constant for all objects, and the group would not keep that change.
+        """
+        is_constant = (
+            type(self._names.get(node.id)) in CONSTANT_CONTAINERS and node.id.isupper() and node.id not in self._filled
+        )
         if not is_constant or node.id in self._locals or not isinstance(node.ctx, ast.Load):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 
     def visit_Call(self, node: ast.Call) -> ast.expr:
         """Drops `cast`, which has no effect at run time."""
-        if self._meaning(node.func) is typing.cast and len(node.args) == 2 and not node.keywords:
-            value: ast.expr = self.visit(node.args[1])
+        if self._resolve(node.func) is typing.cast and len(node.args) == 2 and not node.keywords:
+            _type, argument = node.args
+            value: ast.expr = self.visit(argument)
             return value
         self.generic_visit(node)
         return node
 
-    def visit_FunctionDef(self, node: Any) -> Any:
-        kinds = [one.annotation for one in node.args.args if one.annotation is not None][:1]
-        node.decorator_list = [  # `singledispatch` would read it there
-            ast.Call(one, kinds, []) if kinds and getattr(one, "attr", "") == "register" else one
-            for one in node.decorator_list
-        ]
+    def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> ast.AST:
+        _spell_out_dispatch_type(node)
         node.returns = None
         _drop_type_params(node)
-        node.decorator_list = [one for one in node.decorator_list if not self._is_for_checkers(one, _FOR_CHECKERS)]
+        node.decorator_list = self._without_checker_decorators(node.decorator_list)
         node.body = _without_docstring(node.body)
-        self.visit_Lambda(node)
-        return node
+        return self._visit_function(node)
 
     visit_AsyncFunctionDef = visit_FunctionDef  # noqa: N815 - the name in ast
 
-    def visit_Lambda(self, node: Any) -> Any:
-        """Arguments and local variables shadow the globals of the same name."""
-        outside, self._locals = self._locals, self._locals | locals_of(node)
+    def visit_Lambda(self, node: ast.Lambda) -> ast.AST:
+        return self._visit_function(node)
+
+    def _visit_function(self, node: ast.AST) -> ast.AST:
+        """Visits a function, whose arguments and local variables shadow the globals of the same name."""
+        outside = self._locals
+        self._locals |= locals_of(node)
         self.generic_visit(node)
         self._locals = outside
         return node
@@ -155,75 +184,93 @@ class _Stripper(ast.NodeTransformer):
 
     def visit_ClassDef(self, node: ast.ClassDef) -> ast.ClassDef:
         _drop_type_params(node)
-        node.bases = [_plain_base(base) for base in node.bases if not self._is_no_op(base)]
-        node.decorator_list = [
-            one
-            for one in node.decorator_list
-            if self._name_of(one) != "replicated" and not self._is_for_checkers(one, _FOR_CHECKERS)
-        ]
-        node.body = _without_docstring([one for one in node.body if not self._is_overload(one)])
+        node.bases = [_without_type_arguments(base) for base in node.bases if not self._is_no_op(base)]
+        decorators = [decorator for decorator in node.decorator_list if self._name_of(decorator) != "replicated"]
+        node.decorator_list = self._without_checker_decorators(decorators)
+        node.body = _without_docstring([statement for statement in node.body if not self._is_overload(statement)])
         self.generic_visit(node)
         return node
 
+    def _without_checker_decorators(self, decorators: list[ast.expr]) -> list[ast.expr]:
+        return [decorator for decorator in decorators if not self._is_from_typing(decorator, _FOR_CHECKERS)]
+
     def _is_overload(self, statement: ast.stmt) -> bool:
         return isinstance(statement, ast.FunctionDef) and any(
-            self._is_for_checkers(one, {"overload"}) for one in statement.decorator_list
+            self._is_from_typing(decorator, {"overload"}) for decorator in statement.decorator_list
         )
 
-    def _is_for_checkers(self, decorator: ast.expr, names: Container[str]) -> bool:
-        meant = self._meaning(decorator)
-        return getattr(meant, "__module__", "") in _TYPING and getattr(meant, "__name__", "") in names
+    def _is_from_typing(self, decorator: ast.expr, names: Container[str]) -> bool:
+        function = self._resolve(decorator)
+        return getattr(function, "__module__", "") in _TYPING and getattr(function, "__name__", "") in names
 
     def _is_no_op(self, base: ast.expr) -> bool:
         while isinstance(base, ast.Subscript):  # Generic[T]
             base = base.value
-        return self._meaning(base) in _NO_OP_BASES
+        return self._resolve(base) in _NO_OP_BASES
 
     def _name_of(self, decorator: ast.expr) -> str:
         if isinstance(decorator, ast.Call):
             decorator = decorator.func
-        return getattr(self._meaning(decorator), "__name__", "")
+        return getattr(self._resolve(decorator), "__name__", "")
 
-    def _meaning(self, node: ast.expr) -> Any:
-        return meaning(node, self._names)
+    def _resolve(self, node: ast.expr) -> object:
+        return resolve(node, self._names)
 
-    def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.stmt:
+    def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
         """Keeps the annotated name, of which a dataclass makes a field, and drops the type."""
-        mark = ast.unparse(node.annotation).partition("[")[0].rpartition(".")[2]
-        if mark == "ClassVar" and not self._typed:
-            made: ast.stmt = ast.Pass() if node.value is None else ast.Assign([node.target], node.value)
-            made.lineno = node.lineno
-            return self.generic_visit(made)  # type: ignore[return-value]
+        dotted_name, _, _ = ast.unparse(node.annotation).partition("[")
+        _, _, mark = dotted_name.rpartition(".")
+        if mark == "ClassVar" and not self._keeps_annotations:
+            statement: ast.stmt = ast.Pass() if node.value is None else ast.Assign([node.target], node.value)
+            statement.lineno = node.lineno
+            return self.generic_visit(statement)
         if mark in _FIELD_MARKS:
-            node.annotation = _plain_base(node.annotation)
+            node.annotation = _without_type_arguments(node.annotation)
+        elif self._keeps_annotations and not self._locals:  # no library reads the annotations inside a function
+            node.annotation = ast.Constant(ast.unparse(node.annotation))
         else:
-            is_read = self._typed and not self._locals  # else it is in a function
-            node.annotation = ast.Constant(ast.unparse(node.annotation) if is_read else None)
+            node.annotation = ast.Constant(None)
         self.generic_visit(node)
         return node
 
 
-def _drop_type_params(node: Any) -> None:
+def _spell_out_dispatch_type(function: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
+    """Turns `@f.register` into `@f.register(int)`, since `singledispatch` would need the first annotation."""
+    annotations = [parameter.annotation for parameter in function.args.args if parameter.annotation is not None]
+    if not annotations:
+        return
+    for index, decorator in enumerate(function.decorator_list):
+        if isinstance(decorator, ast.Attribute) and decorator.attr == "register":
+            function.decorator_list[index] = ast.Call(decorator, annotations[:1], [])
+
+
+def _drop_type_params(node: ast.AST) -> None:
     """Drops type parameters, as in `class Store[T]` from 3.12 on."""
     if hasattr(node, "type_params"):
         node.type_params = []
 
 
-def _first_name(node: ast.expr) -> set[str]:
+def _first_name(node: ast.expr) -> str | None:
     while isinstance(node, ast.Attribute):
         node = node.value
-    return {node.id} if isinstance(node, ast.Name) else set()
+    if isinstance(node, ast.Name):
+        return node.id
+    return None
 
 
-def _plain_base(base: ast.expr) -> ast.expr:
+def _without_type_arguments(base: ast.expr) -> ast.expr:
     """Drops type arguments: `Store` for `Store[int]`."""
-    return base.value if isinstance(base, ast.Subscript) else base
+    if isinstance(base, ast.Subscript):
+        return base.value
+    return base
 
 
 def _without_docstring(body: list[ast.stmt]) -> list[ast.stmt]:
     match body:
         case [ast.Expr(value=ast.Constant(value=str())) as first, *rest]:
-            stays = ast.Pass()
-            stays.lineno = first.lineno
-            return rest or [stays]
+            if rest:
+                return rest
+            placeholder = ast.Pass()
+            placeholder.lineno = first.lineno
+            return [placeholder]
     return body

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Real replicas as processes of this machine, which a test starts and harms."""
 
-from dthreading.testing.groups.group import Group, ask_each, until
+from dthreading.testing.groups.group import Group
+from dthreading.testing.groups.queries import ask_each, until
 from dthreading.testing.groups.replicas import Replica
 
 __all__ = ["Group", "Replica", "ask_each", "until"]

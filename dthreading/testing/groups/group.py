@@ -7,6 +7,9 @@
 
 Each replica is a process on a port of this machine; `machines` has groups whose replicas have a machine each, so that
 the links between them can be cut. All processes are killed when the one that started them exits.
+
+Many tests can share one group. Its *baseline* is the list of sites (names with addresses) that have a replica when a
+test begins. `put_back` restores the baseline, whatever the last test has killed, added or replaced.
 """
 
 # ruff: noqa: ARG002 - a group without links has the same methods as one with links
@@ -17,69 +20,24 @@ import contextlib
 import functools
 import itertools
 import signal
-import time
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Self
 
-from dthreading._client.discovery import admin_client
 from dthreading._client.settings import config
-from dthreading.errors import DThreadingError
+from dthreading._system.platforms import IS_LINUX
 from dthreading.testing import NotHere
+from dthreading.testing.groups.queries import ANSWER_S, ask_each, until
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import READY_S, GroupSettings, Loopback, Replica, Site, replica_environment
+from dthreading.testing.groups.replicas import READY_S, GroupSettings, Replica, replica_environment
+from dthreading.testing.groups.signals import SIGCONT, SIGKILL, SIGSTOP
+from dthreading.testing.groups.sites import Loopback, PortableLoopback, Site
 from dthreading.testing.slow_disk import set_delay
+from dthreading.wire.admin.requests import RequestAnswer
+from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.keys import make_keys
 
 __all__ = ["Group", "Replica", "ask_each", "until"]
-
-ANSWER_S: Final = 1.0
-"""The timeout for one replica's answer; the replica may be paused or cut off."""
-
-POLL_S: Final = 0.02
-"""The polling interval."""
-
-
-def ask_each(
-    settings: config.Settings, servers: Sequence[str], question: str, about: tuple[object, ...], timeout_s: float
-) -> list[Any]:
-    """Sends an operator's query to several replicas at once. Returns their answers, with None for each missing one.
-
-    Args:
-        settings: the client's settings, which name the secret.
-        servers: the addresses of the replicas.
-        question: the name of the query, such as "status".
-        about: the arguments of the query.
-        timeout_s: the most seconds to wait for each answer.
-
-    """
-
-    def ask(server: str) -> Any:
-        try:
-            return admin_client.ask_server(settings, server, question, about, timeout_s)
-        except (OSError, DThreadingError):
-            return None
-
-    with ThreadPoolExecutor(max(1, len(servers))) as pool:
-        return list(pool.map(ask, servers))
-
-
-def until(condition: Callable[[], Any], replicas: Sequence[Any], timeout_s: float = READY_S) -> Any:
-    """Polls `condition` until it returns a true value, and returns that. A connection error counts as false.
-
-    Raises:
-        TimeoutError: `timeout_s` seconds have passed. The message includes the logs of `replicas`.
-
-    """
-    deadline = time.monotonic() + timeout_s
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError, EOFError):
-            if found := condition():
-                return found
-        time.sleep(POLL_S)
-    logs = "\n".join(f"--- {replica.name}\n{replica.log()[-2000:]}" for replica in replicas)
-    raise TimeoutError(f"not so after {timeout_s:g} s\n{logs}")
 
 
 class Group:
@@ -109,7 +67,8 @@ class Group:
         keeper: Reaper | None = None,
     ) -> None:
         self.keeper = keeper or Reaper()
-        directory = self.keeper.folder if directory is None else directory
+        if directory is None:
+            directory = self.keeper.folder
         self.terms = GroupSettings(
             keeper=self.keeper,
             directory=directory,
@@ -122,6 +81,7 @@ class Group:
         directory.mkdir(parents=True, exist_ok=True)
         if secret:
             make_keys(self.terms.secret_file)
+        # Replicas are typed `Any` in the public methods, since a subclass may have its own class of them.
         self.replicas: list[Any] = []
         self._vacant: list[Site] = []
         """The sites of replicas that were replaced or removed."""
@@ -130,7 +90,7 @@ class Group:
         for _ in range(size):
             self._add()
         self._baselines = [[replica.site for replica in self.replicas]]
-        """A stack of memberships; each test starts with the last one."""
+        """A stack of baselines, of which the last is in force."""
         self.deeds: list[str] = []
         """What the current test has done to the replicas."""
         self.terms.formed_with = self.address
@@ -184,23 +144,25 @@ class Group:
             timeout_s: the most seconds to wait for each answer.
 
         """
-        asked = [replica for replica in self.replicas if replica.alive]
-        answers = self._ask_each([replica.address for replica in asked], question, about, timeout_s)
-        return [(replica, answer) for replica, answer in zip(asked, answers, strict=True) if answer is not None]
+        running = [replica for replica in self.replicas if replica.alive]
+        answers = self._ask_each([replica.address for replica in running], question, about, timeout_s)
+        return [(replica, answer) for replica, answer in zip(running, answers, strict=True) if answer is not None]
 
     def leader(self) -> Any:
         """The replica that a majority of the members reports as the leader. None while there is none, or while it has
         yet to apply what was logged before its election.
         """
-        views = self.ask("status")
-        votes = [status["leader"] for _, status in views if status["leader"]]
-        for replica, status in views:
-            if 2 * votes.count(status["replica"]) > len(status["servers"]):
-                return replica if status["ballot_in_force"] == status["ballot"] else None
+        statuses = self._statuses()
+        votes = [status["leader"] for _, status in statuses if status["leader"]]
+        for replica, status in statuses:
+            has_majority = 2 * votes.count(status["replica"]) > len(status["servers"])
+            if has_majority:
+                has_caught_up = status["ballot_in_force"] == status["ballot"]
+                return replica if has_caught_up else None
         return None
 
     def wait_until_ready(self) -> Any:
-        """Waits until a majority has a leader, and returns that."""
+        """Waits until a majority agrees on a leader, and returns the leader."""
         return self.until(self.leader)
 
     def until(self, condition: Callable[[], Any], timeout_s: float = READY_S) -> Any:
@@ -210,18 +172,20 @@ class Group:
     def find(self, replica: Any) -> Any:
         """Returns the replica whose name is `replica`. A `Replica` is returned unchanged."""
         if replica is None:
-            raise ValueError("None is no replica. Nobody may lead for a moment: wait_until_ready() waits for a leader")
+            raise ValueError(
+                "None is not a replica: leader() returns None during an election, so use wait_until_ready()"
+            )
         if not isinstance(replica, str):
             return replica
-        for known in self.replicas:
-            if known.name == replica:
-                return known
+        for candidate in self.replicas:
+            if candidate.name == replica:
+                return candidate
         raise ValueError(f"there is no replica {replica!r}: there are {', '.join(one.name for one in self.replicas)}")
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
         """Reserves the replicas for the test named `test`, and restores them before and after it."""
-        del test  # there is no other one in this process
+        del test  # the tests of one process run one at a time, so the name is not needed
         self.put_back()
         try:
             yield
@@ -229,7 +193,7 @@ class Group:
             self.put_back()
 
     def put_back(self) -> None:
-        """Restores the baseline members, healthy and with a leader. If that fails, starts a new group there."""
+        """Restores the baseline members, healthy and with a leader. If that fails, forms a new group at their sites."""
         try:
             self.mend()
             self._restore_members()
@@ -258,7 +222,7 @@ class Group:
 
     def start(self, *replicas: Replica | str) -> None:
         """Starts `replicas`, and waits until each is ready."""
-        chosen = self._choose("start", replicas, alive=False)
+        chosen = self._begin_action("start", replicas, alive=False)
         for replica in chosen:
             replica.start(wait=False)
         for replica in chosen:
@@ -270,7 +234,7 @@ class Group:
 
     def kill(self, *replicas: Replica | str) -> None:
         """Sends SIGKILL to all `replicas` at once, as in a power failure."""
-        self._signal_and_wait("kill", signal.SIGKILL, replicas)
+        self._signal_and_wait("kill", SIGKILL, replicas)
 
     def restart(self, *replicas: Replica | str) -> None:
         """Stops those of `replicas` that are running, and starts all of them again."""
@@ -281,19 +245,19 @@ class Group:
 
     def pause(self, *replicas: Replica | str) -> None:
         """Pauses `replicas` with SIGSTOP."""
-        for replica in self._choose("pause", replicas, alive=True):
-            replica.signal(signal.SIGSTOP)
+        for replica in self._begin_action("pause", replicas, alive=True):
+            replica.signal(SIGSTOP)
 
     def resume(self, *replicas: Replica | str) -> None:
         """Resumes `replicas` with SIGCONT."""
-        for replica in self._choose("resume", replicas, alive=True):
-            replica.signal(signal.SIGCONT)
+        for replica in self._begin_action("resume", replicas, alive=True):
+            replica.signal(SIGCONT)
 
     def grow(self, n: int = 1) -> list[Any]:
         """Adds `n` replicas, and returns them once they are members."""
         running = _addresses_of(self.replicas)
         added = [self._add(running) for _ in range(n)]
-        self._note("add", added)
+        self._record_action("add", added)
         for replica in added:
             replica.start()  # members change one at a time
         return added
@@ -312,21 +276,21 @@ class Group:
         former = self.find(replica)
         others = [other for other in self.replicas if other is not former]
         if not others:
-            raise NotHere("the only replica of a group is not replaced: start a group of 3")
-        leaves = former.alive  # read now: it may exit before the learner is ready
-        site = self._free_site() if leaves else former.site
-        learner = self._replica(next(self._numbers), site, _addresses_of(others))
+            raise NotHere("the only replica of a group cannot be replaced: start a group of 3")
+        was_running = former.alive  # read now: it may exit before the learner is ready
+        site = self._take_site() if was_running else former.site
+        learner = self._make_replica(next(self._numbers), site, _addresses_of(others))
         learner.options = ("--replace", former.address)
         self.replicas[self.replicas.index(former)] = learner
         self.deeds.append(f"replace {former.name} by {learner.name}")
         try:
             learner.start()
             learner.options = ()  # by its next start, another replica may have that address
-            if leaves:
-                former.signal(signal.SIGCONT)
+            if was_running:
+                former.signal(SIGCONT)
                 former.wait()
         finally:
-            if leaves:
+            if was_running:
                 self._retire(former)
         return learner
 
@@ -362,87 +326,115 @@ class Group:
         self.deeds.append("heal")
         for replica in self.replicas:
             if replica.alive:
-                replica.signal(signal.SIGCONT)
+                replica.signal(SIGCONT)
 
     # --- restoring the baseline
 
     def _restore_members(self) -> None:
+        """Moves replicas back to the vacant sites of the baseline, and removes all replicas outside it."""
         baseline = self._baselines[-1]
         for site in [site for site in baseline if site in self._vacant]:
-            self._vacant.sort(key=lambda other: other is site)  # the last one is taken
+            self._vacant.remove(site)
+            self._vacant.append(site)  # `replace` takes the last one
             self.replace(next(replica for replica in self.replicas if replica.site not in baseline))
         for extra in [replica for replica in self.replicas if replica.site not in baseline]:
-            self.until(functools.partial(self._is_removed, extra))
+            self.until(functools.partial(self._request_removal, extra))
             self.replicas.remove(extra)
             self._retire(extra)
         self.replicas.sort(key=lambda replica: baseline.index(replica.site))
+        # The lowest number is reused first, so that each test sees the same names.
         self._vacant.sort(key=lambda site: int(site.name.removeprefix("r")), reverse=True)
 
-    def _is_removed(self, replica: Replica) -> bool:
-        answers = [answer for _, answer in self.ask("members.remove", replica.address)]
-        if refusals := [answer["say"] for answer in answers if answer.get("refused")]:
-            raise RuntimeError(refusals[0])
+    def _request_removal(self, replica: Replica) -> bool:
+        """Asks the group to remove the replica, and returns whether that is complete. It may be repeated."""
+        answers: list[RequestAnswer] = [answer for _, answer in self.ask("members.remove", replica.address)]
+        for answer in answers:
+            if answer.get("refused"):
+                raise RuntimeError(answer["say"])
         return any(answer.get("done") for answer in answers)
 
     def _is_healthy(self) -> bool:
-        views = [status for _, status in self.ask("status")]
+        """Whether all replicas answer, and agree on the members and on a leader."""
+        statuses = [status for _, status in self._statuses()]
         members = {replica.address for replica in self.replicas}
-        agreed = all(view["leader"] == views[0]["leader"] and set(view["servers"]) == members for view in views)
-        return len(views) == len(members) and agreed and bool(views[0]["leader"])
+        if len(statuses) != len(members):
+            return False
+        if any(set(status["servers"]) != members for status in statuses):
+            return False
+        leaders = {status["leader"] for status in statuses}
+        return len(leaders) == 1 and all(leaders)
 
     def _start_new_group(self) -> None:
+        """Kills all replicas, and forms a group with empty disks at the sites of the baseline."""
         for replica in self.replicas:
             self._retire(replica)
         baseline = self._baselines[-1]
         self._vacant = [site for site in self._vacant if site not in baseline]
-        self.replicas[:] = [self._replica(next(self._numbers), site, "") for site in baseline]
+        self.replicas[:] = [self._make_replica(next(self._numbers), site, joins="") for site in baseline]
         self.terms.formed_with = self.address
         self.start()
         self.until(self._is_healthy)
 
     def _retire(self, replica: Replica) -> None:
+        """Kills the replica if it still runs, and frees its site."""
         if replica.alive:
             replica.kill()
         replica.forget()
         self._vacant.append(replica.site)
 
-    # --- inside
+    # --- helpers
+
+    def _statuses(self) -> list[tuple[Replica, ReplicaStatus]]:
+        return self.ask("status")
 
     def _ask_each(self, servers: list[str], question: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
         settings = config.Settings(servers=tuple(servers), secret=self.terms.secret_file)
         return ask_each(settings, servers, question, about, timeout_s)
 
-    def _site(self, name: str) -> Site:
-        return Loopback(name)
+    def _make_site(self, name: str) -> Site:
+        """Creates a site. Subclasses override this method to run replicas elsewhere."""
+        if IS_LINUX:
+            return Loopback(name)
+        return PortableLoopback(name)
 
-    def _replica(self, number: int, site: Site, joins: str) -> Any:
+    def _make_replica(self, number: int, site: Site, joins: str) -> Replica:
         return Replica(self.terms, number, site, joins)
 
-    def _add(self, joins: str = "") -> Any:
-        replica = self._replica(next(self._numbers), self._free_site(), joins)
+    def _add(self, joins: str = "") -> Replica:
+        replica = self._make_replica(next(self._numbers), self._take_site(), joins)
         self.replicas.append(replica)
         return replica
 
-    def _free_site(self) -> Site:
-        return self._vacant.pop() if self._vacant else self._site(f"r{len(self.replicas) + 1}")
+    def _take_site(self) -> Site:
+        """Returns the last vacant site, or else a new one."""
+        if self._vacant:
+            return self._vacant.pop()
+        return self._make_site(f"r{len(self.replicas) + 1}")
 
-    def _choose(self, action: str, replicas: Sequence[Replica | str], *, alive: bool) -> list[Replica]:
-        chosen = [self.find(one) for one in replicas] or [one for one in self.replicas if one.alive is alive]
-        self._note(action, chosen)
+    def _begin_action(self, action: str, replicas: Sequence[Replica | str], *, alive: bool) -> list[Replica]:
+        """Records an action, and returns the replicas that it applies to.
+
+        If `replicas` is empty, they are all running replicas if `alive` is true, and otherwise all that have exited.
+        """
+        if replicas:
+            chosen = [self.find(replica) for replica in replicas]
+        else:
+            chosen = [replica for replica in self.replicas if replica.alive is alive]
+        self._record_action(action, chosen)
         return chosen
 
-    def _note(self, action: str, replicas: Sequence[Replica]) -> None:
+    def _record_action(self, action: str, replicas: Sequence[Replica]) -> None:
         if replicas:
             self.deeds.append(" ".join([action, *(replica.name for replica in replicas)]))
 
     def _signal_and_wait(self, action: str, number: int, replicas: Sequence[Replica | str]) -> list[int]:
-        chosen = self._choose(action, replicas, alive=True)
+        chosen = self._begin_action(action, replicas, alive=True)
         for replica in chosen:
             replica.signal(number)
-            replica.signal(signal.SIGCONT)
+            replica.signal(SIGCONT)  # a paused process would not handle the signal
         return [replica.wait() for replica in chosen]
 
 
-def _addresses_of(replicas: Sequence[Any]) -> str:
+def _addresses_of(replicas: Sequence[Replica]) -> str:
     """The addresses of the running replicas, for a learner's `--join`."""
     return ",".join(replica.address for replica in replicas if replica.alive)

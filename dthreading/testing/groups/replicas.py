@@ -1,95 +1,50 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One replica process of a test, and the site where it runs."""
+"""One replica process of a test."""
 
 from __future__ import annotations
 
 import os
-import selectors
 import signal
 import socket
 import subprocess
 import sys
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
 from dthreading._system.modules.project_root import is_installed
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.pipes import close_pipes
+from dthreading.testing.groups.signals import REPLICA_INPUT, SIGCONT, SIGKILL
+from dthreading.testing.groups.sites import Site
+from dthreading.testing.pipes import close_pipes, wait_readable
 
-__all__ = ["READY_S", "GroupSettings", "Loopback", "Replica", "Site", "replica_environment"]
+__all__ = ["READY_S", "GroupSettings", "Replica", "replica_environment"]
 
 READY_S: Final = 60.0
-"""The timeout for anything that must happen: forty times what a start takes on an idle machine."""
+"""How long a test waits for a replica to start, to exit or to lead. A start takes about 1.5 s when idle."""
 
 SOURCES: Final = Path(__file__).resolve().parents[3]
-"""The directory that holds both packages."""
+"""The directory that holds the packages `dthreading` and `replicas`."""
 
 
 def replica_environment() -> dict[str, str]:
-    """The environment for replicas: ours, plus PYTHONPATH for an uninstalled source tree. An installed one must not be
-    added, or all of site-packages would come before the standard library.
+    """Returns the environment for replicas: that of this process, without the variables of dthreading.
+
+    If dthreading runs from a source tree, the tree is added to PYTHONPATH. An installation's directory is not added,
+    since all of site-packages would then precede the standard library.
     """
-    outside = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
     if is_installed(__file__):
-        return outside
-    return {**outside, "PYTHONPATH": os.pathsep.join(filter(None, (str(SOURCES), outside.get("PYTHONPATH"))))}
-
-
-class Site:
-    """Where a replica runs. The address, HOST:PORT, stays the same while the replica is down."""
-
-    def __init__(self, name: str, address: str) -> None:
-        self.name = name
-        self._address = address
-
-    @property
-    def address(self) -> str:
-        return self._address
-
-    def listening(self) -> AbstractContextManager[socket.socket | None]:
-        """The socket to pass to the replica; None if it binds the address itself."""
-        return nullcontext()
-
-    def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
-        """Starts a process there. The options are those of `subprocess.Popen`."""
-        return keeper.start(command, **options)
-
-    def signal(self, process: subprocess.Popen[Any], number: int) -> None:
-        """Sends a signal to a process that `start` returned."""
-        process.send_signal(number)
-
-    def close(self) -> None:
-        """Releases the address."""
-
-
-class Loopback(Site):
-    """A free port of this machine, reserved until `close`. A socket keeps it bound (with SO_REUSEPORT, never listening,
-    so it gets no connections), and each start passes a fresh socket to the replica.
-    """
-
-    def __init__(self, name: str) -> None:
-        self._reservation = _bound(0)
-        super().__init__(name, "{}:{}".format(*self._reservation.getsockname()))
-
-    def listening(self) -> socket.socket:
-        return _bound(self._reservation.getsockname()[1])
-
-    def close(self) -> None:
-        self._reservation.close()
-
-
-def _bound(port: int) -> socket.socket:
-    sock = socket.socket()
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    sock.bind(("127.0.0.1", port))
-    return sock
+        return environment
+    paths = [str(SOURCES)]
+    if inherited := environment.get("PYTHONPATH"):
+        paths.append(inherited)
+    return {**environment, "PYTHONPATH": os.pathsep.join(paths)}
 
 
 @dataclass(kw_only=True)
 class GroupSettings:
-    """What is the same for all replicas of a group."""
+    """The settings that all replicas of a group share. Most of them are arguments of `Group`."""
 
     keeper: Reaper
     directory: Path
@@ -109,21 +64,22 @@ class Replica:
     """One replica of a group: a site, a data directory, and a process while it runs."""
 
     def __init__(self, terms: GroupSettings, number: int, site: Site, joins: str = "") -> None:
-        self.terms = terms
+        self.terms = terms  # the settings of its group
         self.number = number
         self.site = site
         self.joins = joins
-        """The members that it asks to admit it; "" for a founding member."""
-        self.options: tuple[str, ...] = ()
+        """The addresses of the members through which it joins the group; "" for a founding member."""
+        self.options: tuple[str, ...] = ()  # server options for this replica alone
         self.program = "dthreading.testing.slow_disk"
-        """The module that is run."""
+        """The module that is run. The default is the server, with a disk that a test can slow down."""
         self.process: subprocess.Popen[str] | None = None
-        self.ready_line = ""
+        self.ready_line = ""  # what the server printed when it became ready
         self.data = terms.directory / f"replica-{number}"
         self.log_file = terms.directory / f"{site.name}.log"
 
     def __repr__(self) -> str:
-        return f"<Replica {self.name} at {self.address}{'' if self.alive else ', which does not run'}>"
+        state = "" if self.alive else ", which does not run"
+        return f"<Replica {self.name} at {self.address}{state}>"
 
     @property
     def name(self) -> str:
@@ -142,55 +98,70 @@ class Replica:
 
     def log(self) -> str:
         """What it has logged over all its starts, including its predecessors at this site."""
-        return self.log_file.read_text(encoding="utf-8", errors="replace") if self.log_file.exists() else ""
+        if not self.log_file.exists():
+            return ""
+        return self.log_file.read_text(encoding="utf-8", errors="replace")
 
     def start(self, *, wait: bool = True) -> Self:
         """Starts the process; with `wait`, waits until it reports that it is ready."""
-        assert not self.alive, f"{self.name} runs already"
+        assert not self.alive, f"{self.name} is already running"
         self.forget()
-        terms = self.terms
         with self.site.listening() as listening, self.log_file.open("a") as log:
-            command = [sys.executable, "-m", self.program]
-            command += ["--listen", self.address] if listening is None else ["--listen-fd", str(listening.fileno())]
-            command += ["--database", terms.database] if terms.database else self._storage_options()
-            command += ["--secret-file", str(terms.secret_file)] if terms.has_secret else []
+            descriptors = [] if listening is None else [listening.fileno()]
             self.process = self.site.start(
-                terms.keeper,
-                [*command, *terms.options, *self.options],
-                cwd=terms.directory,
-                env=terms.environment,
-                stdin=subprocess.DEVNULL,
+                self.terms.keeper,
+                self._command(listening),
+                cwd=self.terms.directory,
+                env=self.terms.environment,
+                stdin=REPLICA_INPUT,
                 stdout=subprocess.PIPE,
                 stderr=log,
                 text=True,
-                pass_fds=[] if listening is None else [listening.fileno()],
+                pass_fds=descriptors,
             )
         if wait:
             self.wait_ready()
         return self
 
+    def _command(self, listening: socket.socket | None) -> list[str]:
+        """The server's command line. Without a `listening` socket to inherit, the server binds its address itself."""
+        command = [sys.executable, "-m", self.program]
+        if listening is None:
+            command += ["--listen", self.address]
+        else:
+            command += ["--listen-fd", str(listening.fileno())]
+        command += self._storage_options()
+        if self.terms.has_secret:
+            command += ["--secret-file", str(self.terms.secret_file)]
+        return [*command, *self.terms.options, *self.options]
+
     def _storage_options(self) -> list[str]:
         """The options for its group and its storage."""
         terms = self.terms
-        command = ["--join", self.joins] if self.joins else []
-        command += ["--cluster", terms.formed_with] if "," in terms.formed_with and not self.joins else []
-        return command + (["--memory"] if terms.memory else ["--data-dir", str(self.data)])
+        if terms.database:
+            return ["--database", terms.database]
+        options = []
+        if self.joins:
+            options += ["--join", self.joins]
+        elif "," in terms.formed_with:  # a group of one needs no list of members
+            options += ["--cluster", terms.formed_with]
+        if terms.memory:
+            return [*options, "--memory"]
+        return [*options, "--data-dir", str(self.data)]
 
     def wait_ready(self) -> None:
         """Waits until it reports that it is ready: it listens and, if it joins a group, is a member."""
         assert self.process is not None
         assert self.process.stdout is not None
-        with selectors.DefaultSelector() as selector:
-            selector.register(self.process.stdout, selectors.EVENT_READ)
-            if not selector.select(READY_S):
-                raise TimeoutError(f"{self.name} is not ready after {READY_S:g} s\n{self.log()}")
+        if not wait_readable(self.process.stdout.fileno(), READY_S):
+            raise TimeoutError(f"{self.name} is not ready after {READY_S:g} s\n{self.log()}")
         self.ready_line = self.process.stdout.readline().strip()
         if not self.ready_line:
             code = self.process.wait()
             raise RuntimeError(f"{self.name} ended with code {code}\n{self.log()}")
 
     def forget(self) -> None:
-        """Closes the pipes of a process that has exited by itself."""
+        """Waits for the last process, if there was one, and closes its pipes."""
         if self.process is not None:
             self.wait()
 
@@ -201,7 +172,7 @@ class Replica:
 
     def kill(self) -> None:
         """Sends SIGKILL, and waits."""
-        self.end(signal.SIGKILL)
+        self.end(SIGKILL)
 
     def stop(self) -> int:
         """Sends SIGTERM, waits, and returns the exit code."""
@@ -210,7 +181,7 @@ class Replica:
     def end(self, number: int) -> int:
         """Sends the signal `number`, resumes the process if it is paused, and returns its exit code."""
         self.signal(number)
-        self.signal(signal.SIGCONT)
+        self.signal(SIGCONT)
         return self.wait()
 
     def wait(self) -> int:

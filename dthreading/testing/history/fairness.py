@@ -3,60 +3,97 @@
 
 Each of these proves that the later call went first:
 
-1. The earlier one got nothing: it was still waiting, or gave up, after the later one had succeeded.
-2. Both were granted a lock, and the later one has the smaller fence.
-3. Both took from a queue, and the later one's item was put before the earlier one's.
+1. The later call succeeded while the earlier call was waiting, and the earlier call never succeeded.
+2. Both calls were granted a lock, and the later call has the smaller fence.
+3. Both calls took an item from a queue, and the later call has the older item. This is proof only if items leave the
+   queue in the order of their puts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
 
-from dthreading.testing.history.recorded import Call, Outcome, freeze
+from dthreading.testing.history.models.queues import delay_of
+from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Outcome, freeze
 
 __all__ = ["check"]
 
 OPERATIONS = ("acquire", "put", "get")
 """Each has a wait queue of its own. (An Event serves all waiters at once; the model checks a Condition's order.)"""
 
+FIFO_KINDS = frozenset({"Queue", "SimpleQueue"})
 
-def check(name: str, calls: Sequence[Call]) -> None:
-    """Raises AssertionError if a waiter of that object was overtaken."""
-    puts = {freeze(c.argument(0, None)): c for c in calls if c.operation == "put" and not c.argument(3, None)}
-    repeated = len(puts) != sum(call.operation == "put" for call in calls)  # or delayed: no order is known
+
+def check(name: str, kind: str, calls: Sequence[Call]) -> None:
+    """Raises AssertionError if a waiter of the object `name` was overtaken.
+
+    `calls` are the calls to the object, and the ends of the sessions that made them.
+    """
+    puts = {}
+    if kind in FIFO_KINDS and not any(map(_may_return_items, calls)):
+        puts = _puts_by_item(calls)
     for operation in OPERATIONS:
-        alike = [call for call in calls if call.operation == operation]
-        in_order = sorted(alike, key=lambda call: call.called)
-        for earlier in alike:
-            if earlier.parked is None:
-                continue
-            for later in in_order:
-                if later.called < earlier.parked:
-                    continue
-                if later.called > earlier.end:
-                    break
-                why = _overtaken(earlier, later, {} if repeated else puts)
-                if why is not None:
-                    raise AssertionError(f"{name}: {why}:\n    {earlier} (waiting since {earlier.parked})\n    {later}")
+        competing = [call for call in calls if call.operation == operation]
+        for earlier, later in _began_while_waiting(competing):
+            evidence = _evidence_of_overtaking(earlier, later, puts)
+            if evidence is not None:
+                raise AssertionError(
+                    f"{name}: {evidence}:\n    {earlier} (waiting since {earlier.parked})\n    {later}"
+                )
 
 
-def _served(call: Call) -> bool:
-    return call.outcome is Outcome.RETURNED and call.value is not False
+def _began_while_waiting(calls: Sequence[Call]) -> Iterator[tuple[Call, Call]]:
+    """Yields each pair of a parked call and a call that began while it was waiting."""
+    in_order = sorted(calls, key=lambda call: call.called)
+    for earlier in calls:
+        if earlier.parked is None:
+            continue
+        for later in in_order:
+            if later.called > earlier.end:
+                break
+            if later.called >= earlier.parked:
+                yield earlier, later
 
 
-def _overtaken(earlier: Call, later: Call, puts: dict[Any, Call]) -> str | None:
-    if not _served(later):
+def _may_return_items(call: Call) -> bool:
+    """Whether the call may send taken items back to the queue, which newer items may have left meanwhile."""
+    if call.operation == "end_tasks":
+        _number, is_done = call.arguments
+        return not is_done
+    return call.operation in {SESSION_ENDED, UNDO}
+
+
+def _puts_by_item(calls: Sequence[Call]) -> dict[object, Call]:
+    """Returns the put of each item; nothing if any is repeated or delayed, since their order is then unknown."""
+    puts = [call for call in calls if call.operation == "put"]
+    by_item = {freeze(put.argument(0, default=None)): put for put in puts if not delay_of(put)}
+    if len(by_item) != len(puts):
+        return {}
+    return by_item
+
+
+def _was_served(call: Call) -> bool:
+    """Whether the call succeeded. An acquire fails by returning False, and a put or a get by raising."""
+    if call.operation == "acquire" and call.value is False:
+        return False
+    return call.outcome is Outcome.RETURNED
+
+
+def _evidence_of_overtaking(earlier: Call, later: Call, puts: dict[object, Call]) -> str | None:
+    """Returns the evidence that `later` was served before `earlier`, or None if there is none."""
+    if not _was_served(later):
         return None
     if earlier.outcome is Outcome.UNKNOWN:
         return None  # it is not known when it stopped waiting
-    if not _served(earlier):
-        gone = earlier.end < later.end
-        return None if gone else "who had waited before got nothing, and who came later was served"
-    if earlier.fence is not None and later.fence is not None:
-        return "who came later has the smaller fence" if later.fence < earlier.fence else None
+    if not _was_served(earlier):
+        if earlier.end < later.end:
+            return None  # it may have given up in time
+        return "a later call was served while an earlier call was still waiting"
+    if earlier.fence is not None and later.fence is not None and later.fence < earlier.fence:
+        return "a later acquire has a smaller fence than an acquire that was already waiting"
     if earlier.operation == "get":
-        first, second = puts.get(freeze(later.value)), puts.get(freeze(earlier.value))
+        first = puts.get(freeze(later.value))
+        second = puts.get(freeze(earlier.value))
         if first is not None and second is not None and first.end < second.called:
-            return "who came later got what was put before"
+            return "a later get received an older item than a get that was already waiting"
     return None

@@ -20,20 +20,20 @@ import json
 import os
 from collections.abc import Iterable
 from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from dthreading.testing.history import fairness
+from dthreading.testing.history.journal import read_journal
 from dthreading.testing.history.linearizability import CONFIGURATIONS_MAX, Finding, Verdict, search
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import SESSION_ENDED, Call, from_plain, from_row, to_plain, to_row
 from dthreading.testing.history.recording import Recording
 from dthreading.testing.history.report import describe
 
-__all__ = ["History", "Undecided"]
-
 if TYPE_CHECKING:
-    from dthreading.testing.history.watching import Watcher
+    from dthreading.testing.history.watcher import Watcher
+
+__all__ = ["History", "Undecided"]
 
 T = TypeVar("T")
 
@@ -43,6 +43,14 @@ VERSION: Final = 1
 
 class Undecided(Exception):
     """The history is neither explained nor refuted: the search gave up. Shorten it, or allow more configurations."""
+
+
+class _CallBoundary(NamedTuple):
+    """The beginning or the end of a call."""
+
+    at: float
+    is_end: bool
+    call: Call
 
 
 class History(Recording):
@@ -69,11 +77,12 @@ class History(Recording):
                 now; give them for an object that other processes already use.
 
         """
-        from dthreading.testing.history.watching import Watcher  # noqa: PLC0415 - only this needs a client
+        from dthreading.testing.history.watcher import Watcher  # noqa: PLC0415 - only watching imports the client
+        from dthreading.testing.history.watching import watch  # noqa: PLC0415
 
         if self._watcher is None:
             self._watcher = Watcher(self)
-        return cast("T", self._watcher.watch(proxy, name, made_with))  # it has the methods of what it wraps
+        return cast("T", watch(self._watcher, proxy, name, made_with))  # it has the methods of what it wraps
 
     # --- checking
 
@@ -92,7 +101,7 @@ class History(Recording):
         """
         self._check_fences()
         undecided = []
-        for name in self._roots():
+        for name in self._searched_objects():
             calls, finding = self.judge(name, configurations_max=configurations_max, settled=settled)
             if finding.verdict is Verdict.VIOLATION:
                 raise AssertionError(describe(name, self.objects[name], calls, finding))
@@ -120,7 +129,8 @@ class History(Recording):
 
         """
         for name in self.objects:
-            fairness.check(name, [call for call in self.calls if call.object == name])
+            calls = [call for call in self.calls_of(name) if call.object == name or call.operation == SESSION_ENDED]
+            fairness.check(name, self.objects[name].kind, calls)
 
     def calls_of(self, name: str) -> list[Call]:
         """Returns the calls to the object `name`, and the ends of the sessions that made any."""
@@ -130,32 +140,41 @@ class History(Recording):
         endings = [call for call in self.calls if call.operation == SESSION_ENDED and call.session in sessions]
         return sorted([*calls, *endings], key=lambda call: call.called)
 
-    def _roots(self) -> list[str]:
-        """The objects that are searched: all but the conditions, which go with their locks."""
-        roots = dict.fromkeys(map(self.lock_of, self.objects))
-        undeclared = sorted({*roots, *(call.object for call in self.calls if call.object)} - self.objects.keys())
+    def _searched_objects(self) -> list[str]:
+        """Returns the names of all objects except conditions, which are searched with their locks."""
+        searched = dict.fromkeys(map(self.lock_of, self.objects))
+        called = {call.object for call in self.calls if call.object}
+        undeclared = sorted(called.union(searched) - self.objects.keys())
         if undeclared:
-            raise ValueError(f"what are {undeclared}? say so with declare()")
-        return list(roots)
+            raise ValueError(f"the objects {undeclared} are not declared: call declare() for each")
+        return list(searched)
 
     def _check_fences(self) -> None:
         """Checks that no fence was granted twice, across all locks. A reentrant acquire repeats its own."""
         owners: dict[int, Call] = {}
         for call in self.calls:
-            if call.fence is not None:
-                owner = owners.setdefault(call.fence, call)
-                same = (owner.object, owner.session, owner.thread) == (call.object, call.session, call.thread)
-                if owner is not call and not (same and self.objects[call.object][0] != "Lock"):
-                    raise AssertionError(f"one fence was given twice:\n    {owner}\n    {call}")
+            if call.fence is None:
+                continue
+            owner = owners.setdefault(call.fence, call)
+            if owner is not call and not self._is_reentry(owner, call):
+                raise AssertionError(f"one fence was given twice:\n    {owner}\n    {call}")
+
+    def _is_reentry(self, first: Call, second: Call) -> bool:
+        """Whether both acquires are by the same thread on the same lock, and that lock is reentrant."""
+        if (first.object, first.session, first.thread) != (second.object, second.session, second.thread):
+            return False
+        return self.objects[first.object].kind != "Lock"
 
     # --- storing
 
     def to_json(self) -> str:
         """The whole history as JSON, for instance to keep as a regression test. Equal histories give equal text."""
         objects = {name: [kind, *map(to_plain, arguments)] for name, (kind, arguments) in self.objects.items()}
+        # Formatted by hand, so that each call has one line.
         rows = ",\n  ".join(json.dumps(to_row(call)) for call in self.calls)
         head = f'"version": {VERSION},\n "process": {json.dumps(self.process)},\n "objects": {json.dumps(objects)}'
-        return f'{{{head},\n "calls": [\n  {rows}\n ]\n}}\n' if rows else f'{{{head},\n "calls": []\n}}\n'
+        calls = f"[\n  {rows}\n ]" if rows else "[]"
+        return f'{{{head},\n "calls": {calls}\n}}\n'
 
     @classmethod
     def from_json(cls, text: str) -> History:
@@ -182,21 +201,9 @@ class History(Recording):
             ValueError: the file is not a journal.
 
         """
-        whole_lines, _, _ = Path(path).read_text(encoding="utf-8").rpartition("\n")  # the last may be truncated
-        first, *rows = map(json.loads, whole_lines.splitlines() or ["{}"])
-        if "process" not in first:
-            raise ValueError(f"{path} is no journal of a history")
-        history = cls(first["process"])
-        objects: dict[str, list[Any]] = {}
-        calls: dict[int, Call] = {}
-        for row in rows:
-            if "is" in row:
-                objects[row["object"]] = row["is"]
-            elif "forget" in row:
-                calls.pop(row["forget"], None)
-            else:
-                calls[row["number"]] = from_row(row)
-        history._load(objects, calls.values())
+        contents = read_journal(path)
+        history = cls(contents.process)
+        history._load(contents.objects, contents.calls)
         history.session_lost_since()
         return history
 
@@ -205,10 +212,9 @@ class History(Recording):
         for name, (kind, *arguments) in objects.items():
             self.declare(name, kind, *map(from_plain, arguments))
         self.calls += calls
-        highest = max((max(call.called, call.returned or 0, call.parked or 0) for call in self.calls), default=0)
-        self._positions = itertools.count(highest + 1)
-        self._numbers = itertools.count(max((call.number for call in self.calls), default=0) + 1)
-        self._lives.update(call.process for call in self.calls if call.operation == SESSION_ENDED)
+        self._positions = itertools.count(max(map(_last_position, self.calls), default=0) + 1)
+        self._numbers = itertools.count(_last_number(self.calls) + 1)
+        self._ended_sessions.update(call.process for call in self.calls if call.operation == SESSION_ENDED)
 
     @classmethod
     def merged(cls, histories: Iterable[History]) -> History:
@@ -217,24 +223,50 @@ class History(Recording):
         They must share a clock: `time.monotonic` of one machine. Calls with equal times count as overlapping.
         """
         merged = cls("merged")
-        events: list[tuple[float, int, Call, str]] = []
+        offset = 0  # added to the numbers of a history's calls, to keep them unique
         for history in histories:
             for name, (kind, arguments) in history.objects.items():
                 merged.declare(name, kind, *arguments)
-            offset = next(merged._numbers) - 1
-            for call in history.calls:
-                if call.at is None or (call.is_settled and call.returned_at is None):
-                    raise ValueError(f"without a time it cannot be merged: {call}")
-                after = None if call.after is None else call.after + offset
-                copy = replace(call, number=call.number + offset, after=after)
-                merged.calls.append(copy)
-                events.append((call.at, 0, copy, "called"))
-                if call.returned is not None:
-                    assert call.returned_at is not None
-                    events.append((call.returned_at, 1, copy, "returned"))
-            merged._numbers = itertools.count(offset + max((call.number for call in history.calls), default=0) + 2)
-        for position, (_, _, call, field) in enumerate(sorted(events, key=lambda event: event[:2]), 1):
-            setattr(call, field, position)
-            call.parked = None
-        merged._positions = itertools.count(len(events) + 1)
+            merged.calls += [_renumber(call, offset) for call in history.calls]
+            offset += _last_number(history.calls) + 1
+        merged._numbers = itertools.count(offset + 1)
+        last_position = _assign_positions(merged.calls)
+        merged._positions = itertools.count(last_position + 1)
         return merged
+
+
+def _last_number(calls: Iterable[Call]) -> int:
+    return max((call.number for call in calls), default=0)
+
+
+def _last_position(call: Call) -> int:
+    return max(call.called, call.returned or 0, call.parked or 0)
+
+
+def _renumber(call: Call, offset: int) -> Call:
+    """Returns a copy of the call for a merged history. `parked` is dropped, since no time is recorded for it."""
+    if call.at is None or (call.is_settled and call.returned_at is None):
+        raise ValueError(f"a call without a time cannot be merged: {call}")
+    copy = replace(call, number=call.number + offset, parked=None)
+    if copy.after is not None:
+        copy.after += offset
+    return copy
+
+
+def _assign_positions(calls: Iterable[Call]) -> int:
+    """Numbers the beginnings and ends of the calls in the order of their times, and returns the last position."""
+    boundaries = []
+    for call in calls:
+        assert call.at is not None
+        boundaries.append(_CallBoundary(call.at, is_end=False, call=call))
+        if call.returned is not None:
+            assert call.returned_at is not None
+            boundaries.append(_CallBoundary(call.returned_at, is_end=True, call=call))
+    # At equal times, beginnings come first, so that the calls overlap.
+    boundaries.sort(key=lambda boundary: (boundary.at, boundary.is_end))
+    for position, boundary in enumerate(boundaries, 1):
+        if boundary.is_end:
+            boundary.call.returned = position
+        else:
+            boundary.call.called = position
+    return len(boundaries)

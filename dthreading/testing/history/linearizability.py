@@ -7,6 +7,9 @@ was seen. It goes along the ends of the calls, and lets something take effect on
 ("just in time"); a configuration (which end is next, which pending calls have taken effect, the state) is tried
 once; and each object is searched by itself, since orders that exist for each exist for all together (Herlihy, Wing).
 
+A call is *settled* if it has returned or raised. An *end* is the point by which a moment of a settled call must have
+taken effect. The search has *passed* an end once that moment and those of all earlier ends have taken effect.
+
 J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993. G. Lowe: Testing for Linearizability, 2017.
 """
 
@@ -29,8 +32,8 @@ CONFIGURATIONS_MAX: Final = 200_000
 """How many configurations are tried before the search gives up: some seconds of one core."""
 
 TRIES_PER_CONFIGURATION_MAX: Final = 50
-"""Bounds the steps that lead to known configurations, which nothing else counts. A model can have very many paths to
-the same few states: which of twenty items came back when a session ended, for one.
+"""Bounds the steps that lead to configurations that were already visited, which CONFIGURATIONS_MAX does not count.
+A model can have very many paths to a few states, for example when any of twenty items may return at a session's end.
 """
 
 STATES_SHOWN_MAX: Final = 4
@@ -38,6 +41,8 @@ STATES_SHOWN_MAX: Final = 4
 
 
 class Verdict(Enum):
+    """The result of a search. UNDECIDED means that the search reached its limit."""
+
     LINEARIZABLE = "linearizable"
     VIOLATION = "not linearizable"
     UNDECIDED = "undecided"
@@ -50,12 +55,21 @@ class Moment:
     call: Call
     part: str
     index: int
-    after: int | None
+    predecessor: int | None
     """The moment that must take effect before this one."""
-    before: int | None
-    """The moment that must not take effect before this one: the end of its session."""
+    session_end: int | None
+    """The end of its session, after which it cannot take effect."""
     equivalent: int | None
-    """For a call with an unknown outcome, an earlier equivalent one, which goes first."""
+    """For an unsettled call, an earlier moment with the same effect. Only orders with that moment first are tried."""
+
+    @property
+    def is_inevitable(self) -> bool:
+        """Whether it takes effect sooner or later, although no caller waits for it."""
+        return self.call.operation in {SESSION_ENDED, UNDO}
+
+    def has_lost_session(self, done: int) -> bool:
+        """Whether the end of its session is in the bit set `done`."""
+        return self.session_end is not None and bool(done >> self.session_end & 1)
 
 
 @dataclass(slots=True)
@@ -75,51 +89,98 @@ class Finding:
 
 
 Configuration: TypeAlias = tuple[int, int, State]
-"""(how many ends have been passed, a bit set of the pending moments that have taken effect, the state)."""
+"""A node of the search: (passed, done, state). It is a plain tuple because the inner loop creates one at each step.
+
+`passed` counts the ends that are passed, `done` is a bit set of the other moments that have taken effect, and `state`
+is the state of the model.
+"""
+
+
+def _split_into_moments(model: Model, calls: Sequence[Call]) -> list[Moment]:
+    """Returns the moments of all calls. The ends of sessions come first, so that the others can refer to them."""
+    moments: list[Moment] = []
+    last_of_call: dict[int | None, int] = {}
+    end_of_session: dict[str, int] = {}
+    last_with_key: dict[object, int] = {}
+    for call in sorted(calls, key=lambda call: (call.operation != SESSION_ENDED, call.called)):
+        previous = last_of_call.get(call.after)
+        key = None if call.is_settled else model.equivalence_key(call)
+        for part in model.parts(call):
+            index = len(moments)
+            session_end = end_of_session.get(call.session)
+            equivalent = last_with_key.get(key)
+            moments.append(Moment(call, part, index, previous, session_end, equivalent))
+            if key is not None:
+                last_with_key[key] = index
+            previous = index
+        if call.operation == SESSION_ENDED:
+            end_of_session[call.session] = index
+        last_of_call[call.number] = index
+    return moments
+
+
+class _LimitReached(Exception):
+    """The search has used up its configurations or its tries."""
+
+
+@dataclass(slots=True)
+class _Furthest:
+    """How far a search has come, for the report of a violation."""
+
+    passed: int = 0
+    """The most ends that any configuration has passed."""
+    states: list[State] = field(default_factory=list)
+    """Some of the states of those configurations."""
+
+    def update(self, configuration: Configuration) -> None:
+        passed, _, state = configuration
+        if passed > self.passed:
+            self.passed = passed
+            self.states = [state]
+        elif passed == self.passed and len(self.states) < STATES_SHOWN_MAX and state not in self.states:
+            self.states.append(state)
 
 
 class _Search:
+    """The search of one history.
+
+    Moments are identified by their indexes in `moments`. A set of moments is an integer with one bit for each, so `done
+    >> index & 1` tests whether a moment is in the set `done`.
+    """
+
     def __init__(self, model: Model, calls: Sequence[Call]) -> None:
         self.model = model
         model.prepare(calls)
-        self.moments: list[Moment] = []
-        ends: list[tuple[float, int]] = []
-        last_of: dict[int, int] = {}
-        endings: dict[str, int] = {}
-        last_with_key: dict[object, int] = {}
-        for call in sorted(calls, key=lambda call: (call.operation != SESSION_ENDED, call.called)):
-            previous = last_of.get(call.after) if call.after is not None else None
-            for part in model.parts(call):
-                index = len(self.moments)
-                key = None if call.is_settled else model.equivalence_key(call)
-                earlier = last_with_key.get(key) if key is not None else None
-                last_with_key[key] = index
-                self.moments.append(Moment(call, part, index, previous, endings.get(call.session), earlier))
-                if call.is_settled:
-                    ends.append((call.end, index))
-                previous = index
-            if call.operation == SESSION_ENDED:
-                endings[call.session] = index
-            last_of[call.number] = index
-        self.closed: dict[int, int] = {}
-        """By the moment of a session's end: a bit set of its unsettled calls, which cannot take effect after that."""
+        self.moments = _split_into_moments(model, calls)
+        self.unsettled_by_session_end: dict[int, int] = {}
+        """For the end of each session, the set of its unsettled moments, which cannot take effect any later."""
         for moment in self.moments:
-            if moment.before is not None and not moment.call.is_settled:
-                self.closed[moment.before] = self.closed.get(moment.before, 0) | 1 << moment.index
-        self.forgotten: tuple[Call, ...] = ()
-        self.ends = [index for _, index in sorted(ends)]
+            if moment.session_end is not None and not moment.call.is_settled:
+                others = self.unsettled_by_session_end.get(moment.session_end, 0)
+                self.unsettled_by_session_end[moment.session_end] = others | 1 << moment.index
+        self.seen: set[Configuration] = set()
+        settled = [moment for moment in self.moments if moment.call.is_settled]
+        self.ends = [moment.index for moment in sorted(settled, key=lambda moment: moment.call.end)]
+        """The moments of the settled calls, in the order in which those calls ended."""
         self.ranks = {index: rank for rank, index in enumerate(self.ends)}
+        """The place of each of those moments in `ends`."""
         self.candidates = self._candidates()
 
     def _candidates(self) -> list[list[Moment]]:
-        """For each end, the moments that may come before it, the likely ones first. Last, those left after all ends."""
-        estimates = self.model.estimates([moment.call for moment in self.moments if moment.after is None])
+        """Returns, for each end, the moments that may take effect before it, with the most likely first.
 
-        def likelihood(moment: Moment) -> tuple[float, float, int]:
+        One more list follows, with the moments that remain when all ends are passed.
+        """
+        estimates = self.model.estimates([moment.call for moment in self.moments if moment.predecessor is None])
+
+        def expected_position(moment: Moment) -> tuple[float, float, int]:
             call = moment.call
-            guess = estimates.get(call.number) if moment.after is None else None
-            position, rank = guess or (call.end if call.is_settled else math.inf, math.inf)
-            return position, rank, moment.index
+            if moment.predecessor is None and call.number in estimates:
+                position, rank = estimates[call.number]
+                return position, rank, moment.index
+            if call.is_settled:
+                return call.end, math.inf, moment.index
+            return math.inf, math.inf, moment.index
 
         to_begin = deque(sorted(self.moments, key=lambda moment: moment.call.called))
         pending: dict[int, Moment] = {}
@@ -128,36 +189,40 @@ class _Search:
             while to_begin and to_begin[0].call.called < self.moments[index].call.end:
                 moment = to_begin.popleft()
                 pending[moment.index] = moment
-            lists.append(sorted(pending.values(), key=likelihood))
+            lists.append(sorted(pending.values(), key=expected_position))
             del pending[index]
-        return [*lists, sorted([*pending.values(), *to_begin], key=likelihood)]
+        return [*lists, sorted([*pending.values(), *to_begin], key=expected_position)]
 
     def successors(self, configuration: Configuration) -> Iterator[tuple[Configuration, Moment]]:
         """The configurations that are one moment later."""
         passed, done, state = configuration
-        ending = self.ends[passed] if passed < len(self.ends) else -1
+        ending = None  # the moment that ends next
+        if passed < len(self.ends):
+            ending = self.ends[passed]
         for moment in self.candidates[passed]:
             if not self._is_enabled(moment, passed, done):
                 continue
             # After a session's end only the state shows which of its unsettled calls took effect. So all are marked as
             # done, which merges configurations that differ in nothing else.
-            bit = 1 << moment.index | self.closed.get(moment.index, 0)
+            newly_done = 1 << moment.index | self.unsettled_by_session_end.get(moment.index, 0)
             for next_state in self.model.steps(state, moment.call, moment.part):
                 if moment.index == ending:
                     yield self._pass_ends(passed + 1, done, next_state), moment
-                elif next_state != state or moment.call.is_settled or moment.call.operation in {SESSION_ENDED, UNDO}:
-                    yield (passed, done | bit, next_state), moment
+                elif next_state != state or moment.call.is_settled or moment.is_inevitable:
+                    # An unsettled call that changes nothing is skipped: it need not take effect at all.
+                    yield (passed, done | newly_done, next_state), moment
 
     def _is_enabled(self, moment: Moment, passed: int, done: int) -> bool:
+        """Whether the moment may take effect next, by its constraints `session_end`, `equivalent` and `predecessor`."""
         if done >> moment.index & 1:
             return False
-        if moment.before is not None and done >> moment.before & 1:
+        if moment.has_lost_session(done):
             return False
         if moment.equivalent is not None and not done >> moment.equivalent & 1:
             return False
-        if moment.after is None or done >> moment.after & 1:
+        if moment.predecessor is None or done >> moment.predecessor & 1:
             return True
-        return self.ranks.get(moment.after, passed) < passed  # a moment leaves `done` once its end is passed
+        return self.ranks.get(moment.predecessor, passed) < passed  # it leaves `done` once its end is passed
 
     def _pass_ends(self, passed: int, done: int, state: State) -> Configuration:
         """Skips the ends whose moments have taken effect, and clears their bits: `passed` implies them."""
@@ -166,16 +231,39 @@ class _Search:
             passed += 1
         return passed, done, state
 
-    def run(self, most: int, *, settled: bool) -> Finding:
-        """Searches depth first, so that a correct history is usually confirmed at the first attempt."""
-        start = (0, 0, self.model.initial())
-        seen: set[Configuration] = {start}
+    def run(self, configurations_max: int, *, ends_idle: bool) -> Finding:
+        """Searches for an order. With `ends_idle`, nothing may be left that could still take effect."""
+        try:
+            return self._find_order(configurations_max, ends_idle=ends_idle)
+        except _LimitReached:
+            return Finding(Verdict.UNDECIDED, len(self.seen))
+
+    def _find_order(self, configurations_max: int, *, ends_idle: bool) -> Finding:
+        furthest = _Furthest()
+        forgotten: tuple[Call, ...] = ()
+        for configuration, path in self._explore(configurations_max):
+            if self._is_complete(configuration, ends_idle=ends_idle):
+                if ends_idle:
+                    forgotten = self._lost_wake_ups(configuration)
+                if not forgotten:
+                    return Finding(Verdict.LINEARIZABLE, len(self.seen), order=[moment.call for moment in path])
+            furthest.update(configuration)
+        if furthest.passed == len(self.ends):
+            return Finding(Verdict.VIOLATION, len(self.seen), forgotten=forgotten, states=furthest.states)
+        culprit = self.moments[self.ends[furthest.passed]].call
+        return Finding(Verdict.VIOLATION, len(self.seen), culprit, states=furthest.states)
+
+    def _explore(self, configurations_max: int) -> Iterator[tuple[Configuration, list[Moment]]]:
+        """Yields each configuration once, with the moments that lead to it. That list is reused.
+
+        It goes depth first, since a correct history is usually confirmed on the first path.
+        """
+        start: Configuration = (0, 0, self.model.initial())
+        self.seen.add(start)
         path: list[Moment] = []
+        yield start, path
         stack = [self.successors(start)]
-        if self._is_final(start, settled=settled):
-            return Finding(Verdict.LINEARIZABLE, 1)
-        _, _, initial_state = start
-        deepest, states, tries = 0, [initial_state], 0
+        tries = 0
         while stack:
             step = next(stack[-1], None)
             tries += 1
@@ -185,42 +273,29 @@ class _Search:
                     path.pop()
                 continue
             configuration, moment = step
-            if configuration in seen and tries < TRIES_PER_CONFIGURATION_MAX * most:
+            if tries >= TRIES_PER_CONFIGURATION_MAX * configurations_max:
+                raise _LimitReached
+            if configuration in self.seen:
                 continue
-            if len(seen) >= most or tries >= TRIES_PER_CONFIGURATION_MAX * most:
-                return Finding(Verdict.UNDECIDED, len(seen))
-            seen.add(configuration)
-            if self._is_final(configuration, settled=settled):
-                return Finding(Verdict.LINEARIZABLE, len(seen), order=[one.call for one in (*path, moment)])
-            passed, _, state = configuration
-            if passed > deepest:
-                deepest, states = passed, [state]
-            elif passed == deepest and len(states) < STATES_SHOWN_MAX and state not in states:
-                states.append(state)
+            if len(self.seen) >= configurations_max:
+                raise _LimitReached
+            self.seen.add(configuration)
             stack.append(self.successors(configuration))
             path.append(moment)
-        if deepest == len(self.ends):
-            return Finding(Verdict.VIOLATION, len(seen), forgotten=self.forgotten, states=states)
-        culprit = self.moments[self.ends[deepest]].call
-        return Finding(Verdict.VIOLATION, len(seen), culprit, states=states)
+            yield configuration, path
 
-    def _is_final(self, configuration: Configuration, *, settled: bool) -> bool:
-        """Whether the history may end in this configuration: all answers are explained and, if it is `settled`, all
-        lost sessions have ended, all undos have taken effect, and no wake-up is lost.
-        """
+    def _is_complete(self, configuration: Configuration, *, ends_idle: bool) -> bool:
+        """Whether all answers are explained. With `ends_idle`, the inevitable moments must have taken effect too."""
         passed, done, _ = configuration
         if passed < len(self.ends):
             return False
-        if not settled:
+        if not ends_idle:
             return True
-        for moment in self.candidates[passed]:
-            if moment.call.operation in {SESSION_ENDED, UNDO} and self._is_enabled(moment, passed, done):
-                return False
-        forgotten = self._forgotten(configuration)
-        self.forgotten = forgotten or self.forgotten
-        return not forgotten
+        return not any(
+            moment.is_inevitable and self._is_enabled(moment, passed, done) for moment in self.candidates[passed]
+        )
 
-    def _forgotten(self, configuration: Configuration) -> tuple[Call, ...]:
+    def _lost_wake_ups(self, configuration: Configuration) -> tuple[Call, ...]:
         """The calls that have not returned although they could go on, or have taken effect."""
         passed, done, state = configuration
         forgotten: dict[int, Call] = {}
@@ -228,15 +303,19 @@ class _Search:
             call = moment.call
             if call.outcome is not Outcome.OPEN or call.operation == SESSION_ENDED:
                 continue
-            if moment.before is not None and done >> moment.before & 1:
+            if moment.has_lost_session(done):
                 continue
             if done >> moment.index & 1:
-                is_forgotten = moment.index + 1 == len(self.moments) or self.moments[moment.index + 1].call is not call
+                is_forgotten = self._is_last_part(moment)
             else:
                 is_forgotten = self._is_enabled(moment, passed, done) and self._has_step(moment, state)
             if is_forgotten:
                 forgotten[call.number] = call
         return tuple(forgotten.values())
+
+    def _is_last_part(self, moment: Moment) -> bool:
+        following = moment.index + 1
+        return following == len(self.moments) or self.moments[following].call is not moment.call
 
     def _has_step(self, moment: Moment, state: State) -> bool:
         return any(True for _ in self.model.steps(state, moment.call, moment.part))
@@ -253,20 +332,22 @@ def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MA
             on, or a wake-up was lost.
 
     """
-    finding = _Search(model, calls).run(most, settled=settled)
-    return _shortened(model, calls, finding, most) if finding.culprit is not None else finding
+    finding = _Search(model, calls).run(most, ends_idle=settled)
+    if finding.culprit is None:
+        return finding
+    return _shorten(model, calls, finding, most)
 
 
-def _shortened(model: Model, calls: Sequence[Call], finding: Finding, most: int) -> Finding:
-    """The finding for the shortest prefix that has no order.
+def _shorten(model: Model, calls: Sequence[Call], finding: Finding, configurations_max: int) -> Finding:
+    """Returns the finding for the shortest prefix of the history that is not linearizable.
 
-    The first search knew the later answers of pending calls, and may have stopped sooner because of them. No extension
-    of a prefix without an order has one, so bisection finds the shortest.
+    The search of the whole history knew the later answers of pending calls, and may have blamed too early a call
+    because of them. If a prefix is not linearizable, no longer prefix is, so bisection finds the shortest.
     """
     ends = sorted(call.returned for call in calls if call.is_settled and call.returned is not None)
 
     def judge(end: int) -> Finding:
-        return _Search(model, beginning(calls, end)).run(most, settled=False)
+        return _Search(model, beginning(calls, end)).run(configurations_max, ends_idle=False)
 
     first = bisect_left(ends, True, hi=len(ends) - 1, key=lambda end: judge(end).verdict is Verdict.VIOLATION)
     shortest = judge(ends[first])
@@ -278,10 +359,10 @@ def _shortened(model: Model, calls: Sequence[Call], finding: Finding, most: int)
 
 def beginning(calls: Sequence[Call], end: int) -> list[Call]:
     """The prefix of the history up to that position. Calls that returned later are open in it."""
-    begun = [call for call in calls if call.called < end]
-    return [
-        replace(call, outcome=Outcome.OPEN, value=None, returned=None)
-        if call.returned is not None and call.returned > end
-        else call
-        for call in begun
-    ]
+    return [_as_of(call, end) for call in calls if call.called < end]
+
+
+def _as_of(call: Call, position: int) -> Call:
+    if call.returned is not None and call.returned > position:
+        return replace(call, outcome=Outcome.OPEN, value=None, returned=None)
+    return call

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """One recorded call, with its caller, object, interval and outcome; and its form in JSON.
 
+A *position* is a value of one counter, which the recorder advances at the beginning and the end of each call.
 Positions, not times, give the order. The recorder numbers a call's beginning before the call is made, and its end after
 it has returned. So one call precedes another in the history only if it really did. Times (`at`) are for people, and for
 merging histories.
@@ -8,6 +9,7 @@ merging histories.
 
 from __future__ import annotations
 
+import builtins
 import math
 from dataclasses import dataclass, fields
 from enum import Enum
@@ -17,6 +19,7 @@ __all__ = [
     "SESSION_ENDED",
     "UNDO",
     "Call",
+    "Declaration",
     "Error",
     "Outcome",
     "freeze",
@@ -27,7 +30,7 @@ __all__ = [
 ]
 
 SESSION_ENDED: Final = "session ended"
-"""The operation for the end of a session. It may take effect at any later moment, as a lease may expire at any."""
+"""The operation for the end of a session. Like the expiry of a lease, it may take effect at any later moment."""
 
 UNDO: Final = "undo"
 """The operation that gives back whatever an abandoned call was granted."""
@@ -42,6 +45,13 @@ class Outcome(Enum):
     RAISED = "raised"
     UNKNOWN = "unknown"
     """It ended without a definite answer, or its caller is gone: like OPEN, but nothing waits for it any more."""
+
+
+class Declaration(NamedTuple):
+    """What an object of a history is: its kind, such as "Queue", and the arguments of its model."""
+
+    kind: str
+    arguments: tuple[Any, ...]
 
 
 class Error(NamedTuple):
@@ -61,19 +71,22 @@ class Call:
     thread: str
     """Identifies the owner of an RLock within the session."""
     object: str
+    """The name of the object that was called. This field hides the built-in, hence `builtins.object` below."""
     operation: str
     arguments: tuple[Any, ...]
     called: int
+    """The position at which the call began. `at` is the corresponding time, if it was recorded."""
     at: float | None = None
     outcome: Outcome = Outcome.OPEN
     value: Any = None
     """What it returned; for RAISED and UNKNOWN, the name of the exception's class."""
     returned: int | None = None
+    """The position at which the call returned or raised. `returned_at` is the corresponding time."""
     returned_at: float | None = None
     parked: int | None = None
     """The position at which its caller learned that it is in the wait queue."""
     after: int | None = None
-    """The number of a call that must take effect first."""
+    """For an UNDO, the number of the abandoned call, which must take effect first."""
 
     @property
     def is_settled(self) -> bool:
@@ -83,45 +96,56 @@ class Call:
     @property
     def end(self) -> float:
         """The position at which it returned; infinity if it has not."""
-        return math.inf if self.returned is None else self.returned
+        if self.returned is None:
+            return math.inf
+        return self.returned
 
     @property
     def fence(self) -> int | None:
         """The fence that an acquire was granted, if that was recorded."""
-        granted = self.operation == "acquire" and self.outcome is Outcome.RETURNED
-        return self.value if granted and type(self.value) is int else None
+        if self.operation != "acquire" or self.outcome is not Outcome.RETURNED:
+            return None
+        if type(self.value) is not int:  # a bool: the acquire failed, or its lock has no fences
+            return None
+        return self.value
 
-    def allows(self, answer: Any) -> bool:
-        """Whether a model's answer is what the caller saw."""
+    def allows(self, answer: builtins.object) -> bool:
+        """Whether a model's answer agrees with what the caller saw. A call without an outcome allows any answer."""
         if self.outcome is Outcome.RETURNED:
             return type(answer) is not Error and bool(answer == self.value)
         if self.outcome is Outcome.RAISED:
             return type(answer) is Error and answer.name == self.value
         return True
 
-    def argument(self, position: int, default: Any) -> Any:
+    def argument(self, position: int, default: builtins.object) -> Any:
         """The argument at that position; `default` if it was left out."""
-        return self.arguments[position] if len(self.arguments) > position else default
+        if position < len(self.arguments):
+            return self.arguments[position]
+        return default
 
     def __str__(self) -> str:
         who = f"{self.process}/{self.thread}" if self.thread else self.process
-        arguments = ", ".join(repr(argument) for argument in self.arguments)
-        match self.outcome:
-            case Outcome.OPEN:
-                end = "has not come back"
-            case Outcome.RETURNED:
-                end = f"-> {self.value!r}"
-            case Outcome.RAISED:
-                end = f"raised {self.value}"
-            case Outcome.UNKNOWN:
-                end = f"outcome unknown ({self.value})" if self.value else "outcome unknown"
         if self.operation == SESSION_ENDED:
             return f"#{self.number} {who}: its session {self.session!r} ends, from {self.called} on"
-        span = f"[{self.called}, {'...' if self.returned is None else self.returned}]"
-        return f"#{self.number} {who}: {self.object}.{self.operation}({arguments}) {end} {span}"
+        arguments = ", ".join(repr(argument) for argument in self.arguments)
+        end = "..." if self.returned is None else self.returned
+        outcome = self._describe_outcome()
+        return f"#{self.number} {who}: {self.object}.{self.operation}({arguments}) {outcome} [{self.called}, {end}]"
+
+    def _describe_outcome(self) -> str:
+        match self.outcome:
+            case Outcome.OPEN:
+                return "has not come back"
+            case Outcome.RETURNED:
+                return f"-> {self.value!r}"
+            case Outcome.RAISED:
+                return f"raised {self.value}"
+            case Outcome.UNKNOWN if self.value:
+                return f"outcome unknown ({self.value})"
+        return "outcome unknown"
 
 
-def freeze(value: Any) -> Any:
+def freeze(value: object) -> object:
     """`value`, or a hashable stand-in for it: items may be lists and dictionaries."""
     match value:
         case list():
@@ -137,7 +161,7 @@ def freeze(value: Any) -> Any:
     return value
 
 
-def to_plain(value: Any) -> Any:
+def to_plain(value: object) -> object:
     """The value for JSON. A type that JSON would change is wrapped in a dictionary whose one key names the type.
 
     Raises:
@@ -172,9 +196,9 @@ def from_plain(value: Any) -> Any:
     return value
 
 
-def to_row(call: Call) -> dict[str, Any]:
+def to_row(call: Call) -> dict[str, object]:
     """The call as a JSON object."""
-    plain = {one.name: getattr(call, one.name) for one in fields(Call)}
+    plain = {field.name: getattr(call, field.name) for field in fields(Call)}
     plain |= {"outcome": call.outcome.value, "value": to_plain(call.value)}
     plain["arguments"] = [to_plain(argument) for argument in call.arguments]
     return {name: value for name, value in plain.items() if value is not None}

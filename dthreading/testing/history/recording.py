@@ -1,47 +1,42 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records calls and their outcomes as they are reported: by `watching`, a simulator, or a program's own clients.
-
-A journal is the same on disk, as lines of JSON. The first line names the process. Each further line declares an object,
-or gives what is known of a call by then; the last line about a call counts. A line is one append, so all threads may
-write, and the process may be killed at any moment.
-"""
+"""Records calls and their outcomes as they are reported: by `watching`, a simulator, or a program's own clients."""
 
 from __future__ import annotations
 
 import itertools
-import json
 import os
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from dthreading.testing.history.journal import Journal
 from dthreading.testing.history.models import MODELS
-from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Outcome, to_plain, to_row
+from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Declaration, Outcome
 
 __all__ = ["Recording"]
 
 
 class Recording:
-    """The recording half of `History`, which describes the arguments. Each step is atomic: all threads may record."""
+    """The base class of `History` that records calls. See `History` for the arguments.
+
+    All threads may record without a lock, since `next` on a counter and `list.append` are atomic.
+    """
 
     def __init__(self, process: str, journal: str | os.PathLike[str] | None) -> None:
         self.process = process
         self.calls: list[Call] = []
-        self.objects: dict[str, tuple[str, tuple[Any, ...]]] = {}
-        """By name: the kind, and the arguments it was made with."""
+        self.objects: dict[str, Declaration] = {}
+        """The kind and the arguments of each object, by its name."""
         self._numbers = itertools.count(1)
         self._positions = itertools.count(1)
-        self._lives: Counter[str] = Counter()
+        self._ended_sessions: Counter[str] = Counter()
         """By process, how many of its sessions have ended."""
-        flags = os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_APPEND
-        self._journal = None if journal is None else os.open(journal, flags, 0o666)
-        self._write(lambda: {"process": process})
+        self._journal: Journal | None = None
+        if journal is not None:
+            self._journal = Journal(journal, process)
 
     def __len__(self) -> int:
         return len(self.calls)
-
-    # --- recording
 
     def declare(self, object: str, kind: str, *arguments: Any) -> None:
         """Declares what `object` is: the name of a class of `threading` or `queue`, and its arguments.
@@ -49,16 +44,17 @@ class Recording:
         Args:
             object: its name in the calls.
             kind: "Lock", "Queue", ...; a "Condition" takes the name of its lock as its argument.
-            arguments: the model's: Semaphore(value), Barrier(parties, has_action, timeout),
+            arguments: those of its model: Semaphore(value), Barrier(parties, has_action, timeout),
                 Queue(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max).
 
         """
         if kind not in MODELS and kind != "Condition":
             raise ValueError(f"no model of a {kind!r}: there are {', '.join(sorted(MODELS))} and Condition")
-        if object not in self.objects:
-            self._write(lambda: {"object": object, "is": [kind, *map(to_plain, arguments)]})
-        if self.objects.setdefault(object, (kind, arguments)) != (kind, arguments):
-            raise ValueError(f"{object!r} was declared otherwise: {self.objects[object]}")
+        declaration = Declaration(kind, arguments)
+        if self._journal is not None and object not in self.objects:
+            self._journal.declare(object, declaration)
+        if self.objects.setdefault(object, declaration) != declaration:
+            raise ValueError(f"{object!r} is already declared as {tuple(self.objects[object])}")
 
     def invoke(
         self,
@@ -74,10 +70,10 @@ class Recording:
 
         Args:
             process: the caller, which has one session until `session_lost`.
-            object: one that was declared.
-            operation: the method's name, with its arguments by position as the user gave them.
-            arguments: likewise.
-            at: when, for people to read.
+            object: the name of an object that was declared.
+            operation: the name of the method.
+            arguments: the arguments of the method, by position.
+            at: the time, by `time.monotonic`. It is needed for merging histories.
             thread: which thread of the process; each makes one call at a time.
 
         """
@@ -91,25 +87,27 @@ class Recording:
     def forget(self, call: Call) -> None:
         """Removes `call`, which never reached its object."""
         self.calls.remove(call)
-        self._write(lambda: {"forget": call.number})
+        if self._journal is not None:
+            self._journal.forget(call)
 
     def _write_call(self, call: Call) -> None:
-        self._write(lambda: to_row(call))
-
-    def _write(self, row: Callable[[], dict[str, Any]]) -> None:
-        """Appends a row to the journal. Without a journal it is not even built: values need not fit into JSON then."""
         if self._journal is not None:
-            os.write(self._journal, json.dumps(row()).encode() + b"\n")
+            self._journal.write(call)
 
     def lock_of(self, name: str) -> str:
         """Returns the name of the lock of the Condition `name`. For any other object, returns `name` itself."""
         kind, arguments = self.objects[name]
-        return str(arguments[0]) if kind == "Condition" else name
+        if kind != "Condition":
+            return name
+        lock, *_ = arguments
+        return str(lock)
 
     def session_of(self, process: str) -> str:
         """The name of the current session of `process`."""
-        life = self._lives[process]
-        return f"{process}, life {life + 1}" if life else process
+        ended = self._ended_sessions[process]
+        if not ended:
+            return process
+        return f"{process}, life {ended + 1}"
 
     def parked(self, call: Call) -> None:
         """Records that the caller of `call` has learned that it is waiting in line."""
@@ -146,23 +144,28 @@ class Recording:
         """Records that the caller abandoned `call` at the time `at`, and gives back whatever the call obtains."""
         self.unknown(call, at)
         undo = self.invoke(call.process, call.object, UNDO, (call.number,), at, thread=call.thread)
-        undo.session, undo.after, undo.outcome = call.session, call.number, Outcome.UNKNOWN
+        undo.session = call.session
+        undo.after = call.number
+        undo.outcome = Outcome.UNKNOWN
         self._write_call(undo)
 
     def _end(self, call: Call, outcome: Outcome, at: float | None, session: str | None = None) -> None:
+        """Records the end of a call. With an unknown outcome it gets no end position, as it may still take effect."""
         call.returned_at = at
         if outcome is not Outcome.UNKNOWN:
             session = session or self.session_of(call.process)
             if call.session != session:
-                # Its session was lost meanwhile and it was retried, so it may take effect once in each session.
-                number = next(self._numbers)
-                former = replace(call, number=number, outcome=Outcome.UNKNOWN, value=None)
-                self.calls.append(former)
-                self._write_call(former)
-                call.session = session
+                self._record_retry(call, session)
             call.returned = next(self._positions)
         call.outcome = outcome
         self._write_call(call)
+
+    def _record_retry(self, call: Call, session: str) -> None:
+        """Moves a call to the session in which it was retried. A copy stays behind: it may take effect in both."""
+        former = replace(call, number=next(self._numbers), outcome=Outcome.UNKNOWN, value=None)
+        self.calls.append(former)
+        self._write_call(former)
+        call.session = session
 
     def session_lost(self, process: str | None = None, at: float | None = None, *, since: int | None = None) -> None:
         """Records that the group may end the session of `process` from now on, and give what it holds to others: the
@@ -170,25 +173,29 @@ class Recording:
 
         Args:
             process: by default this one.
-            at: when, for people to read.
-            since: an earlier position from which this holds.
+            at: the time, by `time.monotonic`. It is needed for merging histories.
+            since: the position from which the session may have ended; by default the current position.
 
         """
-        process = self.process if process is None else process
-        ending = self.invoke(process, "", SESSION_ENDED, (), at)
+        if process is None:
+            process = self.process
+        ending = self.invoke(process, object="", operation=SESSION_ENDED, at=at)
         ending.outcome = Outcome.UNKNOWN
         if since is not None:
             ending.called = since
         self._write_call(ending)
-        self._lives[process] += 1
+        self._ended_sessions[process] += 1
 
     def session_lost_since(self) -> None:
-        """Records that this process has lost its session at an unknown time after the beginning of its last answered
-        call. (Not after that call's end: the answer may have lain unread for long, as in a stopped process.)
+        """Records that this process has lost its session at an unknown time.
+
+        The loss is dated from the beginning of the last answered call. The end of that call would be too late, since a
+        stopped process may read an answer long after it was sent.
         """
         label = self.session_of(self.process)
         own = [call for call in self.calls if call.session == label and call.operation != SESSION_ENDED]
-        answered = [call for call in own if call.is_settled] or own[:1]
-        last = max(answered, key=lambda call: call.called, default=None)
-        if last is not None:  # a session without calls holds nothing
-            self.session_lost(at=last.at, since=last.called)
+        if not own:
+            return  # a session without calls holds nothing
+        answered = [call for call in own if call.is_settled]
+        last = max(answered, key=lambda call: call.called, default=own[0])
+        self.session_lost(at=last.at, since=last.called)

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from dthreading.testing.history.linearizability import Finding
-from dthreading.testing.history.recorded import Call
+from dthreading.testing.history.recorded import Call, Declaration
 
 __all__ = ["describe"]
 
@@ -15,23 +15,23 @@ CALLS_SHOWN_MAX: Final = 40
 """Only the latest calls are shown: earlier ones seldom matter, and the message should fit on a page."""
 
 
-def describe(name: str, made: tuple[str, tuple[Any, ...]], calls: Sequence[Call], finding: Finding) -> str:
-    """Describes the shortest prefix of the history that has no order, latest calls last."""
-    kind, arguments = made
-    what = f"{kind}({', '.join(map(repr, arguments))}) {name!r}"
-    if finding.culprit is None:
-        lines = [f"{what}: in the end somebody is left waiting who could go on, whatever the order of the calls:"]
+def describe(name: str, declaration: Declaration, calls: Sequence[Call], finding: Finding) -> str:
+    """Returns the message for a violation: the offending calls, the calls before them, and the possible states."""
+    kind, arguments = declaration
+    subject = f"{kind}({', '.join(map(repr, arguments))}) {name!r}"
+    if finding.culprit is None:  # every answer is explained, but a wake-up was lost
+        lines = [f"{subject}: in every order of the calls, a caller is left waiting who could go on:"]
         lines += [f"  ! {call}" for call in finding.forgotten]
         prefix = [call for call in calls if call not in finding.forgotten]
     else:
-        lines = [f"{what}: no order of its calls explains this one:", f"  ! {finding.culprit}"]
+        lines = [f"{subject}: no order of its calls explains this one:", f"  ! {finding.culprit}"]
         prefix = [call for call in calls if call.called < finding.culprit.end and call is not finding.culprit]
-    lines += ["Up to there, by when they began ([began, came back], ~ may overlap it):"]
+    lines += ["The calls up to that point, with [beginning, end]; ~ marks those that may overlap it:"]
     if len(prefix) > CALLS_SHOWN_MAX:
         lines.append(f"    ({len(prefix) - CALLS_SHOWN_MAX} earlier calls)")
-    begun = None if finding.culprit is None else finding.culprit.called
     for call in prefix[-CALLS_SHOWN_MAX:]:
-        overlaps = begun is not None and call.end > begun
-        lines.append(f"  {'~' if overlaps else ' '} {call}")
+        overlaps = finding.culprit is not None and call.end > finding.culprit.called
+        mark = "~" if overlaps else " "
+        lines.append(f"  {mark} {call}")
     lines += ["Before it the object may have been in state:", *(f"    {state}" for state in finding.states)]
     return "\n".join(lines)

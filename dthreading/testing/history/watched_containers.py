@@ -1,20 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
 """Wrappers of the containers that record each call and its outcome in a history.
 
-They return plain copies of the values: a change that is written through would be missing from the history.
+A container returns values that write their changes back to it, as in `shared["key"].append(1)`. Such a write would be
+missing from the history, so the wrappers return plain copies. `models.containers` describes the recorded operations.
 """
 
 from __future__ import annotations
 
 import copy
 import operator
-from collections.abc import Callable, Iterator
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Final, TypeAlias, TypeVar
 
 from dthreading.testing.history.recorded import Call
-from dthreading.testing.history.recording import Recording
+from dthreading.testing.history.watcher import Watcher
 
 __all__ = ["WRAPPERS", "content_of"]
+
+T = TypeVar("T")
+
+_Function: TypeAlias = Callable[[object], object]
 
 _FORWARDED: Final = frozenset({
     "append", "clear", "copy", "count", "get", "index", "insert", "pop", "popitem", "remove", "reverse", "setdefault",
@@ -22,67 +28,77 @@ _FORWARDED: Final = frozenset({
 })  # fmt: skip
 """The methods that are recorded under their own names, with their positional arguments."""
 
+_SET_UPDATES: Final = frozenset({"update", "difference_update", "intersection_update", "symmetric_difference_update"})
+"""The methods of a Set that take iterables."""
+
 _NOT_RECORDED: Final = frozenset({"name", "get_lock"})
+"""The attributes that are passed through, since they do not touch the content."""
 
 
-class _Watcher(Protocol):
-    history: Recording
-
-    def begin(self, target: str, operation: str, arguments: tuple[Any, ...]) -> Call: ...
-    def returned(self, call: Call, value: Any) -> None: ...
-    def failed(self, call: Call, error: BaseException) -> None: ...
-
-
-def content_of(kind: str, proxy: Any) -> Any:
-    """What the model of that container begins with: its present content."""
+def content_of(kind: str, proxy: Any) -> object:
+    """Returns a copy of the container's content, which is the initial state of its model."""
     if kind == "Value":
         return {"value": copy.deepcopy(proxy.value)}
     return proxy._proxy_run(proxy._proxy_copy())  # noqa: SLF001 - a Namespace has no public methods
 
 
 class _Wrapper:
-    """`watched` is the container itself."""
-
-    def __init__(self, watcher: _Watcher, proxy: Any, name: str) -> None:
-        vars(self).update(watched=proxy, _watcher=watcher, _name=name)
+    """The base class of the wrappers. `watched` is the container itself."""
 
     watched: Any
-    _watcher: _Watcher
+    _watcher: Watcher
     _name: str
 
-    def _record(self, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> Any:
+    def __init__(self, watcher: Watcher, proxy: object, name: str) -> None:
+        vars(self).update(watched=proxy, _watcher=watcher, _name=name)  # bypasses the `__setattr__` of a Namespace
+
+    def _record(self, operation: str, arguments: tuple[object, ...], perform: Callable[[], T]) -> T:
+        """Calls `perform`, and records it as `operation`.
+
+        The history gets its own copies of the arguments and the result, since the caller may change them later.
+        """
         call = self._watcher.begin(self._name, operation, copy.deepcopy(arguments))
         try:
-            value = copy.deepcopy(make())
+            value = copy.deepcopy(perform())
         except BaseException as error:
             self._watcher.failed(call, error)
             raise
         self._watcher.returned(call, copy.deepcopy(value))
         return value
 
-    def _record_change(self, key: Any, change: Callable[[Any], Any], function: Any, *default: Any) -> Any:
-        """Records the read that `function` got and the write of its result as one call. An attempt that is repeated had
-        no effect, so it is forgotten.
-        """
-        calls: list[Call] = []
-        began = self._watcher.begin(self._name, "len", ())
+    def _record_change(self, key: object, change: Callable[[_Function], T], function: _Function, *default: object) -> T:
+        """Calls `change(function)`, and records it as one call: `replace(key, old, new)`.
 
-        def attempt(value: Any) -> Any:
-            while calls:
-                self._watcher.history.forget(calls.pop())
-            old, new = copy.deepcopy(value), function(value)
-            calls.append(self._watcher.begin(self._name, "replace", (key, old, copy.deepcopy(new), *default)))
-            calls[0].called, calls[0].at = began.called, began.at  # an unchanged value is only read
+        The container runs `function` again after each conflict. Only the last attempt has an effect, so earlier
+        attempts are removed from the history. `default` holds the value for a missing key, if the caller gave one.
+        """
+        latest: Call | None = None  # the call of the latest attempt, once `function` has returned in it
+        # The arguments are not known until `function` runs. So a placeholder is recorded and removed, only to obtain
+        # the position and the time at which the change begins.
+        placeholder = self._watcher.begin(self._name, "len", ())
+        self._watcher.history.forget(placeholder)
+
+        def attempt(value: object) -> object:
+            nonlocal latest
+            if latest is not None:
+                conflicted, latest = latest, None
+                self._watcher.history.forget(conflicted)
+            old = copy.deepcopy(value)
+            new = function(value)
+            latest = self._watcher.begin(self._name, "replace", (key, old, copy.deepcopy(new), *default))
+            # An unchanged value is only read, so the call may have taken effect before this attempt.
+            latest.called = placeholder.called
+            latest.at = placeholder.at
             return new
 
-        self._watcher.history.forget(began)
         try:
             value = change(attempt)
         except BaseException as error:
-            for call in calls:
-                self._watcher.failed(call, error)
+            if latest is not None:
+                self._watcher.failed(latest, error)
             raise
-        self._watcher.returned(calls[0], None)
+        assert latest is not None
+        self._watcher.returned(latest, None)
         return copy.deepcopy(value)
 
     def __repr__(self) -> str:
@@ -90,111 +106,131 @@ class _Wrapper:
 
 
 class _Collection(_Wrapper):
-    def __getattr__(self, attribute: str) -> Any:
+    """The methods that the wrappers of Dict, List and Set have in common."""
+
+    def __getattr__(self, attribute: str) -> object:
         if attribute in _NOT_RECORDED:
             return getattr(self.watched, attribute)
         if attribute not in _FORWARDED:
             raise AttributeError(f"a history does not record {attribute!r}")
-        method = getattr(self.watched, attribute)
-        return lambda *arguments: self._record(attribute, arguments, lambda: method(*arguments))
+        return partial(self._record_method, attribute, getattr(self.watched, attribute))
 
-    def _record_operator(self, operation: str, *arguments: Any) -> Any:
+    def _record_method(self, name: str, method: Callable[..., T], *arguments: object) -> T:
+        return self._record(name, arguments, lambda: method(*arguments))
+
+    def _record_operator(self, operation: str, *arguments: object) -> object:
         if any(isinstance(argument, slice) for argument in arguments):
             raise TypeError("a history does not record slices")
         return self._record(operation, arguments, lambda: getattr(operator, operation)(self.watched, *arguments))
 
-    def __getitem__(self, key: Any) -> Any:
+    def __getitem__(self, key: object) -> object:
         return self._record_operator("getitem", key)
 
-    def __setitem__(self, key: Any, value: Any) -> None:
+    def __setitem__(self, key: object, value: object) -> None:
         self._record_operator("setitem", key, value)
 
-    def __delitem__(self, key: Any) -> None:
+    def __delitem__(self, key: object) -> None:
         self._record_operator("delitem", key)
 
-    def __contains__(self, key: Any) -> bool:
+    def __contains__(self, key: object) -> bool:
         return bool(self._record_operator("contains", key))
 
     def __len__(self) -> int:
-        return int(self._record("len", (), lambda: len(self.watched)))
+        return self._record("len", (), lambda: len(self.watched))
 
-    def __iter__(self) -> Iterator[Any]:
-        return iter([*self._content()])
+    def __iter__(self) -> Iterator[object]:
+        return iter([*self._record_copy()])
 
-    def _content(self) -> Any:
+    def _record_copy(self) -> Any:
         return self._record("copy", (), lambda: copy.deepcopy(self.watched))
 
-    def change(self, key: Any, function: Callable[[Any], Any], *default: Any) -> Any:
+    def change(self, key: object, function: _Function, *default: object) -> object:
         """Recorded as a `replace`."""
-        return self._record_change(key, lambda each: self.watched.change(key, each, *default), function, *default)
+        return self._record_change(key, lambda attempt: self.watched.change(key, attempt, *default), function, *default)
 
 
 class _Dict(_Collection):
-    def set(self, key: Any, value: Any, ttl: float | None = None) -> None:
+    """Wraps a Dict. Operations with a time to live are all recorded with the arguments (key, value, ttl)."""
+
+    def set(self, key: object, value: object, ttl: float | None = None) -> None:
         self._record("set", (key, value, ttl), lambda: self.watched.set(key, value, ttl))
 
-    def add(self, key: Any, value: Any, ttl: float | None = None) -> Any:
+    def add(self, key: object, value: object, ttl: float | None = None) -> object:
         return self._record("add", (key, value, ttl), lambda: self.watched.add(key, value, ttl))
 
-    def touch(self, key: Any, ttl: float | None) -> Any:
+    def touch(self, key: object, ttl: float | None) -> object:
         return self._record("touch", (key, None, ttl), lambda: self.watched.touch(key, ttl))
 
-    def increment(self, key: Any, n: Any = 1, ttl: float | None = None) -> Any:
+    def increment(self, key: object, n: object = 1, ttl: float | None = None) -> object:
         return self._record("increment", (key, n, ttl), lambda: self.watched.increment(key, n, ttl))
 
-    def keys(self) -> Any:
-        return self._content().keys()
+    def keys(self) -> object:
+        return self._record_copy().keys()
 
-    def values(self) -> Any:
-        return self._content().values()
+    def values(self) -> object:
+        return self._record_copy().values()
 
-    def items(self) -> Any:
-        return self._content().items()
+    def items(self) -> object:
+        return self._record_copy().items()
 
-    def update(self, other: Any = (), /, **more: Any) -> None:
+    def update(self, other: Any = (), /, **more: object) -> None:
         pairs = dict(other, **more)
         self._record("update", (pairs,), lambda: self.watched.update(pairs))
 
-    def wait_for(self, key: Any, predicate: Any = None, timeout: float | None = None) -> Any:
+    def wait_for(self, key: object, predicate: _Function | None = None, timeout: float | None = None) -> object:
         return self._record("wait_for", (key,), lambda: self.watched.wait_for(key, predicate, timeout))
 
 
 class _List(_Collection):
-    def extend(self, values: Any) -> None:
+    """Wraps a List or an Array."""
+
+    def extend(self, values: Iterable[object]) -> None:
         values = list(values)
         self._record("extend", (values,), lambda: self.watched.extend(values))
 
-    def wait_for(self, predicate: Any, timeout: float | None = None) -> Any:
+    def wait_for(self, predicate: _Function, timeout: float | None = None) -> object:
         return self._record("wait_for", (), lambda: self.watched.wait_for(predicate, timeout))
 
 
 class _Set(_Collection):
-    def __getattr__(self, attribute: str) -> Any:
-        if attribute in {"add", "discard"}:
-            return lambda value: self._record(attribute, (value,), lambda: getattr(self.watched, attribute)(value))
-        if attribute.endswith("update"):
-            method = getattr(self.watched, attribute)
-            return lambda *others: self._record(attribute, sets := (*map(set, others),), lambda: method(*sets))
+    """Wraps a Set."""
+
+    def __getattr__(self, attribute: str) -> object:
+        if attribute in _SET_UPDATES:
+            return partial(self._record_update, attribute, getattr(self.watched, attribute))
         return super().__getattr__(attribute)
+
+    def add(self, value: object) -> object:
+        return self._record_method("add", self.watched.add, value)
+
+    def discard(self, value: object) -> object:
+        return self._record_method("discard", self.watched.discard, value)
+
+    def _record_update(self, name: str, method: Callable[..., T], *others: Iterable[object]) -> T:
+        """Records the arguments as sets, since an iterator can be read only once."""
+        return self._record_method(name, method, *map(set, others))
 
 
 class _Namespace(_Wrapper):
-    def __getattr__(self, name: str) -> Any:
+    """Wraps a Namespace, whose attributes are recorded as the entries of a dict."""
+
+    def __getattr__(self, name: str) -> object:
         try:
-            return self._record("getitem", (name,), lambda: self._as_key(getattr, name))
+            return self._record("getitem", (name,), lambda: self._access_attribute(getattr, name))
         except KeyError:
             raise AttributeError(name) from None
 
-    def __setattr__(self, name: str, value: Any) -> None:
+    def __setattr__(self, name: str, value: object) -> None:
         self._record("setitem", (name, value), lambda: setattr(self.watched, name, value))
 
     def __delattr__(self, name: str) -> None:
         try:
-            self._record("delitem", (name,), lambda: self._as_key(delattr, name))
+            self._record("delitem", (name,), lambda: self._access_attribute(delattr, name))
         except KeyError:
             raise AttributeError(name) from None
 
-    def _as_key(self, access: Callable[[Any, str], Any], name: str) -> Any:
+    def _access_attribute(self, access: Callable[[object, str], object], name: str) -> object:
+        """Applies `getattr` or `delattr`. A missing attribute raises KeyError, which is what the model answers."""
         try:
             return access(self.watched, name)
         except AttributeError:
@@ -202,32 +238,34 @@ class _Namespace(_Wrapper):
 
 
 class _Value(_Wrapper):
+    """Wraps a Value, which is recorded as a dict with the single key "value"."""
+
     @property
-    def value(self) -> Any:
+    def value(self) -> object:
         return self.get()
 
     @value.setter
-    def value(self, value: Any) -> None:
+    def value(self, value: object) -> None:
         self.set(value)
 
-    def get(self) -> Any:
+    def get(self) -> object:
         return self._record("getitem", ("value",), self.watched.get)
 
-    def set(self, value: Any) -> None:
+    def set(self, value: object) -> None:
         self._record("setitem", ("value", value), lambda: self.watched.set(value))
 
-    def increment(self, n: Any = 1) -> Any:
+    def increment(self, n: object = 1) -> object:
         return self._record("increment", ("value", n, None), lambda: self.watched.increment(n))
 
-    def get_lock(self) -> Any:
+    def get_lock(self) -> object:
         return self.watched.get_lock()
 
-    def change(self, function: Callable[[Any], Any]) -> Any:
+    def change(self, function: _Function) -> object:
         return self._record_change("value", self.watched.change, function)
 
-    def wait_for(self, predicate: Any = None, timeout: float | None = None) -> Any:
+    def wait_for(self, predicate: _Function | None = None, timeout: float | None = None) -> object:
         return self._record("wait_for", ("value",), lambda: self.watched.wait_for(predicate, timeout))
 
 
 WRAPPERS: Final = {"Dict": _Dict, "List": _List, "Array": _List, "Namespace": _Namespace, "Value": _Value, "Set": _Set}
-"""By kind."""
+"""The wrapper class for each kind of container."""

@@ -5,9 +5,20 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
-__all__ = ["LocalWorkers"]
+if TYPE_CHECKING:
+    from replicas.classes.worker import Worker
+    from replicas.machine.core import Machine
+    from replicas.machine.effects import Effects
+
+__all__ = ["PAUSE_MAX_S", "LocalWorkers"]
+
+PAUSE_MIN_S: Final = 0.001
+"""The resolution of alarms. A shorter pause would only spin."""
+
+PAUSE_MAX_S: Final = 3600
+"""Limits a pause, since the time until a distant alarm could overflow a timeout."""
 
 
 class LocalWorkers:
@@ -20,42 +31,59 @@ class LocalWorkers:
 
     """
 
-    def __init__(self, machine: Any, clock: Callable[[], float], apply: Callable[[bytes], None]) -> None:
-        from replicas.replica.executor import Executor  # noqa: PLC0415 - a client never imports replicas by itself
+    def __init__(self, machine: Machine, clock: Callable[[], float], apply: Callable[[bytes], None]) -> None:
+        from replicas.replica.executor import MethodExecutor  # noqa: PLC0415 - clients do not import replicas
 
-        self._clock, self._apply = clock, apply
+        self._clock = clock
+        self._apply = apply
         self._proposed: deque[bytes] = deque()
-        self._workers: dict[int, Any] = {}
-        self._executor = Executor(self._proposed.append, self._send_to_worker, lambda *_: None)
+        self._workers: dict[int, Worker] = {}
+        self._executor = MethodExecutor(
+            propose=self._proposed.append, send_to_worker=self._send_to_worker, answer=_ignore
+        )
         self._executor.start_leading(machine)
 
     @property
     def pause_s(self) -> float | None:
         """The time until the next alarm; None if there is none."""
         due_ms = self._executor.alarms.earliest
-        return None if due_ms is None else min(max(0.001, due_ms / 1000 - self._clock()), 3600)
+        if due_ms is None:
+            return None
+        remaining_s = due_ms / 1000 - self._clock()
+        return min(max(PAUSE_MIN_S, remaining_s), PAUSE_MAX_S)
 
-    def applied(self, effects: Any) -> None:
-        """Takes the effects of an entry that was applied."""
-        self._executor.applied(effects)
+    def applied(self, effects: Effects) -> None:
+        """Passes the effects of an applied log entry to the executor, which may give the workers calls to run."""
+        self._executor.on_applied(effects)
 
     def run_until_idle(self) -> None:
         """Runs workers and applies their proposals until nothing is left to do."""
         self._executor.now_ms = int(self._clock() * 1000)
         self._executor.tick()
-        while self._proposed or (busy := [number for number, worker in self._workers.items() if worker.due]):
-            if self._proposed:
+        while True:
+            while self._proposed:
                 self._apply(self._proposed.popleft())
-            else:
-                self._executor.on_worker_message(busy[0], self._workers[busy[0]].take())
+            busy = next((number for number, worker in self._workers.items() if worker.due), None)
+            if busy is None:
+                return
+            self._executor.on_worker_message(busy, self._workers[busy].take())
 
     def _send_to_worker(self, number: int, message: tuple[Any, ...] | None) -> None:
-        if message is None:
-            del self._workers[number]
-        elif message[0] is None:
-            from replicas.classes.library import Clock  # noqa: PLC0415
-            from replicas.classes.worker import Worker  # noqa: PLC0415 - as above
+        """Delivers a message of the executor, for which None means stop, and `(None, environment)` means start."""
+        match message:
+            case None:
+                del self._workers[number]
+            case (None, _environment):
+                self._start_worker(number)
+            case _:
+                self._workers[number].step(message)
 
-            self._workers[number] = Worker(Clock(self._clock), lambda *_: None)
-        else:
-            self._workers[number].step(message)
+    def _start_worker(self, number: int) -> None:
+        from replicas.classes.library import Clock  # noqa: PLC0415 - clients do not import replicas
+        from replicas.classes.worker import Worker  # noqa: PLC0415
+
+        self._workers[number] = Worker(Clock(self._clock), on_user_code=_ignore)
+
+
+def _ignore(*_: object) -> None:
+    """Stands for the callbacks that only a real replica needs: here all reads are logged, and no call is timed."""

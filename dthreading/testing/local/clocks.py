@@ -17,45 +17,48 @@ class Clock:
     """Runs with real time, and jumps forward on `advance`.
 
     Args:
-        moved: called with each jump, before any sleeper wakes.
+        on_advance: called with the seconds of each jump, before any waiting thread is woken.
 
     """
 
-    def __init__(self, moved: Callable[[float], object]) -> None:
-        self._moved = moved
-        self._ahead = 0.0
+    def __init__(self, on_advance: Callable[[float], object]) -> None:
+        self._on_advance = on_advance
+        self._ahead_s = 0.0
         self._sleepers: dict[int, tuple[float, _thread.LockType]] = {}
+        """The deadline and the lock of each `wait` in progress, under a unique number."""
         self._numbers = itertools.count()
-        self._moving = threading.Lock()
+        self._advance_lock = threading.Lock()
 
     def now(self) -> float:
         """As `time.monotonic`."""
-        return time.monotonic() + self._ahead
+        return time.monotonic() + self._ahead_s
 
     def time(self) -> float:
         """As `time.time`."""
-        return time.time() + self._ahead
+        return time.time() + self._ahead_s
 
     def advance(self, seconds: float) -> None:
-        """Moves the clock forward, with all processes silent meanwhile. Leases and timeouts up to that long expire."""
+        """Moves the clock forward, as if all processes were paused for `seconds`. Leases and timeouts may expire."""
         if seconds < 0:
             raise ValueError(f"time does not go back: {seconds}")
-        with self._moving:
-            self._ahead += seconds
-            self._moved(seconds)
+        with self._advance_lock:
+            self._ahead_s += seconds
+            self._on_advance(seconds)
             for until, wake in list(self._sleepers.values()):
                 if until <= self.now():
-                    with contextlib.suppress(RuntimeError):  # it is awake already
+                    with contextlib.suppress(RuntimeError):  # the lock is already released
                         wake.release()
 
     def wait(self, wake: _thread.LockType, until: float | None) -> None:
-        """Returns when `wake` is released, or at `until`."""
+        """Blocks until the lock `wake` is released, or until `now()` reaches `until` unless that is None."""
         if until is None:
             wake.acquire()
             return
         number = next(self._numbers)
-        self._sleepers[number] = until, wake  # a later jump wakes it, and an earlier one is in `now`
+        # Register before reading the time, so that no jump is missed: a later jump releases `wake`, and an earlier
+        # jump is included in `now()`.
+        self._sleepers[number] = until, wake
         try:
-            wake.acquire(True, max(0.0, until - self.now()))
+            wake.acquire(timeout=max(0.0, until - self.now()))
         finally:
             del self._sleepers[number]

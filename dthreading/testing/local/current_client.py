@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
 from dthreading._client.session.calls import Target
@@ -15,15 +15,21 @@ __all__ = ["CurrentClient", "Entered", "known_as"]
 
 
 def known_as() -> str:
-    """The label of the process that the calling thread acts as."""
-    present = runtime._clients.get(runtime._CLIENT)  # noqa: SLF001 - `client()` would make one
-    return str(getattr(present, "label", f"process {os.getpid()}"))
+    """Returns the label of the simulated process that the calling thread acts as, or else "process PID"."""
+    client = runtime._clients.get(runtime._CLIENT)  # noqa: SLF001 - `client()` would create a client
+    return str(getattr(client, "label", f"process {os.getpid()}"))
+
+
+class _Client(Protocol):
+    """The part of `LocalClient` that this module calls. Importing that class would make a cycle."""
+
+    def detach(self, target: Target, pin: Callable[[], object] | None, /) -> None: ...
 
 
 class Entered(NamedTuple):
-    """A client that a thread has entered, and the thread's token from before."""
+    """A client that a thread has entered, and the token (the thread's id as a lock owner) to restore on exit."""
 
-    client: Any
+    client: _Client
     former_token: int
 
 
@@ -37,18 +43,20 @@ class _ClientStack(threading.local):
 class CurrentClient:
     """Stands in for the client of this process, and delegates to the one that the calling thread has entered."""
 
-    closed = False
+    closed = False  # not delegated: the stand-in remains the client of the process
 
     def __init__(self) -> None:
-        self.everybody: list[Any] = []
-        """All clients. The first is the default for threads that have entered none."""
+        self.clients: list[_Client] = []
+        """All clients; each `LocalClient` adds itself. The first serves the threads that have entered no client."""
         self.local = _ClientStack()
+        """The `with` statement of a `LocalClient` pushes onto this stack, and pops from it."""
 
     def __getattr__(self, name: str) -> Any:
         entered = self.local.entered
-        return getattr(entered[-1].client if entered else self.everybody[0], name)
+        client = entered[-1].client if entered else self.clients[0]
+        return getattr(client, name)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """Detaches from all clients, since a proxy's finalizer does not know whose it was."""
-        for client in self.everybody:
+        """Detaches the object from all clients, since a proxy's finalizer does not know which of them used it."""
+        for client in self.clients:
             client.detach(target, pin)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sends admin requests to replicas on behalf of a process in another network namespace.
 
-A request is a line of JSON on standard input, `[SERVERS, QUESTION, ARGUMENTS, TIMEOUT_S]`; all servers are asked at
+A request is a line of JSON on standard input, `[SERVERS, QUERY_NAME, ARGUMENTS, TIMEOUT_S]`; all servers are asked at
 once. The reply is a line with one answer for each server, or null where there is none.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import Any
 
 from dthreading._client.settings import config
 from dthreading.testing.groups import ask_each
@@ -18,8 +17,8 @@ from dthreading.testing.groups import ask_each
 def main() -> None:
     """Serves requests until the end of input."""
     for line in sys.stdin:
-        servers, query_name, about, timeout_s = json.loads(line)
-        answers: list[Any] = ask_each(config.current(), servers, query_name, tuple(about), timeout_s)
+        servers, query_name, arguments, timeout_s = json.loads(line)
+        answers = ask_each(config.current(), servers, query_name, tuple(arguments), timeout_s)
         print(json.dumps(answers, default=bytes.hex), flush=True)
 
 

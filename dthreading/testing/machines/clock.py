@@ -14,9 +14,15 @@ from dthreading.testing import NotHere
 
 __all__ = ["Clock"]
 
+_OFFSET = struct.Struct("q")
+"""The contents of the file that `clock.c` maps: the nanoseconds by which the clock is ahead."""
+
 
 class Clock:
     """The wall clock of all programs that are started with its `environment`.
+
+    Args:
+        file: where to store the offset from the real time. The library is compiled into the same folder, once.
 
     Raises:
         NotHere: this is not Linux, or there is no C compiler.
@@ -28,11 +34,8 @@ class Clock:
         if sys.platform != "linux" or not shutil.which("cc"):
             raise NotHere("clocks that move need Linux and a C compiler (cc)")
         if not library.exists():
-            command = ["cc", "-shared", "-fPIC", "-o", str(library), str(Path(__file__).with_suffix(".c")), "-ldl"]
-            done = subprocess.run(command, capture_output=True, text=True, check=False)
-            if done.returncode:
-                raise NotHere(f"clocks that move need a C compiler that works: {done.stderr.strip()}")
-        file.write_bytes(bytes(8))
+            _compile(library)
+        file.write_bytes(_OFFSET.pack(0))
         preloaded = f"{library} {os.environ.get('LD_PRELOAD', '')}".strip()
         self.environment = {"LD_PRELOAD": preloaded, "MACHINE_CLOCK_FILE": str(file)}
         self._file = file
@@ -42,4 +45,12 @@ class Clock:
         """Shifts the clock by `seconds`, forward or back."""
         self._ahead_ns += round(seconds * 1e9)
         with self._file.open("r+b") as file:  # in place: the programs have mapped it
-            file.write(struct.pack("q", self._ahead_ns))
+            file.write(_OFFSET.pack(self._ahead_ns))
+
+
+def _compile(library: Path) -> None:
+    source = Path(__file__).with_suffix(".c")
+    command = ["cc", "-shared", "-fPIC", "-o", str(library), str(source), "-ldl"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise NotHere(f"clocks that move need a C compiler that works: {result.stderr.strip()}")

@@ -11,13 +11,15 @@ from typing import Any, Final
 
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import Replica, Site
+from dthreading.testing.groups.replicas import Replica
+from dthreading.testing.groups.sites import Site
 from dthreading.testing.machines.hosts import Host, Network
 from dthreading.testing.pipes import TEXT_PIPES, read_line, write_json
 
 __all__ = ["MachineGroup"]
 
 PORT: Final = 7450
+"""The port of every replica. It is always free, since each replica has a network namespace of its own."""
 
 
 class HostSite(Site):
@@ -29,7 +31,7 @@ class HostSite(Site):
 
     @property
     def address(self) -> str:
-        """It follows a host that is moved."""
+        """The host's current address, which `Host.move` may have changed."""
         return f"{self.host.address}:{PORT}"
 
     def start(self, keeper: Reaper, command: list[str], **options: Any) -> subprocess.Popen[Any]:
@@ -63,21 +65,22 @@ class MachineGroup(Group):
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
         """Cuts the links between `sides`, each of which is a list of machines. One that is on no side reaches all."""
-        named = [[self._name(one) for one in side] for side in sides]
-        if sum(map(bool, named)) < 2:
+        names_by_side = [[self._name_of(machine) for machine in side] for side in sides]
+        if len([side for side in names_by_side if side]) < 2:
             raise ValueError("a partition with fewer than two sides cuts nothing")
-        self.deeds.append("partition " + " | ".join(" ".join(side) for side in named))
-        self.network.mend()
-        for side in named:
-            others = [name for other in named if other is not side for name in other]
+        self.deeds.append("partition " + " | ".join(" ".join(side) for side in names_by_side))
+        self.network.mend()  # the partition replaces all earlier cuts
+        for side in names_by_side:
+            others = [name for other in names_by_side if other is not side for name in other]
             self.network.set_links(side, others, cut=True)
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
-        one, other = self._name(source), self._name(target)
-        if one == other:
-            raise ValueError(f"there is no link from {one} to itself")
-        self.deeds.append(f"cut {one} to {other}")
-        self.network.set_links([one], [other], cut=True)
+        source = self._name_of(source)
+        target = self._name_of(target)
+        if source == target:
+            raise ValueError(f"there is no link from {source} to itself")
+        self.deeds.append(f"cut {source} to {target}")
+        self.network.set_links([source], [target], cut=True)
 
     def delay(
         self, seconds: float, jitter: float = 0.0, loss: float = 0.0, *, reorder: float = 0.0, rate: float = 0.0
@@ -85,7 +88,10 @@ class MachineGroup(Group):
         """Delays each packet by `seconds` plus up to `jitter`. `loss` and `reorder` are the fractions that are dropped
         and that may overtake others. `rate` limits each link, in bytes a second.
         """
-        self.deeds.append(f"delay by {seconds:g} s" + (f" and lose {loss:.0%}" if loss else ""))
+        action = f"delay by {seconds:g} s"
+        if loss:
+            action += f" and lose {loss:.0%}"
+        self.deeds.append(action)
         self.network.delay(seconds, jitter_s=jitter, lose=loss, overtake=reorder, rate=rate)
 
     def need_links(self) -> None:
@@ -95,22 +101,23 @@ class MachineGroup(Group):
         self.network.heal()
         super().heal()
 
-    def _ask_each(self, servers: list[str], query_name: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
-        """Asks from a machine of the network, which this process is not part of."""
+    def _ask_each(self, servers: list[str], question: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
+        """Sends the query through a helper process inside the network, since this process cannot reach the replicas."""
         if self._asker is None:
             command = sys.executable, "-m", "dthreading.testing.machines.asker"
             environment = {**self.terms.environment, **self.environment()}
             operator = self.network.host("operator")
             self._asker = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)
-        write_json(self._asker, [servers, query_name, about, timeout_s])
+        write_json(self._asker, [servers, question, about, timeout_s])
         answers: list[Any] = json.loads(read_line(self._asker))
         return answers
 
-    def _site(self, name: str) -> HostSite:
+    def _make_site(self, name: str) -> HostSite:
         return HostSite(self.network.host(name))
 
-    def _name(self, one: Any) -> str:
-        name = one if isinstance(one, str) else str(one.name)
+    def _name_of(self, machine: Replica | Host | str) -> str:
+        """Returns the machine's name. Raises ValueError if the network has no such machine."""
+        name = machine if isinstance(machine, str) else machine.name
         if name not in self.network.names:
             raise ValueError(f"there is no machine {name!r}: there are {', '.join(self.network.names)}")
         return name

@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs at the far end of an ssh connection, and keeps a program or some files there only as long as that lasts.
+"""Runs at the far end of an ssh connection, and keeps a program or some files there until the connection ends.
 
-The first line of standard input is JSON: the `files` to write (path to text), and the program's `words`, `folder` and
-`environment`. Each further line is the number of a signal for the program, which is killed at the end of input. Without
-a program, the paths in `remove` are removed then. It needs only the standard library.
+The first line of standard input is a JSON request. Its `files`, a map from path to text, are written first. Then:
+
+- If the request has `words`, they are run as a command, in `folder` and with `environment`. Each further line of input
+  is the number of a signal to send to the program. The program is killed at the end of input.
+- Otherwise "ready" is printed, and the paths in `remove` are removed at the end of input.
+
+This script needs only the standard library.
 """
 
 from __future__ import annotations
@@ -17,27 +21,38 @@ import sys
 import threading
 from pathlib import Path
 
+SIGNAL_EXIT_BASE = 128
+"""As in a shell, the exit code of a killed program is this plus the number of the signal."""
+
 
 def main() -> int:
-    """Returns the exit code of the program."""
-    order = json.loads(sys.stdin.readline())
-    for name, text in order["files"].items():
-        path = Path(name)
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-            file.write(text)
-    if "words" not in order:
-        print("ready", flush=True)
-        sys.stdin.read()
-        for name in order["remove"]:
-            shutil.rmtree(name, ignore_errors=True)
-            Path(name).unlink(missing_ok=True)
-        return 0
-    environment = {**os.environ, **order["environment"]}
-    program = subprocess.Popen(order["words"], cwd=order["folder"], env=environment, stdin=subprocess.DEVNULL)
+    """Carries out the request, and returns the exit code."""
+    request = json.loads(sys.stdin.readline())
+    for name, text in request["files"].items():
+        _write_private_file(Path(name), text)
+    if "words" in request:
+        return _run_program(request["words"], request["folder"], request["environment"])
+    print("ready", flush=True)
+    sys.stdin.read()
+    for name in request["remove"]:  # each is a folder or a file
+        shutil.rmtree(name, ignore_errors=True)
+        Path(name).unlink(missing_ok=True)
+    return 0
+
+
+def _write_private_file(path: Path, text: str) -> None:
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+        file.write(text)
+
+
+def _run_program(command: list[str], folder: str, environment: dict[str, str]) -> int:
+    program = subprocess.Popen(command, cwd=folder, env={**os.environ, **environment}, stdin=subprocess.DEVNULL)
     threading.Thread(target=_forward_signals, args=(program,), daemon=True).start()
     code = program.wait()
-    return code if code >= 0 else 128 - code
+    if code < 0:  # minus the number of the signal
+        return SIGNAL_EXIT_BASE - code
+    return code
 
 
 def _forward_signals(program: subprocess.Popen[bytes]) -> None:
@@ -47,5 +62,5 @@ def _forward_signals(program: subprocess.Popen[bytes]) -> None:
 
 
 if __name__ == "__main__":
-    sys.stdout.flush()
-    os._exit(main())  # a thread may be reading still
+    # A normal shutdown could abort on the lock of standard input, which the forwarding thread may still hold.
+    os._exit(main())

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the calls that modules make to shared objects at import, and replays them in each test's namespace."""
+"""Records the calls that modules make to shared objects at import, and replays them in each test's namespace.
 
-# ruff: noqa: SLF001 - this is about the insides of proxies
+A module may fill a queue or set an event when it is imported, and every test expects to find that state. If the calls
+cannot be replayed, all tests share the namespace of the imports instead.
+"""
+
+# ruff: noqa: SLF001 - the calls are replayed through the proxies' private methods
 
 from __future__ import annotations
 
 import threading
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.proxies.proxy import Proxy
@@ -15,14 +19,21 @@ from dthreading._client.session.calls import READ, CallPolicy
 __all__ = ["Imports"]
 
 CALLS_MAX: Final = 1000
-"""More would cost each test too much time."""
+"""The most calls that are replayed. More would cost each test too much time."""
 
-OWNED: Final = kinds_of(Family.LOCK, Family.CONDITION)
-"""Calls to these are not replayed: an acquire and its release leave no state."""
+LOCK_KINDS: Final = kinds_of(Family.LOCK, Family.CONDITION)
+"""The kinds whose calls are not replayed, since an acquire and its release leave no state."""
 
-CONTAINERS: Final = kinds_of(Family.CONTAINER)
-CONDITIONAL: Final = frozenset({"store", "splice", "remove"})
-"""Their operations whose last argument may be a version, which means nothing in another namespace."""
+CONTAINER_KINDS: Final = kinds_of(Family.CONTAINER)
+CONDITIONAL_WRITES: Final = frozenset({"store", "splice", "remove"})
+"""The operations of containers whose last argument may be a version."""
+
+
+class _ImportCall(NamedTuple):
+    proxy: Proxy
+    operation: str
+    arguments: tuple[object, ...]
+    policy: CallPolicy
 
 
 class Imports:
@@ -31,31 +42,53 @@ class Imports:
     def __init__(self) -> None:
         self.can_repeat = True
         """Whether their effects can be reproduced for each test."""
-        self._calls: list[tuple[Proxy, str, tuple[Any, ...], CallPolicy]] = []
+        self._calls: list[_ImportCall] = []
 
-    def note(self, proxy: Proxy | None, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> None:
-        """Records a call that was answered."""
-        if proxy is None or policy is READ or proxy._proxy_kind in OWNED:
+    def note(self, proxy: Proxy | None, operation: str, arguments: tuple[object, ...], policy: CallPolicy) -> None:
+        """Records an answered call if it leaves state behind, and clears `can_repeat` if it cannot be replayed.
+
+        `proxy` is None if the call was not made through a tracked proxy.
+        """
+        if proxy is None or policy is READ or proxy._proxy_kind in LOCK_KINDS:
             return
         kind = proxy._proxy_kind
-        if (kind == "Event" and operation == "wait") or (kind in CONTAINERS and policy.parks):
+        if _only_waits(kind, operation, policy):
             return
-        if kind in CONTAINERS and operation in CONDITIONAL and arguments[-1]:
+        if _depends_on_version(kind, operation, arguments):
             self.can_repeat = False
-        takes = kind == "Barrier" or (kind.endswith("Queue") and policy.hands_out)
-        if takes or len(self._calls) == CALLS_MAX or threading.current_thread() is not threading.main_thread():
+        # The calls of other threads have no fixed order.
+        is_main = threading.current_thread() is threading.main_thread()
+        if _needs_other_party(kind, policy) or len(self._calls) == CALLS_MAX or not is_main:
             self.can_repeat = False
-        elif kind.endswith("Semaphore") and operation == "release":
-            self._calls.append((proxy, operation, arguments[:1], policy))  # without the session that took them
-        else:
-            self._calls.append((proxy, operation, arguments, policy))
+            return
+        if kind.endswith("Semaphore") and operation == "release":
+            arguments = arguments[:1]  # the number of permits, without the session that took them
+        self._calls.append(_ImportCall(proxy, operation, arguments, policy))
 
     def repeat(self) -> None:
         """Repeats the calls, in the namespace that the proxies point to now."""
-        for proxy, *call in self._calls:
+        for proxy, operation, arguments, policy in self._calls:
             if not proxy._proxy_resolved:
                 proxy._proxy_resolve()
-            ask: Any = getattr(
-                proxy, "_shared_ask", proxy._proxy_call
-            )  # an object of a user's class may have to add that first
-            ask(*call)
+            # Only the proxy of a user's class has `_shared_ask`, which first adds the class to the namespace.
+            call = getattr(proxy, "_shared_ask", proxy._proxy_call)
+            call(operation, arguments, policy)
+
+
+def _depends_on_version(kind: str, operation: str, arguments: tuple[object, ...]) -> bool:
+    """Whether the call is conditional on a container's version, which means nothing in another namespace."""
+    if kind not in CONTAINER_KINDS or operation not in CONDITIONAL_WRITES:
+        return False
+    *_, version = arguments
+    return bool(version)
+
+
+def _needs_other_party(kind: str, policy: CallPolicy) -> bool:
+    """Whether a repetition could block for ever: at a barrier, or on an item that another process has put."""
+    return kind == "Barrier" or (kind.endswith("Queue") and policy.hands_out)
+
+
+def _only_waits(kind: str, operation: str, policy: CallPolicy) -> bool:
+    if kind == "Event":
+        return operation == "wait"
+    return kind in CONTAINER_KINDS and policy.parks

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tracks workers that all run the same tests (`--dist=each`): which test each is in, and which have left it."""
+"""Tracks workers that all run the same tests (`--dist=each`): which test each is in, and which have left it.
+
+With this record, a worker can stop waiting for another that will never come. Tests are numbered in their running order.
+"""
 
 from __future__ import annotations
 
@@ -8,58 +11,77 @@ import threading
 from collections import defaultdict
 from typing import Final, NamedTuple
 
-__all__ = ["Gone", "Parties"]
+__all__ = ["Departure", "Parties"]
+
+START: Final = -1
+"""The position of a worker that has not begun its first test."""
 
 END: Final = sys.maxsize
 """The position of a worker that has run all its tests."""
 
 
-class Gone(NamedTuple):
+class Departure(NamedTuple):
     """A worker that has finished a test, or has failed in it."""
 
     worker: str
     how: str
+    """The end of a sentence about the worker and the test, for error messages, such as "has failed it"."""
     failed: bool
-    met: int | None
-    """How often it has waited at the workers' barrier; None while it may still do so."""
+    barrier_waits: int | None
+    """How often the worker has waited at `worker_barrier` in this test; None while it may still do so."""
+
+
+class _Position(NamedTuple):
+    """Which test of the run a worker is in, and which attempt at it."""
+
+    test: int
+    attempt: int
 
 
 class Parties:
-    """Lives in the starting process. A test is identified by its position in the run and the number of the attempt."""
+    """The progress of all workers. It lives in the starting process."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self._at: dict[str, tuple[int, int]] = {}
-        self._gone: dict[tuple[int, int], dict[str, Gone]] = defaultdict(dict)
+        self._positions: dict[str, _Position] = {}
+        self._departures: dict[_Position, dict[str, Departure]] = defaultdict(dict)
 
-    def come(self, worker: str, test: int = -1, attempt: int = 0) -> None:
-        """Records that the worker begins that test; without one, that it has started."""
+    def begin(self, worker: str, test: int = START, attempt: int = 0) -> None:
+        """Records that `worker` begins an attempt at `test`, or by default that it has just started."""
         with self._changed:
-            self._at[worker] = test, attempt
+            self._positions[worker] = _Position(test, attempt)
             self._changed.notify_all()
 
-    def leave(self, worker: str, how: str, failed: bool, met: int | None) -> None:
+    def leave(self, worker: str, how: str, failed: bool, barrier_waits: int | None) -> None:
         """Records how the worker has ended its present test."""
         with self._changed:
-            self._gone[self._at[worker]][worker] = Gone(worker, how, failed, met)
+            self._departures[self._positions[worker]][worker] = Departure(worker, how, failed, barrier_waits)
 
     def end(self, worker: str, *, died: bool) -> None:
         """Records that the worker runs no more tests."""
         with self._changed:
             if not died:
-                self.come(worker, END)
-            elif worker in self._at:
-                self._gone[self._at.pop(worker)].setdefault(worker, Gone(worker, "has died in it", True, 0))
+                self.begin(worker, END)
+            elif worker in self._positions:
+                position = self._positions.pop(worker)
+                death = Departure(worker, "has died in it", failed=True, barrier_waits=0)
+                self._departures[position].setdefault(worker, death)
                 self._changed.notify_all()
 
     def gather(self, test: int) -> None:
-        """Waits until no worker is in an earlier test, where it might need the group too."""
+        """Waits until every worker has reached `test`, so that no earlier test still needs the group."""
         with self._changed:
-            self._changed.wait_for(lambda: all(at >= test for at, _ in self._at.values()))
+            self._changed.wait_for(lambda: all(position.test >= test for position in self._positions.values()))
 
-    def gone(self, worker: str) -> list[Gone]:
-        """The other workers that have left the test that this one is in."""
+    def departures(self, worker: str) -> list[Departure]:
+        """Returns the other workers that have left the test that `worker` is in.
+
+        A worker that is further on counts as having left, even if it never made this attempt at the test.
+        """
         with self._changed:
-            here = self._at[worker]
-            ahead = {other: Gone(other, "is past it", False, 0) for other, at in self._at.items() if at > here}
-            return [gone for other, gone in {**ahead, **self._gone[here]}.items() if other != worker]
+            here = self._positions[worker]
+            ahead = [other for other, position in self._positions.items() if position > here]
+            departures = {other: Departure(other, "is past it", failed=False, barrier_waits=0) for other in ahead}
+            departures.update(self._departures[here])
+            departures.pop(worker, None)
+            return list(departures.values())

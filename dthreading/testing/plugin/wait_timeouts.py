@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Interrupts a test's wait for a shared object once that is hopeless: another worker has failed, or it is overdue."""
+"""Interrupts a test's wait for a shared object when another worker has failed, or when the wait is overdue.
+
+A background thread polls the registered checks. When a check returns an error, the thread signals the main thread,
+whose signal handler raises the error inside the waiting call. The call is then undone, as after Ctrl-C.
+"""
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import os
 import signal
@@ -12,24 +17,38 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
+from dthreading._system.platforms import IS_POSIX
+
 __all__ = ["Wait", "Waits"]
 
 POLL_S: Final = 0.2
 """The polling interval."""
 
-WAKE: Final = signal.SIGURG
-"""Interrupts the main thread, whose call is undone as after Ctrl-C. Few programs use it; by default it is ignored."""
+WAKE: Final = getattr(signal, "SIGURG", signal.SIGTERM)
+"""The signal that interrupts the main thread.
+
+Few programs use SIGURG, and it is ignored by default. Windows lacks it, but never sends SIGTERM, which is free there.
+"""
 
 
 class Wait(NamedTuple):
     """A call of the main thread that may wait in the group."""
 
-    thing: str
-    """As KIND NAME."""
+    subject: str
+    """The object, as KIND NAME."""
     number: int
     """Which of the test's waits for that object this is, from 1."""
     timeout: float | None
     since: float
+
+
+def _wake_main_thread() -> None:
+    if IS_POSIX:
+        main_id = threading.main_thread().ident
+        assert main_id is not None
+        signal.pthread_kill(main_id, WAKE)
+    else:
+        _thread.interrupt_main(WAKE)
 
 
 class Waits:
@@ -37,47 +56,60 @@ class Waits:
 
     def __init__(self) -> None:
         self.present: Wait | None = None
+        """The wait that the main thread is in, if any."""
         self.counts: Counter[str] = Counter()
-        self._judges: list[Callable[[Wait], Exception | None]] = []
-        self._outcome: tuple[Wait, Exception] | None = None
-        self._watched = 0
+        """How often the current test has waited for each object. The plugin clears it before each test."""
+        self._checks: list[Callable[[Wait], Exception | None]] = []
+        self._interruption: tuple[Wait, Exception] | None = None
+        """The wait to interrupt and its error, which the polling thread leaves for the signal handler."""
+        self._polling_pid = 0
         """The id of the process in which the polling thread runs; a forked child needs its own."""
 
-    def begin(self, thing: str, timeout: float | None) -> None:
-        """Records that the main thread may be waiting, until `present` is cleared."""
-        self.counts[thing] += 1
-        self.present = Wait(thing, self.counts[thing], timeout, time.monotonic())
+    def begin(self, subject: str, timeout: float | None) -> None:
+        """Records that the main thread may be waiting, until `end` is called."""
+        self.counts[subject] += 1
+        self.present = Wait(subject, self.counts[subject], timeout, time.monotonic())
+
+    def end(self) -> None:
+        """Records that the main thread's call has returned."""
+        self.present = None
 
     @contextlib.contextmanager
-    def judged_by(self, judge: Callable[[Wait], Exception | None]) -> Iterator[None]:
-        """While the body runs, `judge` is polled about each lasting wait. The waiting call raises what it returns."""
+    def checked_by(self, check: Callable[[Wait], Exception | None]) -> Iterator[None]:
+        """Polls `check` with the main thread's wait while the body runs. If it returns an error, the wait raises it.
+
+        Outside the main thread this does nothing, since no signal handler can be installed there.
+        """
         if threading.current_thread() is not threading.main_thread():
             yield
             return
-        if self._watched != os.getpid():
-            self._watched = os.getpid()
-            threading.Thread(target=self._watch, name="dthreading-waits", daemon=True).start()
-        former = signal.signal(WAKE, self._wake)
-        self._judges.append(judge)
+        if self._polling_pid != os.getpid():
+            self._polling_pid = os.getpid()
+            threading.Thread(target=self._poll, name="dthreading-waits", daemon=True).start()
+        former = signal.signal(WAKE, self._raise_if_still_waiting)
+        self._checks.append(check)
         try:
             yield
         finally:
-            self._judges.remove(judge)
-            signal.signal(WAKE, former or signal.SIG_DFL)
+            self._checks.remove(check)
+            signal.signal(WAKE, former or signal.SIG_DFL)  # None stands for a handler that Python did not install
 
-    def _watch(self) -> None:
-        with contextlib.suppress(OSError, ValueError):  # the run is over, and the server is gone
+    def _poll(self) -> None:
+        with contextlib.suppress(OSError, ValueError):  # a check has lost its connection: the run is over
             while True:
                 wait = self.present
                 time.sleep(POLL_S)
-                for judge in list(self._judges):
-                    if wait is not None and wait is self.present and (error := judge(wait)):
-                        self._outcome = wait, error
-                        signal.pthread_kill(threading.main_thread().ident or 0, WAKE)
+                for check in list(self._checks):
+                    if wait is None or wait is not self.present:
+                        break  # only a wait that has lasted for a whole interval is checked
+                    if error := check(wait):
+                        self._interruption = wait, error
+                        _wake_main_thread()
 
-    def _wake(self, *_: object) -> None:
-        outcome, self._outcome = self._outcome, None
-        if outcome is not None:
-            wait, error = outcome
+    def _raise_if_still_waiting(self, *_: object) -> None:
+        """The signal handler. It raises the error in the main thread, unless the wait has ended meanwhile."""
+        interruption, self._interruption = self._interruption, None
+        if interruption is not None:
+            wait, error = interruption
             if wait is self.present:
                 raise error

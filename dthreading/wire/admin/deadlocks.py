@@ -2,68 +2,93 @@
 """A deadlock as it is shown to people: its entry under "deadlocks" in a replica's status, and that entry as text."""
 
 from collections.abc import Iterator
-from typing import NotRequired, TypedDict
+from typing import Required, TypedDict
 
 from dthreading.wire.limits import PLACES_SHOWN
 
 __all__ = ["ShownDeadlock", "ShownWait", "format_deadlock", "split_name", "with_name"]
 
 
-class ShownWait(TypedDict):
-    """One thread or task in the deadlock. Its strings are empty for a client that has no right to its namespace."""
+class ShownWait(TypedDict, total=False):
+    """One thread or task in the deadlock.
+
+    For a reader who has no right to its namespace, all fields but `waits_for` are empty or left out.
+    """
 
     session: int
     label: str
     thread: int
-    who: NotRequired[str]
+    who: str
     """The thread or task by its name, such as "thread 'payer'"."""
-    operation: str
+    operation: Required[str]
     kind: str
     namespace: str
     name: str
     """The name of the object that it waits at."""
     places: list[str]
     """Its stack, as "file:line", innermost first."""
-    waits_for: list[int]
-    """Those that keep it waiting, by their index among the waits."""
+    waits_for: Required[list[int]]
+    """The threads or tasks that keep this one waiting, as indexes into the deadlock's `waits`."""
+    line: str
+    """Added by the overview: the innermost frame that is not in a library."""
 
 
 class ShownDeadlock(TypedDict):
     """Threads and tasks that wait for each other."""
 
     size: int
-    """How many; of a large one only the first are listed."""
+    """The number of threads and tasks. In a large deadlock, `waits` lists only the first of them."""
     waits: list[ShownWait]
 
 
 def with_name(places: tuple[str, ...], who: str) -> tuple[str, ...]:
-    """The `places` of a `Wait`: the first frames, and then the name."""
-    return places[:PLACES_SHOWN] + ((who,) if who else ())
+    """Returns the `places` of a `Wait` message: the innermost frames, and then the thread's or task's name `who`.
+
+    The name travels among the frames because older replicas would refuse a message with another field.
+    """
+    frames = places[:PLACES_SHOWN]
+    if not who:
+        return frames
+    return (*frames, who)
 
 
 def split_name(places: tuple[str, ...]) -> tuple[tuple[str, ...], str]:
-    """The reverse of `with_name`. A frame ends with its line number, and a name with a quote."""
-    return (places[:-1], places[-1]) if places and places[-1].endswith("'") else (places, "")
+    """Returns the frames and the name ("" if none) that `with_name` has joined.
+
+    A name, such as "thread 'payer'", ends with a quote, whereas a frame ends with its line number.
+    """
+    if places and places[-1].endswith("'"):
+        return places[:-1], places[-1]
+    return places, ""
 
 
 def format_deadlock(deadlock: ShownDeadlock) -> Iterator[str]:
     """The deadlock as lines of text, with a letter for each thread or task."""
-    size, waits = deadlock["size"], deadlock["waits"]
-    yield "a thread or task waits for itself" if size == 1 else f"{size} threads or tasks wait for each other"
+    size = deadlock["size"]
+    waits = deadlock["waits"]
+    if size == 1:
+        yield "a thread or task waits for itself"
+    else:
+        yield f"{size} threads or tasks wait for each other"
     for index, wait in enumerate(waits):
-        others = " and ".join(map(_letter, wait["waits_for"])) or "one that is not listed"
-        if not wait["operation"]:
-            yield f"{_letter(index)} one of another namespace waits for {others}"
-            continue
-        where = f"{wait['operation']} of {wait['name']!r}"
-        who = _printable(wait["label"]) + f" (session {wait['session']})"
-        if "who" in wait:
-            who += f", {_printable(wait['who'])},"
-        yield f"{_letter(index)} {who} waits in {where} for {others}"
-        if wait["places"]:
-            yield f"    at {_printable(', called from '.join(wait['places']))}"
+        yield from _format_wait(_letter(index), wait)
     if size > len(waits):
         yield f"and {size - len(waits)} more"
+
+
+def _format_wait(letter: str, wait: ShownWait) -> Iterator[str]:
+    others = " and ".join(map(_letter, wait["waits_for"])) or "one that is not listed"
+    if not wait["operation"]:  # the reader has no right to its namespace
+        yield f"{letter} one of another namespace waits for {others}"
+        return
+    where = f"{wait['operation']} of {wait['name']!r}"
+    who = f"{_printable(wait['label'])} (session {wait['session']})"
+    if "who" in wait:
+        who += f", {_printable(wait['who'])},"
+    yield f"{letter} {who} waits in {where} for {others}"
+    if wait["places"]:
+        stack = ", called from ".join(wait["places"])
+        yield f"    at {_printable(stack)}"
 
 
 def _letter(index: int) -> str:

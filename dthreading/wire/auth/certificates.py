@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The certificate that all replicas of a group show, derived from its secret: nothing has to be issued or renewed.
+"""The certificate that all replicas of a group show. It derives from the secret, so nothing is issued or renewed.
 
-It proves nothing by itself: the handshake inside the connection does, and is bound to it (see `handshake`). Making it
-needs the package `cryptography`; connecting does not.
+Clients do not verify the certificate through TLS. They authenticate the replica by the handshake inside the connection,
+whose proofs cover the certificate (see `handshake`). Making it needs `cryptography`.
 """
 
 from __future__ import annotations
@@ -12,30 +12,33 @@ import hashlib
 import hmac
 from typing import Final
 
-__all__ = ["NEEDED", "make_certificate"]
+__all__ = ["BEGINS", "ENDS", "NEEDED", "make_certificate"]
 
 BEGINS: Final = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 ENDS: Final = dt.datetime(9999, 12, 31, 23, 59, 59, tzinfo=dt.UTC)
 """The X.509 convention for a certificate that never expires."""
 
 NEEDED: Final = "the group's certificate is made with the package `cryptography`: pip install cryptography"
+"""The message for callers to show when `make_certificate` raises ImportError."""
 
 
 def make_certificate(secret: bytes, group: str) -> tuple[bytes, bytes]:
-    """The certificate (DER), and both it and its key as `ssl` loads them (PEM): the same for the same secret, always.
+    """Returns the certificate as DER, and the certificate with its private key as PEM, for `ssl` to load.
+
+    Every replica gets the same bytes, since the fields are fixed and Ed25519 signatures are deterministic.
 
     Raises:
-        ImportError: `cryptography` is not there.
+        ImportError: `cryptography` is not installed.
 
     """
-    from cryptography import x509  # noqa: PLC0415 - servers alone have it, and need it for this alone
+    from cryptography import x509  # noqa: PLC0415 - an optional dependency of servers
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey  # noqa: PLC0415
 
     key = Ed25519PrivateKey.from_private_bytes(hmac.new(secret, b"dthreading certificate", hashlib.sha256).digest())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"dthreading {group}")])
     builder = x509.CertificateBuilder(subject_name=name, issuer_name=name, public_key=key.public_key(), serial_number=1)
-    certificate = builder.not_valid_before(BEGINS).not_valid_after(ENDS).sign(key, None)
+    certificate = builder.not_valid_before(BEGINS).not_valid_after(ENDS).sign(key, algorithm=None)
     encoding = serialization.Encoding
     private = key.private_bytes(encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     return certificate.public_bytes(encoding.DER), certificate.public_bytes(encoding.PEM) + private

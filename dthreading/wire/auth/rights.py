@@ -21,20 +21,21 @@ ROLES: Final[dict[str, frozenset[ConnectorRole]]] = {
     OPERATOR: frozenset({ConnectorRole.CLIENT, ConnectorRole.ADMIN}),
     PEER: frozenset(ConnectorRole),
 }
-"""What each may connect as."""
+"""For the role of each credential, the kinds of connection that it may open."""
 
-_AS: Final = {
+_ACTIONS: Final = {
     ConnectorRole.CLIENT: "use locks and queues",
     ConnectorRole.ADMIN: "look at the group or change it",
-    ConnectorRole.REPLICA: "be in it",
+    ConnectorRole.REPLICA: "be a member of the group",
 }
+"""What each kind of connection is for, in the words of a refusal."""
 
 
 class Rights(NamedTuple):
-    """A role, and the namespaces that go with it."""
+    """A role, and the namespaces that go with it. The defaults are the unlimited rights of the group's secret."""
 
     role: str = PEER
-    """"": none, and nothing is allowed."""
+    """Empty if the connector has no role, and may do nothing."""
     namespaces: tuple[str, ...] = ()
     """Patterns, in which "*" stands for any characters. Empty: all namespaces."""
     whose: str = "the group's secret"
@@ -46,7 +47,7 @@ class Rights(NamedTuple):
             return f"{self.whose} is in no line of the replica's file of names (--tls-names)"
         if role in ROLES[self.role]:
             return ""
-        return f"{self.whose} is for the role {self.role}, which may not {_AS[role]}"
+        return f"{self.whose} is for the role {self.role}, which may not {_ACTIONS[role]}"
 
     def forbids_namespace(self, namespace: str) -> str:
         """Why these rights do not cover that namespace; "" if they do."""
@@ -56,16 +57,20 @@ class Rights(NamedTuple):
 
 
 def covers(pattern: str, namespace: str) -> bool:
-    """Whether the namespace is one of those that the pattern means."""
+    """Whether the namespace matches the pattern, in which "*" stands for any characters.
+
+    Unlike in `fnmatch`, "?" and "[" stand for themselves, since a namespace may be a path that contains them.
+    """
     if "*" not in pattern:
         return namespace == pattern
     first, *middle, last = pattern.split("*")
     if len(namespace) < len(first) + len(last) or not namespace.startswith(first) or not namespace.endswith(last):
         return False
-    at, end = len(first), len(namespace) - len(last)
+    position = len(first)
+    end = len(namespace) - len(last)
     for part in middle:
-        at = namespace.find(part, at, end)
-        if at < 0:
+        position = namespace.find(part, position, end)
+        if position < 0:
             return False
-        at += len(part)
+        position += len(part)
     return True

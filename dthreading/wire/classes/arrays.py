@@ -7,34 +7,43 @@ import sys
 from importlib import import_module
 from typing import Any, Final
 
-__all__ = ["TAG", "is_numpy", "is_python_scalar", "read", "written"]
+__all__ = ["TAG", "is_numpy", "is_python_scalar", "read", "write"]
 
 TAG: Final = "ndarray"
+"""The tag that marks these values in the encoding of `data.py`."""
+
+_PYTHON_KINDS: Final = "biufcSU"
+"""The `dtype.kind` of booleans, signed and unsigned integers, floats, complex numbers, bytes and strings."""
 
 
 def is_numpy(value: Any) -> bool:
-    """Whether it is a scalar or an array, of no subclass, and holds no Python objects."""
+    """Whether `value` is a NumPy scalar or an `ndarray` (not a subclass) that holds no Python objects."""
     numpy = sys.modules.get("numpy")
-    if numpy is None or not (type(value) is numpy.ndarray or isinstance(value, numpy.generic)):
+    if numpy is None:  # no NumPy value can exist before the module is imported
         return False
-    return not value.dtype.hasobject
+    is_array_or_scalar = type(value) is numpy.ndarray or isinstance(value, numpy.generic)
+    return is_array_or_scalar and not value.dtype.hasobject
 
 
 def is_python_scalar(value: Any) -> bool:
     """Whether NumPy's value is a scalar whose `item()` is an equal bool, number, string or bytes."""
-    return type(value).__name__ != "ndarray" and value.dtype.kind in "biufcSU" and type(value.item()) is not type(value)
+    if type(value).__name__ == "ndarray" or value.dtype.kind not in _PYTHON_KINDS:
+        return False
+    return type(value.item()) is not type(value)  # Python has no type for a long double
 
 
-def written(value: Any) -> tuple[Any, ...]:
-    """Its tag and parts. A scalar has no shape."""
+def write(value: Any) -> tuple[object, ...]:
+    """Returns the value's tag, followed by the arguments for `read`. A scalar has no shape."""
     numpy = sys.modules["numpy"]
     array = numpy.asarray(value)
     shape = array.shape if array is value else None
     return TAG, numpy.lib.format.dtype_to_descr(array.dtype), shape, array.tobytes()
 
 
-def read(element: Any, shape: tuple[int, ...] | None, data: bytes) -> Any:
-    """The inverse. `frombuffer` refuses element types that hold Python objects."""
+def read(element_type: object, shape: tuple[int, ...] | None, data: bytes) -> object:
+    """The inverse of `write`. `frombuffer` refuses element types that hold Python objects."""
     numpy = import_module("numpy")
-    flat = numpy.frombuffer(bytearray(data), numpy.lib.format.descr_to_dtype(element))
-    return flat[0] if shape is None else flat.reshape(shape)
+    flat = numpy.frombuffer(bytearray(data), numpy.lib.format.descr_to_dtype(element_type))
+    if shape is None:
+        return flat[0]
+    return flat.reshape(shape)

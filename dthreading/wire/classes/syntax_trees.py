@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Syntax trees <-> plain values: how the text of a class travels.
+"""Converts syntax trees to plain values and back. This is how the text of a class travels.
 
 Source text would not do, since one version of Python accepts what another cannot parse (an f-string with its own quotes
-inside, say), while the tree is the same for all. It leaves out annotations, comments and layout, so they do not affect
+inside, say), while the tree is the same for all. Annotations, comments and layout are left out, so they do not affect
 a class's identity. Only the first line number of each statement is kept, for error messages.
 """
 
@@ -11,11 +11,11 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 from types import CodeType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 
-__all__ = ["DEPTH_MAX", "Refusal", "inner_codes", "plain", "tree", "without_line_numbers"]
+__all__ = ["DEPTH_MAX", "Refusal", "decode_tree", "encode_tree", "inner_codes", "without_line_numbers"]
 
 DEPTH_MAX: Final = 90
 """How deep a tree may be: everything that walks through it recurses, and each version of Python has its own limit."""
@@ -98,99 +98,150 @@ _GRAMMAR: Final = {
 }
 """The fields of each node; a star marks a list. What only type checkers read (`type_params`) is left out."""
 
-FIELDS: Final = {
-    name: tuple([(field.rstrip("*"), field.endswith("*")) for field in fields.split()])
-    for name, fields in _GRAMMAR.items()
-}
-"""By the name of each kind of node, its fields, and whether each of them holds several."""
+
+class _Field(NamedTuple):
+    name: str
+    is_list: bool
+
+
+def _parse_fields(fields: str) -> list[_Field]:
+    return [_Field(word.rstrip("*"), is_list=word.endswith("*")) for word in fields.split()]
+
+
+_FIELDS: Final = {name: _parse_fields(fields) for name, fields in _GRAMMAR.items()}
 
 _ELLIPSIS: Final = "..."
 
 
 class Refusal(TypeError):
-    """A class cannot be replicated; the text is one sentence."""
+    """A class cannot be replicated. The message is the reason `why`, after the file and line if those are known."""
 
     def __init__(self, why: str, line: int = 0, file: str = "") -> None:
-        place = f"{file}:{line}: " if file else f"line {line}: " if line else ""
+        place = ""
+        if file:
+            place = f"{file}:{line}: "
+        elif line:
+            place = f"line {line}: "
         super().__init__(f"{place}{why}")
         self.why = why
         self.line = line
         self.file = file
 
 
-def plain(node: Any, depth: int = DEPTH_MAX) -> Any:
-    """The tree as nested tuples: (name, line, fields...) for a node. Raises Refusal where it cannot travel."""
+def encode_tree(node: object, depth: int = DEPTH_MAX) -> object:
+    """Converts a tree to nested tuples. A node becomes (name, line, *fields), with line 0 unless it is a statement.
+
+    Raises Refusal if the tree has more than `depth` levels, or a kind of node that is not in `_GRAMMAR`.
+    """
     if isinstance(node, list):
-        return tuple([plain(one, depth) for one in node])
+        return tuple([encode_tree(child, depth) for child in node])
     if not isinstance(node, ast.AST):
         return node
     name = type(node).__name__
     line = node.lineno if isinstance(node, ast.stmt) else 0
-    if name not in FIELDS or not depth:
-        why = f"{name} belongs outside of the class" if depth else f"this nests deeper than DEPTH_MAX = {DEPTH_MAX}"
-        raise Refusal(why, getattr(node, "lineno", 0))
+    if depth == 0:
+        raise Refusal(f"this nests deeper than DEPTH_MAX = {DEPTH_MAX}", getattr(node, "lineno", 0))
+    if name not in _FIELDS:
+        raise Refusal(f"{name} belongs outside of the class", getattr(node, "lineno", 0))
     if isinstance(node, ast.Constant):
-        value = (node.value.imag,) if type(node.value) is complex else node.value
-        return (name, line, (_ELLIPSIS,) if value is ... else value)
-    return (name, line, *[plain(getattr(node, field), depth - 1) for field, _ in FIELDS[name]])
+        return (name, line, _encode_constant(node.value))
+    children = [encode_tree(getattr(node, field.name), depth - 1) for field in _FIELDS[name]]
+    return (name, line, *children)
 
 
-def without_line_numbers(value: Any) -> Any:
-    """The result of `plain` without line numbers, so that equal code compares equal."""
+def _encode_constant(value: object) -> object:
+    """Wraps the two literals that msgpack lacks, `...` and imaginary numbers, in a tuple."""
+    if value is ...:
+        return (_ELLIPSIS,)
+    if type(value) is complex:
+        return (value.imag,)
+    return value
+
+
+def _decode_constant(value: Any) -> Any:
     if type(value) is not tuple:
         return value
-    if len(value) >= 2 and type(value[0]) is str and type(value[1]) is int and value[0] in FIELDS:
-        return (value[0], *map(without_line_numbers, value[2:]))
+    if value == (_ELLIPSIS,):
+        return ...
+    imaginary_part = value[0]
+    return 1j * imaginary_part
+
+
+def _is_node(value: object) -> bool:
+    """Whether `value` has the form of an encoded node: a tuple that begins with a name and a line."""
+    if type(value) is not tuple or len(value) < 2:
+        return False
+    name, line = value[:2]
+    return type(name) is str and type(line) is int
+
+
+def without_line_numbers(value: object) -> object:
+    """The result of `encode_tree` without line numbers, so that equal code compares equal."""
+    if type(value) is not tuple:
+        return value
+    if _is_node(value):
+        name, _line, *fields = value
+        if name in _FIELDS:
+            return (name, *map(without_line_numbers, fields))
     return tuple(map(without_line_numbers, value))
 
 
-def tree(value: Any) -> Any:
-    """The inverse of `plain`; each expression has the line of its statement.
+def decode_tree(value: object) -> Any:
+    """The inverse of `encode_tree`; each expression has the line of its statement.
 
     Raises:
-        ProtocolError: it is no tree.
+        ProtocolError: `value` is not a valid encoded tree.
 
     """
-    return _tree(value, 1, DEPTH_MAX)
+    return _decode_node(value, line=1, depth=DEPTH_MAX)
 
 
-def _tree(value: Any, line: int, depth: int) -> Any:
-    if type(value) is not tuple or len(value) < 2 or type(value[0]) is not str or type(value[1]) is not int:
+def _decode_node(value: Any, line: int, depth: int) -> object:
+    """Builds one node. `line` is that of the enclosing statement, and `depth` the number of levels still allowed."""
+    if not _is_node(value):
         raise ProtocolError("no syntax tree")
-    name, own, *values = value
-    fields = FIELDS.get(name)
+    name, own_line, *values = value
+    fields = _FIELDS.get(name)
     if fields is None or len(fields) != len(values):
         raise ProtocolError(f"a syntax tree with {len(values)} fields in {name[:64]!r}")
     if depth == 0:
         raise ProtocolError(f"a syntax tree of more than DEPTH_MAX = {DEPTH_MAX} levels")
-    line = own or line
+    line = own_line or line
     if name == "Constant":
-        value = values[0]
-        made: Any = ast.Constant(... if value == (_ELLIPSIS,) else 1j * value[0] if type(value) is tuple else value)
+        node: Any = ast.Constant(_decode_constant(*values))
     else:
-        made = getattr(ast, name)(
-            **{
-                field: _parts(part, line, depth - 1) if many else _part(part, line, depth - 1)
-                for (field, many), part in zip(fields, values, strict=True)
-            }
-        )
-    if name in {"FunctionDef", "AsyncFunctionDef", "ClassDef"}:
-        made.type_params = []  # from 3.12 on it must be there
-    elif name == "Module":
-        made.type_ignores = []
-    made.lineno = made.end_lineno = line
-    made.col_offset = made.end_col_offset = 0
-    return made
+        children: dict[str, object] = {}
+        for field, part in zip(fields, values, strict=True):
+            decode = _decode_list if field.is_list else _decode_field
+            children[field.name] = decode(part, line, depth - 1)
+        node = getattr(ast, name)(**children)
+    _complete(node, line)
+    return node
 
 
-def _parts(value: Any, line: int, depth: int) -> list[Any]:
+def _complete(node: Any, line: int) -> None:
+    """Sets the attributes that `compile` requires and that are not sent."""
+    kind = type(node)
+    if kind in {ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef}:
+        node.type_params = []  # required from Python 3.12 on
+    elif kind is ast.Module:
+        node.type_ignores = []
+    node.lineno = line
+    node.end_lineno = line
+    node.col_offset = 0
+    node.end_col_offset = 0
+
+
+def _decode_list(value: object, line: int, depth: int) -> list[object]:
     if type(value) is not tuple:
         raise ProtocolError("a syntax tree with one part where several belong")
-    return [_part(element, line, depth) for element in value]
+    return [_decode_field(element, line, depth) for element in value]
 
 
-def _part(value: Any, line: int, depth: int) -> Any:
-    return _tree(value, line, depth) if type(value) is tuple else value
+def _decode_field(value: object, line: int, depth: int) -> object:
+    if type(value) is tuple:
+        return _decode_node(value, line, depth)
+    return value
 
 
 def inner_codes(code: CodeType) -> Iterator[CodeType]:

@@ -16,7 +16,6 @@ from typing import Final
 from dthreading.wire.limits import PART_BYTES
 
 __all__ = [
-    "BATCHES_SINCE",
     "BATCH_BYTES_MAX",
     "BATCH_ITEMS_MAX",
     "SIZE_BYTES",
@@ -26,34 +25,37 @@ __all__ = [
     "sizes_of",
 ]
 
-BATCHES_SINCE: Final = 4
-"""The machine version that added batches, `with task()` blocks and the counting of deliveries."""
 
 BATCH_ITEMS_MAX: Final = 4096
 """The most items of one command. Other calls wait while it is applied, which takes about a millisecond."""
 
 BATCH_BYTES_MAX: Final = PART_BYTES
-"""Their most bytes, unless there is only one item. An answer stays in its call slot, and so in snapshots."""
+"""The largest total size of a batch of several items. Replicas keep each answer for resending, also in snapshots."""
 
 SIZE_BYTES: Final = 4
+"""Each size is an unsigned little-endian integer of this many bytes."""
 
 
 def joined(items: Sequence[bytes]) -> tuple[bytes, bytes]:
-    """Returns (sizes, bodies)."""
+    """Encodes the items as (sizes, bodies). The inverse is `cut(bodies, sizes_of(sizes))`."""
     return struct.pack(f"<{len(items)}I", *map(len, items)), b"".join(items)
 
 
 def sizes_of(sizes: bytes, first: int = 0, count: int | None = None) -> tuple[int, ...]:
     """Decodes `count` sizes, beginning with the one at index `first`. None: all that follow."""
-    count = len(sizes) // SIZE_BYTES - first if count is None else count
+    if count is None:
+        count = len(sizes) // SIZE_BYTES - first
     return struct.unpack_from(f"<{count}I", sizes, SIZE_BYTES * first)
 
 
 def count_fitting(sizes: Sequence[int], bytes_max: int) -> int:
-    """How many of the first items have at most `bytes_max` together. The first one always counts."""
-    return len(sizes) if sum(sizes) <= bytes_max else max(1, bisect(list(accumulate(sizes)), bytes_max))
+    """How many leading items fit into `bytes_max`. The first item counts even if it is larger."""
+    if sum(sizes) <= bytes_max:
+        return len(sizes)
+    totals = list(accumulate(sizes))
+    return max(1, bisect(totals, bytes_max))
 
 
 def cut(bodies: bytes | memoryview, sizes: Sequence[int]) -> list[bytes]:
-    """Returns the items of these sizes."""
+    """Splits concatenated bodies into items of the given sizes."""
     return list(map(BytesIO(bodies).read, sizes))

@@ -1,7 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The formats of containers' keys and batches, which both clients and replicas read.
 
-A batch is one byte string rather than a msgpack array, so that it is cheap to check and can be sent in parts.
+Keys that are equal in Python, such as 1, 1.0 and True, are encoded to the same bytes, their *identity*. Where that
+would lose the key's type, the key is *spelled*: it also carries its original form, so that it is read back as it
+was written. A spelled key consists of `SPELLED`, the identity's length, the identity, and the original form.
+
+All numbers are big-endian. A batch is one byte string rather than a msgpack array, so that it is cheap to check and
+can be sent in parts.
 """
 
 import struct
@@ -11,6 +16,8 @@ from itertools import accumulate, pairwise
 from typing import Final
 
 __all__ = [
+    "CUT_EXTENDED",
+    "KEYS_AT_ONCE_MAX",
     "SPELLED",
     "identity_of",
     "pack_numbers",
@@ -22,8 +29,14 @@ __all__ = [
     "unpack_strings",
 ]
 
+CUT_EXTENDED: Final = "thin"
+"""The operation that removes a slice with a step, as in `del items[::2]`. Stored logs fix its name."""
+
+KEYS_AT_ONCE_MAX: Final = 4096
+"""The most keys in one `values_at` call. Other calls wait for the lookups, which take some ten milliseconds."""
+
 SPELLED: Final = b"+"
-"""The first byte of a key that carries its original form after its identity, such as `True` after that of 1."""
+"""The first byte of a spelled key."""
 
 _LENGTH_BYTES: Final = 4
 _NUMBER_BYTES: Final = 8
@@ -31,7 +44,7 @@ _IS_LITTLE_ENDIAN: Final = struct.pack("=H", 1) == struct.pack("<H", 1)
 
 
 def spelled(identity: bytes, original: bytes) -> bytes:
-    """A key that is compared by `identity`, and that ends with `original`."""
+    """Makes a spelled key from its identity and its encoded original form."""
     return SPELLED + len(identity).to_bytes(_LENGTH_BYTES) + identity + original
 
 
@@ -40,7 +53,8 @@ def identity_of(key: bytes) -> bytes:
     if key[:1] != SPELLED:
         return key
     start = 1 + _LENGTH_BYTES
-    return key[start : start + int.from_bytes(key[1:start])]
+    length = int.from_bytes(key[1:start])
+    return key[start : start + length]
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
@@ -57,25 +71,27 @@ def unpack_numbers(packed: bytes) -> tuple[int, ...]:
 
 
 def pack_strings(strings: Sequence[bytes]) -> bytes:
-    """Byte strings as one: their number, their lengths, and their contents."""
-    return b"".join([struct.pack(f">{len(strings) + 1}I", len(strings), *map(len, strings)), *strings])
+    """Makes a batch of byte strings: their number, their lengths, and then their contents."""
+    header = struct.pack(f">{len(strings) + 1}I", len(strings), *map(len, strings))
+    return b"".join([header, *strings])
 
 
-def unpack_strings(packed: bytes, most: int) -> list[bytes]:
+def unpack_strings(packed: bytes, count_max: int) -> list[bytes]:
     """The inverse of `pack_strings`.
 
     Raises:
-        ValueError: the bytes are damaged, or hold more than `most` strings.
+        ValueError: the bytes are damaged, or hold more than `count_max` strings.
 
     """
-    return strings_at(packed, 0, len(string_lengths(packed, most)), 0)
+    lengths = string_lengths(packed, count_max)
+    return strings_at(packed, index=0, count=len(lengths), bytes_before=0)
 
 
-def string_lengths(packed: bytes, most: int) -> tuple[int, ...]:
-    """The lengths of the strings that `unpack_strings` would return. Raises ValueError as that does."""
+def string_lengths(packed: bytes, count_max: int) -> tuple[int, ...]:
+    """Validates a batch, and returns the lengths of its strings. Raises ValueError like `unpack_strings`."""
     count = int.from_bytes(packed[:_LENGTH_BYTES])
     first = _LENGTH_BYTES * (count + 1)
-    if count > most or first > len(packed):
+    if count > count_max or first > len(packed):
         raise ValueError("a batch has too many elements, or is cut short")
     lengths = struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES)
     if first + sum(lengths) != len(packed):
@@ -85,6 +101,7 @@ def string_lengths(packed: bytes, most: int) -> tuple[int, ...]:
 
 def strings_at(packed: bytes, index: int, count: int, bytes_before: int) -> list[bytes]:
     """`count` strings of a valid batch, from `index` on. `bytes_before` is the sum of the earlier ones' lengths."""
-    first = _LENGTH_BYTES * (int.from_bytes(packed[:_LENGTH_BYTES]) + 1) + bytes_before
+    total = int.from_bytes(packed[:_LENGTH_BYTES])
+    first = _LENGTH_BYTES * (total + 1) + bytes_before
     lengths = struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES * (index + 1))
     return [packed[start:stop] for start, stop in pairwise(accumulate(lengths, initial=first))]

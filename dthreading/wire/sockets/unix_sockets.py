@@ -12,31 +12,36 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from dthreading._system.platforms import SO_NOSIGPIPE
+from dthreading._system.platforms import IS_LINUX, IS_POSIX, SO_NOSIGPIPE
 from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Binding
 
-__all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "bindable_path", "connect", "peer_of", "to_unix"]
+__all__ = ["AF_UNIX", "PATH_BYTES_MAX", "Peer", "bindable_path", "connect", "peer_of", "private_pair", "to_unix"]
 
 AF_UNIX: Final[int] = getattr(socket, "AF_UNIX", -1)
-"""On Windows no socket has it."""
+"""`socket.AF_UNIX`; on Windows, which lacks it, a value that equals no socket's family."""
 
 PATH_BYTES_MAX: Final = 103
 """The longest path that every system takes."""
 
+_ROOT_UID: Final = 0
+
+_CREDENTIALS: Final = struct.Struct("3i")
+"""`struct ucred`: the ids of a process, its user and its group."""
+
 
 @contextlib.contextmanager
 def bindable_path(path: str) -> Iterator[str]:
-    """A name for that path which `bind` and `connect` take, as long as the `with` lasts.
+    """Yields a name for `path` that is short enough for `bind` and `connect`. It is valid inside the `with` block.
 
     Raises:
         OSError: its folder cannot be opened.
 
     """
-    if len(os.fsencode(path)) <= PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):  # noqa: PTH112
+    if not IS_LINUX or len(os.fsencode(path)) <= PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):  # noqa: PTH112
         yield path
         return
-    above, name = os.path.split(path)
-    folder = os.open(above, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    parent, name = os.path.split(path)
+    folder = os.open(parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{folder}/{name}"
     finally:
@@ -45,7 +50,7 @@ def bindable_path(path: str) -> Iterator[str]:
 
 def connect(connection: socket.socket, address: tuple[str | int, ...] | str) -> None:
     """`connection.connect`, to a path of any length where the system allows."""
-    if SO_NOSIGPIPE:
+    if SO_NOSIGPIPE:  # on macOS: writing to a closed connection must raise, not send a signal
         with contextlib.suppress(OSError):
             connection.setsockopt(socket.SOL_SOCKET, SO_NOSIGPIPE, 1)
     if not isinstance(address, str):
@@ -55,8 +60,21 @@ def connect(connection: socket.socket, address: tuple[str | int, ...] | str) -> 
         connection.connect(name)
 
 
+def private_pair() -> tuple[socket.socket, socket.socket]:
+    """Like `socket.socketpair`, but verifies that the two sockets are connected to each other.
+
+    Windows emulates a pair with a loopback port, and older Pythons do not check who connects to that port.
+    """
+    first, second = socket.socketpair()
+    if first.family != AF_UNIX and first.getpeername() != second.getsockname():
+        first.close()
+        second.close()
+        raise ConnectionError("another process has connected to a socket pair")
+    return first, second
+
+
 class Peer(NamedTuple):
-    """The process at the other end: the one that connected, or that listens."""
+    """The pid and uid of the process at the other end of a Unix socket."""
 
     process: int
     user: int
@@ -66,13 +84,20 @@ def peer_of(connection: socket.socket) -> Peer | None:
     """The process at the other end; None if it is no Unix socket, or the system cannot tell."""
     if connection.family != AF_UNIX or not hasattr(socket, "SO_PEERCRED"):
         return None
-    process, user, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    process, user, _ = _CREDENTIALS.unpack(credentials)
     return Peer(process, user)
 
 
 def to_unix(connection: socket.socket) -> Binding:
-    """The binding of a Unix socket that we have dialed. Root is trusted: it listens for a service that is not started
-    yet.
+    """Describes a Unix socket that we have dialed, so that the handshake knows whether to trust the listener.
+
+    Another user's listener has to prove itself. Root does not, since it listens for a service that has not started
+    yet. Nothing is required either if we are root, or if the system does not name the listener.
     """
-    peer, user = peer_of(connection), os.geteuid()
-    return UNIX if peer is None or user == 0 or peer.user in {0, user} else UNIX_OF_OTHER_USER
+    assert IS_POSIX
+    peer = peer_of(connection)
+    user = os.geteuid()
+    if peer is None or user == _ROOT_UID or peer.user in {_ROOT_UID, user}:
+        return UNIX
+    return UNIX_OF_OTHER_USER

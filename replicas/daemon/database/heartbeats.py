@@ -22,15 +22,19 @@ LINGER_S: Final = 20.0
 
 
 class Heartbeats:
-    """A thread that runs only while heartbeats are wanted. It sends none by itself, so a stalled leader is replaced."""
+    """Sends heartbeats from a thread, which ends when none has been requested for a while.
+
+    The daemon's loop requests each heartbeat, so a leader whose loop has stalled falls silent and is replaced.
+    """
 
     def __init__(self, tables: Tables, replica: int) -> None:
-        self._tables, self._replica = tables, replica
+        self._tables = tables
+        self._replica = replica
         self._wanted = threading.Event()
         self._thread: threading.Thread | None = None
 
     def send(self) -> None:
-        """Sends one, without blocking."""
+        """Asks the thread to send one heartbeat. Does not block."""
         self._wanted.set()
         if self._thread is None or not self._thread.is_alive():
             self._thread = threading.Thread(target=self._run, name="dthreading-heartbeats", daemon=True)
@@ -41,4 +45,4 @@ class Heartbeats:
         with contextlib.suppress(psycopg.Error, FatalError), self._tables.connect() as connection:
             while self._wanted.wait(LINGER_S):
                 self._wanted.clear()
-                self._tables.beat(connection, self._replica)
+                self._tables.send_heartbeat(connection, self._replica)

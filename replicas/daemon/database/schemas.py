@@ -7,22 +7,24 @@ later can hide a group's tables.
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from psycopg import Connection, sql
+from psycopg.rows import TupleRow
 
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 
 __all__ = ["choose_schema"]
 
-_HOW: Final = "name the schema in --database, as in ?options=-csearch_path%3DSCHEMA"
+_ADVICE: Final = "name the schema in --database, as in ?options=-csearch_path%3DSCHEMA"
 
 _SCHEMAS: Final = """
     SELECT nspname, array_position(current_schemas(false), nspname) IS NOT NULL,
         has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'UPDATE')
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = 'dthreading_group' AND relkind = 'r'
     ORDER BY array_position(current_schemas(false), nspname), nspname"""
+"""Selects a `_Schema` for each schema that has a group's tables, in the order of the search path."""
 
 
 class _Schema(NamedTuple):
@@ -33,11 +35,14 @@ class _Schema(NamedTuple):
     is_writable: bool
 
 
-def choose_schema(connection: Connection[Any], address: str) -> str | None:
+def choose_schema(connection: Connection[TupleRow], address: str) -> str | None:
     """The schema that has the group's tables, or is to get them; None if no schema of the search path exists.
 
+    A group on the search path is used. A writable group elsewhere suggests that the path has changed by accident, so a
+    new group is founded beside it only if the connection string sets the path explicitly.
+
     Args:
-        connection: one whose search path is still the operator's.
+        connection: a connection whose search path we have not changed.
         address: where this server listens.
 
     Raises:
@@ -46,37 +51,45 @@ def choose_schema(connection: Connection[Any], address: str) -> str | None:
     """
     schemas = [_Schema(*row) for row in connection.execute(_SCHEMAS)]
     statement = "SELECT current_schema(), source = 'client' FROM pg_settings WHERE name = 'search_path'"
-    ((current, is_named),) = connection.execute(statement)
+    ((current, is_path_explicit),) = connection.execute(statement)
     on_path = [schema.name for schema in schemas if schema.is_on_path]
     writable = [schema.name for schema in schemas if schema.is_writable]
     if on_path:
         candidates = [name for name in on_path if name in writable]
-        return on_path[0] if is_named or len(candidates) < 2 else _oldest(connection, candidates, address)
-    if writable and not is_named:
+        if is_path_explicit or len(candidates) < 2:
+            return on_path[0]
+        return _choose_oldest(connection, candidates, address)
+    if writable and not is_path_explicit:
         raise FatalError(
             ExitCode.REFUSED,
             f"the database has a group in the schema {' and '.join(writable)}, which is not on the search path. To"
-            f" serve that group, or to found another one beside it, {_HOW}",
+            f" serve that group, or to found another one beside it, {_ADVICE}",
         )
     if schemas and current is not None:
         others = " and ".join(schema.name for schema in schemas)
         log.warning("founding a new group in the schema %s; it shares no locks with the group in %s", current, others)
-    return None if current is None else str(current)
+    if current is None:
+        return None
+    return str(current)
 
 
-def _oldest(connection: Connection[Any], names: list[str], address: str) -> str:
+def _choose_oldest(connection: Connection[TupleRow], names: list[str], address: str) -> str:
     """The schema whose group was founded first: the search path led there before the others existed."""
 
-    def select(statement: str, name: str, *values: str) -> Any:
-        return connection.execute(sql.SQL(statement).format(sql.Identifier(name), *values)).fetchone()
+    def select(statement: str, schema: str, *values: str) -> TupleRow | None:
+        return connection.execute(sql.SQL(statement).format(sql.Identifier(schema), *values)).fetchone()
 
-    founded = {name: row for name in names if (row := select("SELECT founded FROM {}.dthreading_group", name))}
-    if not founded:
-        return names[0]
-    oldest = min(founded, key=founded.__getitem__)
-    found = f"the search path leads to several groups, in the schemas {' and '.join(names)}"
-    # Version 0.2.0 took the first one, which may have been meant.
-    if oldest != names[0] and select("SELECT 1 FROM {}.dthreading_server WHERE address = {}", names[0], address):
-        raise FatalError(ExitCode.REFUSED, f"{found}. {oldest} is older, but {address} has served {names[0]}: {_HOW}")
-    log.warning("%s. This server takes the oldest, in %s; %s", found, oldest, _HOW)
+    founded_at = {}
+    for name in names:
+        if row := select("SELECT founded FROM {}.dthreading_group", name):
+            (founded_at[name],) = row
+    first = names[0]
+    if not founded_at:
+        return first
+    oldest = min(founded_at, key=lambda name: founded_at[name])
+    problem = f"the search path leads to several groups, in the schemas {' and '.join(names)}"
+    # Release 0.2.0 chose the first schema on the path. A server that has served that group must not switch silently.
+    if oldest != first and select("SELECT 1 FROM {}.dthreading_server WHERE address = {}", first, address):
+        raise FatalError(ExitCode.REFUSED, f"{problem}. {oldest} is older, but {address} has served {first}: {_ADVICE}")
+    log.warning("%s. This server takes the oldest, in %s; %s", problem, oldest, _ADVICE)
     return oldest

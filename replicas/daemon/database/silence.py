@@ -11,29 +11,30 @@ __all__ = ["Silence"]
 
 
 class Silence:
-    """The silence of one request.
-
-    Args:
-        descriptor: the socket.
-        now_s: when the request begins.
-
-    """
+    """Times the inactivity of a socket during one request."""
 
     def __init__(self, descriptor: int, now_s: float) -> None:
         self._descriptor = descriptor
         self._queued = 0, 0
+        """The bytes in the kernel's send and receive queues at the last check."""
         self.since_s = now_s
         """When a byte last moved. The owner sets it whenever it reads or writes."""
 
     def seconds(self, now_s: float) -> float:
-        """How long it has lasted. Call it periodically: the kernel goes on sending for seconds after the last write."""
+        """Returns the time since a byte last moved.
+
+        Call it periodically. The kernel goes on sending for seconds after the last write, which shows only as a change
+        in the sizes of its queues.
+        """
         queued = self._queue_bytes(termios.TIOCOUTQ), self._queue_bytes(termios.FIONREAD)
         if queued != self._queued:
-            self._queued, self.since_s = queued, now_s
+            self._queued = queued
+            self.since_s = now_s
         return now_s - self.since_s
 
     def _queue_bytes(self, request: int) -> int:
+        """Returns the queue size that this ioctl reports as a C int, or 0 on a system that lacks the ioctl."""
         try:
             return int.from_bytes(fcntl.ioctl(self._descriptor, request, bytes(4)), sys.byteorder)
-        except OSError:  # not on all systems
+        except OSError:
             return 0

@@ -19,7 +19,7 @@ class JobThread:
     """Runs jobs in order. The thread starts with the first one.
 
     Args:
-        name: of the thread.
+        name: the thread's name.
         failed: called in the loop with what a job has raised. No job runs after that.
 
     """
@@ -28,12 +28,14 @@ class JobThread:
         self._loop = loop
         self._failed = failed
         self._jobs: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
+        """The waiting jobs. None ends the thread."""
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.stopped = False
         """Set by an error and by `close`. Long jobs check it."""
 
     def submit(self, job: Callable[[], object]) -> None:
-        if self._thread.ident is None:
+        """Queues a job. Only the loop's thread may call this."""
+        if self._thread.ident is None:  # not started yet
             self._thread.start()
         self._jobs.put(job)
 

@@ -20,16 +20,14 @@ if TYPE_CHECKING:
 
 __all__ = ["LegacyNames"]
 
-TYPED: Final = ("-", "-c")
-"""What takes the script's place in such a path if the program came from standard input or `-c`."""
+INLINE_SCRIPTS: Final = ("-", "-c")
+"""The file name that version 0.1.0 gave to a program from standard input or from `python -c`."""
 
-TESTERS: Final = frozenset({"pytest", "py.test", "unittest"})
+TEST_RUNNERS: Final = frozenset({"pytest", "py.test", "unittest"})
 """Objects under these programs belong to tests, and are not moved."""
 
-ANYBODY: Final = ""
-"""The project of a launcher, such as a web server, that serves many projects: the first one that asks
-gets the object.
-"""
+ANY_PROJECT: Final = ""
+"""The project of a launcher that serves many, such as a web server. The first project that asks gets the object."""
 
 
 class LegacyNames:
@@ -44,63 +42,81 @@ class LegacyNames:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._objects = registry.objects
-        until = registry.made if registry.inherited is None else registry.inherited
-        self._owners: dict[str, dict[str, str]] = {}
-        """name -> path of a script -> its project."""
-        self._told: set[tuple[str, str]] = set()
-        for (namespace, name), known in registry.objects.items():
-            # A Condition at rest holds nothing, and names its lock by the script's path.
-            is_kept = known.number <= until and known.lifetime == Lifetime.NAMED and known.kind != "Condition"
-            if is_kept and _is_script(namespace):
-                self._owners.setdefault(name, {})[namespace] = _owner(namespace)
+        # Objects are numbered as they are made. Until the log records the last old one, all of them count as old.
+        last_number = registry.made if registry.inherited is None else registry.inherited
+        self._projects: dict[str, dict[str, str]] = {}
+        """For each name, the scripts that have left an object of that name, each with its project."""
+        self._warned: set[tuple[str, str]] = set()
+        for (namespace, name), obj in registry.objects.items():
+            if obj.number > last_number or obj.lifetime != Lifetime.NAMED:
+                continue
+            if obj.kind == "Condition":  # it has no data to keep, and refers to its lock by the old namespace
+                continue
+            if _is_script(namespace):
+                self._projects.setdefault(name, {})[namespace] = _project_of_script(namespace)
 
-    def former_namespace(self, wanted: Attach) -> str | None:
-        """The namespace from which the object that is wanted has to move; None where there is nothing to do."""
-        owners = self._owners.get(wanted.name)
-        if owners is None or wanted.lifetime != Lifetime.NAMED or wanted.namespace in owners:
+    def former_namespace(self, attach: Attach) -> str | None:
+        """The namespace from which the requested object has to move; None if there is nothing to do."""
+        if attach.lifetime != Lifetime.NAMED:
             return None
-        if (wanted.namespace, wanted.name) in self._objects or run_in(wanted.namespace):
+        return self._script_to_move_from(attach.namespace, attach.name, attach.kind)
+
+    def _script_to_move_from(self, namespace: str, name: str, kind: str) -> str | None:
+        """Returns the one script whose object belongs in `namespace`. If there are several, warns and returns None."""
+        projects = self._projects.get(name)
+        if projects is None or namespace in projects:  # no old object exists, or the script's path itself is asked for
             return None
-        left = {script: owner for script, owner in owners.items() if (script, wanted.name) in self._objects}
-        found = [script for script, owner in left.items() if owner == wanted.namespace]
-        found = found or [script for script, owner in left.items() if owner == ANYBODY]
-        if len(found) == 1:
-            return found[0]
-        if found and (wanted.namespace, wanted.name) not in self._told:
-            self._told.add((wanted.namespace, wanted.name))
+        if (namespace, name) in self._objects or run_in(namespace):  # a test run inherits nothing
+            return None
+        remaining = {script: project for script, project in projects.items() if (script, name) in self._objects}
+        scripts = [script for script, project in remaining.items() if project == namespace]
+        if not scripts:
+            scripts = [script for script, project in remaining.items() if project == ANY_PROJECT]
+        if len(scripts) == 1:
+            return scripts[0]
+        if scripts and (namespace, name) not in self._warned:
+            self._warned.add((namespace, name))
             log.warning(
                 "%s %r begins anew in %s: version 0.1.0 has left one for each of %s; to go on with one of them set"
-                " DTHREADING_NAMESPACE to that path", wanted.kind, wanted.name, wanted.namespace, " and ".join(found),
-            )  # fmt: skip
+                " DTHREADING_NAMESPACE to that path",
+                kind,
+                name,
+                namespace,
+                " and ".join(scripts),
+            )
         return None
 
-    def namespace_of_pickled(self, script: str, name: str, kind: str, asking: str) -> str:
-        """The namespace that today's programs have for what a pickle of version 0.1.0 knows under `script`. `asking` is
-        the project that has unpickled it.
+    def namespace_of_pickled(self, script: str, name: str, kind: str, reader: str) -> str:
+        """The present namespace of the object that a pickle of version 0.1.0 knows under `script`.
+
+        `reader` is the project that has unpickled it.
         """
-        found = self._registry.namespace_of(script, name)
-        if found != script or not _is_script(script):
-            return found
-        project = _owner(script) or asking
+        namespace = self._registry.namespace_of(script, name)
+        if namespace != script or not _is_script(script):
+            return namespace
+        project = _project_of_script(script)
+        if project == ANY_PROJECT:
+            project = reader
         if (script, name) not in self._objects:
-            return project  # it was at rest, so nothing of it was kept
-        return (
-            project
-            if self.former_namespace(Attach(0, 0, project, name, kind, (), Lifetime.NAMED, True)) == script
-            else script
-        )
+            return project  # the object was in its initial state, so it was not stored
+        if self._script_to_move_from(project, name, kind) == script:
+            return project  # attaching there will move it
+        return script
 
 
 def _is_script(namespace: str) -> bool:
-    """Whether it is the path of a script, as in version 0.1.0, rather than a project or a configured name."""
+    """Whether the namespace is the path of a script, as in version 0.1.0, and not a project or a configured name."""
     if not namespace.startswith("/"):
         return False
-    is_named_so = namespace.endswith(".py") or os.path.basename(namespace) in TYPED
-    return is_named_so or is_installed(namespace) or os.path.isfile(namespace)
+    has_script_name = namespace.endswith(".py") or os.path.basename(namespace) in INLINE_SCRIPTS
+    return has_script_name or is_installed(namespace) or os.path.isfile(namespace)
 
 
-def _owner(script: str) -> str:
+def _project_of_script(script: str) -> str:
+    """Returns the project that may take over the script's objects."""
     project = project_of(script)
     if not is_installed(script) or any(os.path.exists(f"{project}/{mark}") for mark in PROJECT_FILES):
         return project
-    return script if TESTERS.intersection(script.split("/")) else ANYBODY
+    if TEST_RUNNERS.intersection(script.split("/")):
+        return script  # equals no project, so the objects stay
+    return ANY_PROJECT

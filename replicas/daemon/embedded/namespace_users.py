@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tracks the programs that use the embedded group, as processes of this machine: unnamed objects live as long as they
-do.
+"""Tracks the programs that use the embedded group, since unnamed objects live as long as they do.
 
 A program is a process with all that it forks, or starts by `multiprocessing`. So one worker of a web server after
 another finds the same unnamed objects, though the server itself may have used none of them; and a script that is run
@@ -19,7 +18,10 @@ __all__ = ["NamespaceUsers"]
 
 
 class NamespaceUsers:
-    """The processes that use each namespace, or count for another owner.
+    """The processes that keep each owner of unnamed objects alive.
+
+    An owner is a namespace, a run or a process, and is identified by its key. A user is a process, as a string that
+    stays unique when its pid is reused.
 
     Args:
         grace_s: how long an owner without known users is kept. It was used before this replica started, or by
@@ -30,53 +32,68 @@ class NamespaceUsers:
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
         self._users: dict[str, set[str]] = {}
+        """The users of each owner."""
         self._unknown_since: dict[str, float] = {}
-        self._ending: set[str] = set()
-        self._alive_s: dict[str, float] = {}
+        """By owner without known users, when its grace began."""
+        self._exiting: set[str] = set()
+        """The users that have announced their exit."""
+        self._running_seen_s: dict[str, float] = {}
         """When each user that may still run was last seen running."""
-        self._ended_s: dict[str, float] = {}
-        """The same for those that have exited."""
+        self._exited_seen_s: dict[str, float] = {}
+        """When each user that has exited was last seen running."""
         self._stacks: dict[str, int] = {}
-        """By the key of a process, the address that it shares with its forks."""
+        """For each owner that is a process, its stack address. Forks inherit the address, and are found by it."""
 
-    def uses(self, pid: int, key: str, now_s: float) -> None:
-        """Notes that the process's program counts for that owner. `pid` 0: a process that the kernel cannot name."""
-        if (process := find(pid)) is None or (is_process(key) and not process.stack):  # its forks could not be found
+    def add(self, pid: int, key: str, now_s: float) -> None:
+        """Records the processes of `pid`'s program as users of the owner. An unknown pid, such as 0, is ignored."""
+        process = find(pid)
+        if process is None:
+            return
+        if is_process(key) and not process.stack:  # its forks cannot be found, so the grace period must decide
             return
         if str(process) not in self._users.get(key, ()):
             program = list(program_of(pid))
             self._users.setdefault(key, set()).update(program)
-            self._alive_s.update(dict.fromkeys(program, now_s))
+            self._running_seen_s.update(dict.fromkeys(program, now_s))
             if is_process(key):
                 self._stacks[key] = process.stack
-        self._alive_s[str(process)] = now_s
+        self._running_seen_s[str(process)] = now_s
 
-    def look(self, now_s: float) -> None:
+    def poll(self, now_s: float) -> None:
         """Notes which users are running now."""
-        for user in list(self._alive_s):
+        for user in list(self._running_seen_s):
             if is_alive(user):
-                self._alive_s[user] = now_s
+                self._running_seen_s[user] = now_s
             else:
-                self._ended_s[user] = self._alive_s.pop(user)
+                self._exited_seen_s[user] = self._running_seen_s.pop(user)
 
-    def keep(self, key: str, now_s: float) -> bool:
-        """Whether an owner without sessions still has a live user. A process's forks count for it."""
-        run = run_in(key)
-        if run:
-            return is_alive(run)
+    def must_keep(self, key: str, now_s: float) -> bool:
+        """Whether an owner without sessions must be kept, because a user may still be running.
+
+        The first call for an owner without known users starts its grace period. When all users of a process have
+        exited, its surviving forks become its users.
+        """
+        test_runner = run_in(key)  # the namespace of a test run names the process that it lasts for
+        if test_runner:
+            return is_alive(test_runner)
         users = self._users.get(key)
         if users is None:
-            return now_s - self._unknown_since.setdefault(key, now_s) < self._grace_s
-        if any(user in self._alive_s and is_alive(user) for user in users):
+            since_s = self._unknown_since.setdefault(key, now_s)
+            return now_s - since_s < self._grace_s
+        if any(user in self._running_seen_s and is_alive(user) for user in users):
             return True
-        forks = list(map(str, forks_of(self._stacks[key]))) if key in self._stacks else []
+        if key not in self._stacks:
+            return False
+        forks = [str(fork) for fork in forks_of(self._stacks[key])]
         users.update(forks)
-        self._alive_s.update(dict.fromkeys(forks, now_s))
+        self._running_seen_s.update(dict.fromkeys(forks, now_s))
         return bool(forks)
 
     def last_seen_s(self, key: str) -> float | None:
         """When a user of that owner was last seen running; None if none is known."""
-        times = [self._alive_s.get(user) or self._ended_s.get(user, 0.0) for user in self._users.get(key, ())]
+        times = [
+            self._running_seen_s.get(user) or self._exited_seen_s.get(user, 0.0) for user in self._users.get(key, ())
+        ]
         return max(times, default=None)
 
     def forget(self, key: str) -> None:
@@ -85,22 +102,27 @@ class NamespaceUsers:
             table.pop(key, None)
 
     def sweep(self, keys: Container[str]) -> None:
-        """Forgets all owners but these, and all but the last to have exited among the users of each."""
-        for key in [key for key in (*self._users, *self._unknown_since) if key not in keys]:
-            self.forget(key)
-        ended_s, self._ended_s = self._ended_s, {}
-        for users in self._users.values():
-            if ended := {user: ended_s[user] for user in users if user in ended_s}:
-                last = max(ended, key=ended.__getitem__)
-                users -= ended.keys() - {last}  # noqa: PLW2901 - in place
-                self._ended_s[last] = ended[last]
+        """Forgets the owners that are not in `keys`, and users that have exited.
 
-    def ends(self, pid: int) -> list[str]:
-        """Notes that the process is about to end. Returns the namespaces of which it is the last user."""
+        Each owner keeps the user that exited last, which `last_seen_s` needs.
+        """
+        for key in [*self._users, *self._unknown_since]:
+            if key not in keys:
+                self.forget(key)
+        seen_s, self._exited_seen_s = self._exited_seen_s, {}
+        for users in self._users.values():
+            ended = [user for user in users if user in seen_s]
+            if ended:
+                last = max(ended, key=lambda user: seen_s[user])
+                users.difference_update(user for user in ended if user != last)
+                self._exited_seen_s[last] = seen_s[last]
+
+    def announce_exit(self, pid: int) -> list[str]:
+        """Notes that the process is about to end. Returns the owners of which it is the last user."""
         process = str(find(pid))
-        self._ending = {process, *filter(is_alive, self._ending)}
+        self._exiting = {process, *filter(is_alive, self._exiting)}
         return [
-            namespace
-            for namespace, users in self._users.items()
-            if process in users and not any(user not in self._ending and is_alive(user) for user in users)
+            key
+            for key, users in self._users.items()
+            if process in users and not any(map(is_alive, users - self._exiting))
         ]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from replicas.daemon.metrics.figures import FigureReader
 from replicas.daemon.process.log_output import log
-from replicas.daemon.readiness import unready
+from replicas.daemon.readiness import why_unready
 from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Response
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ MISSING: Final = "/metrics needs one more package here: pip install prometheus_c
 
 
 class Monitoring(HttpServer):
-    """Their server. The last two need only the standard library."""
+    """Serves the endpoints. Only /metrics needs `prometheus_client`."""
 
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
         super().__init__({"/metrics": self._metrics, "/healthz": self._health, "/readyz": self._readiness})
@@ -30,7 +30,7 @@ class Monitoring(HttpServer):
         self._reader = FigureReader(daemon, health)
         self._exposition: Exposition | None = None
         try:
-            from replicas.daemon.metrics.exposition import Exposition  # noqa: PLC0415 - an extra
+            from replicas.daemon.metrics.exposition import Exposition  # noqa: PLC0415 - an optional dependency
         except ImportError:
             log.warning("%s", MISSING)
         else:
@@ -38,14 +38,16 @@ class Monitoring(HttpServer):
 
     async def _metrics(self, request: HttpRequest) -> Response:
         if self._exposition is None:
-            return Response.of(HTTPStatus.NOT_IMPLEMENTED, MISSING)
+            return Response.text(HTTPStatus.NOT_IMPLEMENTED, MISSING)
         figures = await self._reader.read()
-        return Response(HTTPStatus.OK, *self._exposition.write(figures, request.headers.get("accept", "")))
+        body, content_type = self._exposition.write(figures, request.headers.get("accept", ""))
+        return Response(HTTPStatus.OK, body, content_type)
 
     async def _health(self, _: HttpRequest) -> Response:
         """An answer shows that the loop is running."""
-        return Response.of(HTTPStatus.OK, "ok")
+        return Response.text(HTTPStatus.OK, "ok")
 
     async def _readiness(self, _: HttpRequest) -> Response:
-        why = unready(self._daemon.core)
-        return Response.of(HTTPStatus.SERVICE_UNAVAILABLE, why) if why else Response.of(HTTPStatus.OK, "ready")
+        if why := why_unready(self._daemon.core):
+            return Response.text(HTTPStatus.SERVICE_UNAVAILABLE, why)
+        return Response.text(HTTPStatus.OK, "ready")

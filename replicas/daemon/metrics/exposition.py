@@ -21,27 +21,29 @@ Family = GaugeMetricFamily | CounterMetricFamily | HistogramMetricFamily
 
 
 class Exposition(Collector):
-    """Writes figures, in the format that is asked for."""
+    """Encodes the values of the metrics in the format that a scraper asks for."""
 
     def __init__(self) -> None:
         self._figures: Figures = {}
         self._registry = CollectorRegistry()
         self._registry.register(self)
-        ProcessCollector(registry=self._registry)
+        ProcessCollector(registry=self._registry)  # registers itself
 
     def write(self, figures: Figures, accepted: str) -> tuple[bytes, str]:
-        """The page, and its content type. `accepted`: the reader's Accept header."""
-        self._figures = figures
+        """Returns the response's body and content type. `accepted` is the request's Accept header."""
+        self._figures = figures  # for `collect`, which the encoder calls without arguments
         encode, content_type = choose_encoder(accepted)
         return encode(self._registry), content_type
 
     def collect(self) -> Iterator[Family]:
-        """For the registry."""
+        """Yields the metrics that have figures. The registry calls this during `write`."""
         assert self._figures.keys() <= {metric.name for metric in METRICS}
         for metric in METRICS:
             if metric.name in self._figures:
                 figure = self._figures[metric.name]
-                yield _family(metric, figure if isinstance(figure, Mapping) else {(): figure})
+                if not isinstance(figure, Mapping):  # a metric without labels
+                    figure = {(): figure}
+                yield _family(metric, figure)
 
     def describe(self) -> Iterable[Family]:
         """Empty, so that the registry does not call `collect` on registration."""
@@ -49,17 +51,18 @@ class Exposition(Collector):
 
 
 def _family(metric: Metric, samples: Mapping[tuple[str, ...], Figure]) -> Family:
+    """Converts a metric's samples, which are keyed by the values of their labels."""
     name = PREFIX + metric.name
     if metric.kind is MetricType.HISTOGRAM:
-        made = HistogramMetricFamily(name, metric.help, labels=metric.labels)
+        histogram = HistogramMetricFamily(name, metric.help, labels=metric.labels)
         for labels, durations in samples.items():
             assert isinstance(durations, Durations)
-            upto = itertools.accumulate(durations.counts)
+            cumulative = itertools.accumulate(durations.counts)
             bounds = [*map(str, BOUNDS_S), "+Inf"]
-            made.add_metric(labels, list(zip(bounds, upto, strict=True)), durations.sum_s)
-        return made
-    make = CounterMetricFamily if metric.kind is MetricType.COUNTER else GaugeMetricFamily
-    family = make(name, metric.help, labels=metric.labels)
+            histogram.add_metric(labels, list(zip(bounds, cumulative, strict=True)), durations.sum_s)
+        return histogram
+    family_class = CounterMetricFamily if metric.kind is MetricType.COUNTER else GaugeMetricFamily
+    family = family_class(name, metric.help, labels=metric.labels)
     for labels, value in samples.items():
         assert not isinstance(value, Durations)
         family.add_metric(labels, value)

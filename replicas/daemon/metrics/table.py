@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one table of all metrics. docs/metrics.md has the same rows; deploy/alerts.yaml has the thresholds."""
+"""The one table of all metrics. docs/metrics.md has the same rows; deploy/alerts.yaml has the thresholds.
+
+Users' dashboards and alerts depend on the names, so a released name never changes. A *line* is the queue of calls that
+wait at one object.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ PREFIX: Final = "dthreading_"
 
 
 class MetricType(Enum):
-    """As Prometheus calls them."""
+    """The types of metrics, by their names in Prometheus."""
 
     GAUGE = "gauge"
     COUNTER = "counter"
@@ -20,7 +24,7 @@ class MetricType(Enum):
 
 
 class Metric(NamedTuple):
-    """One line. Counters are served with `_total` behind their names."""
+    """One metric. A counter is served with the suffix `_total`."""
 
     name: str
     kind: MetricType
@@ -28,59 +32,74 @@ class Metric(NamedTuple):
     help: str
 
 
-_G, _C, _H = MetricType
+def _gauge(name: str, help: str, labels: tuple[str, ...] = ()) -> Metric:
+    return Metric(name, MetricType.GAUGE, labels, help)
+
+
+def _counter(name: str, help: str, labels: tuple[str, ...] = ()) -> Metric:
+    return Metric(name, MetricType.COUNTER, labels, help)
+
+
+def _histogram(name: str, help: str) -> Metric:
+    return Metric(name, MetricType.HISTOGRAM, (), help)
+
+
+_OBJECT: Final = ("namespace", "name", "kind")
+"""The labels that identify an object."""
 
 METRICS: Final = (
-    Metric("info", _G, ("version", "replica", "zone"), "always 1; the labels describe the replica"),
-    Metric("ready", _G, (), "1 if /readyz answers with status 200"),
-    Metric("worries", _G, ("kind",), "problems that need an operator, by kind"),
-    Metric("leads", _G, (), "1 if this replica is the leader"),
-    Metric("has_leader", _G, (), "1 if this replica knows of a leader"),
-    Metric("members", _G, (), "members of the group"),
-    Metric("members_silent", _G, (), "members that this replica does not hear from"),
-    Metric("elections", _C, (), "attempts to elect a leader"),
-    Metric("entries", _C, (), "log entries that this replica has applied"),
-    Metric("behind_entries", _G, (), "chosen entries that this replica has yet to apply"),
-    Metric("follower_behind_entries", _G, ("follower",), "on the leader: chosen entries that a follower lacks"),
-    Metric("command_seconds", _H, (), "time from a command's arrival until it is applied, for a sample of commands"),
-    Metric("command_waits_seconds", _G, (), "how long the command that is being timed has waited so far"),
-    Metric("commands_waiting", _G, (), "commands from this replica's clients that are not yet applied"),
-    Metric("sync_seconds", _H, (), "time to sync the log to disk, or to commit it to the database"),
-    Metric("database_synchronous", _G, (), "1 if the database's commits wait for a standby"),
-    Metric("database_given_back", _C, (), "times that the leader wrote back commits that the database had lost"),
-    Metric("database_renewed", _C, (), "times that all sessions ended because the database may have lost commits"),
-    Metric("directory_gone", _G, (), "1 if the data directory was removed or replaced"),
-    Metric("disk_free_bytes", _G, (), "free space on the file system of the data directory"),
-    Metric("disk_used_bytes", _G, (), "size of the data directory"),
-    Metric("snapshot_bytes", _G, (), "size of the newest snapshot"),
-    Metric("certificate_ends_timestamp_seconds", _G, (), "when the replica's certificate expires"),
-    Metric("connections", _G, (), "connected clients and operators"),
-    Metric("connections_max", _G, (), "the value of --connections-max"),
-    Metric("sessions", _G, (), "open sessions in the group"),
-    Metric("sessions_in_jeopardy", _G, (), "on the leader: sessions silent for half their lease"),
-    Metric("sessions_expired", _C, (), "sessions whose lease expired or whose process died"),
-    Metric("forced", _C, (), "operators' commands that used --force"),
-    Metric("deadlocks", _C, (), "deadlocks found"),
-    Metric("refused", _C, ("limit",), "calls that were refused, by the limit that they reached"),
-    Metric("objects", _G, ("kind",), "objects in the group"),
-    Metric("objects_broken", _G, (), "objects that a bug in dthreading has made unusable"),
-    Metric("waiting_calls", _G, ("call",), "calls that are waiting in all lines"),
-    Metric("longest_line", _G, ("call",), "calls that are waiting in the longest line"),
-    Metric("line_stands_still_seconds", _G, ("call",), "the longest time for which a current line has not moved"),
-    Metric("queued_items", _G, (), "items in all queues"),
-    Metric("queued_items_most", _G, (), "items in the fullest queue"),
-    Metric("queued_bytes", _G, (), "size of all queued items"),
-    Metric("unfinished_tasks", _G, (), "items that are queued or being worked on"),
-    Metric("failed_items", _G, (), "items that have used up their max_deliveries"),
-    Metric("delayed_items", _G, (), "items that are not due yet"),
-    Metric("oldest_item_seconds", _G, (), "time since the put of the item that has waited longest"),
-    Metric("backlog_unserved_seconds", _G, (), "the longest time for which a queue has had items and no consumer"),
-    Metric("object_line", _G, ("namespace", "name", "kind"), "with --metrics-names: the 20 longest lines"),
-    Metric("object_stands_still_seconds", _G, ("namespace", "name", "kind"), "how long those lines have not moved"),
-    Metric("object_held", _G, ("namespace", "name", "kind", "program"), "1 for each holder of those objects"),
-    Metric("object_queued_items", _G, ("namespace", "name", "kind"), "with --metrics-names: the 20 fullest queues"),
-    Metric("object_unfinished_tasks", _G, ("namespace", "name", "kind"), "the unfinished tasks of those queues"),
-    Metric("object_failed_items", _G, ("namespace", "name", "kind"), "the failed items of those queues"),
-    Metric("object_delayed_items", _G, ("namespace", "name", "kind"), "the delayed items of those queues"),
-    Metric("object_oldest_item_seconds", _G, ("namespace", "name", "kind"), "the age of their oldest waiting items"),
+    _gauge("info", "always 1; the labels describe the replica", ("version", "replica", "zone")),
+    _gauge("ready", "1 if /readyz answers with status 200"),
+    _gauge("worries", "problems that need an operator, by kind", ("kind",)),
+    _gauge("leads", "1 if this replica is the leader"),
+    _gauge("has_leader", "1 if this replica knows of a leader"),
+    _gauge("members", "members of the group"),
+    _gauge("members_silent", "members that this replica does not hear from"),
+    _counter("elections", "attempts to elect a leader"),
+    _counter("entries", "log entries that this replica has applied"),
+    _gauge("behind_entries", "chosen entries that this replica has yet to apply"),
+    _gauge("follower_behind_entries", "on the leader: chosen entries that a follower lacks", ("follower",)),
+    _histogram("command_seconds", "time from a command's arrival until it is applied, for a sample of commands"),
+    _gauge("command_waits_seconds", "how long the command that is being timed has waited so far"),
+    _gauge("commands_waiting", "commands from this replica's clients that are not yet applied"),
+    _histogram("sync_seconds", "time to sync the log to disk, or to commit it to the database"),
+    _gauge("database_synchronous", "1 if the database's commits wait for a standby"),
+    _counter("database_given_back", "times that the leader wrote back commits that the database had lost"),
+    _counter("database_renewed", "times that all sessions ended because the database may have lost commits"),
+    _gauge("directory_gone", "1 if the data directory was removed or replaced"),
+    _gauge("disk_free_bytes", "free space on the file system of the data directory"),
+    _gauge("disk_used_bytes", "size of the data directory"),
+    _gauge("snapshot_bytes", "size of the newest snapshot"),
+    _gauge("certificate_ends_timestamp_seconds", "when the replica's certificate expires"),
+    _gauge("connections", "connected clients and operators"),
+    _gauge("connections_max", "the value of --connections-max"),
+    _gauge("sessions", "open sessions in the group"),
+    _gauge("sessions_in_jeopardy", "on the leader: sessions silent for half their lease"),
+    _counter("sessions_expired", "sessions whose lease expired or whose process died"),
+    _counter("forced", "operators' commands that used --force"),
+    _counter("deadlocks", "deadlocks found"),
+    _counter("refused", "calls that were refused, by the limit that they reached", ("limit",)),
+    _gauge("objects", "objects in the group", ("kind",)),
+    _gauge("objects_broken", "objects that a bug in dthreading has made unusable"),
+    _gauge("waiting_calls", "calls that are waiting in all lines", ("call",)),
+    _gauge("longest_line", "calls that are waiting in the longest line", ("call",)),
+    _gauge("line_stands_still_seconds", "the longest time for which a current line has not moved", ("call",)),
+    _gauge("queued_items", "items in all queues"),
+    _gauge("queued_items_most", "items in the fullest queue"),
+    _gauge("queued_bytes", "size of all queued items"),
+    _gauge("unfinished_tasks", "items that are queued or being worked on"),
+    _gauge("failed_items", "items that have used up their max_deliveries"),
+    _gauge("delayed_items", "items that are not due yet"),
+    _gauge("oldest_item_seconds", "time since the put of the item that has waited longest"),
+    _gauge("backlog_unserved_seconds", "the longest time for which a queue has had items and no consumer"),
+    _gauge("backlog_stalled_seconds", "the longest time for which busy consumers have taken no waiting item"),
+    _gauge("oldest_block_seconds", "the age of the oldest open task() block"),
+    _gauge("object_line", "with --metrics-names: the 20 longest lines", _OBJECT),
+    _gauge("object_stands_still_seconds", "how long those lines have not moved", _OBJECT),
+    _gauge("object_held", "1 for each holder of those objects", (*_OBJECT, "program")),
+    _gauge("object_queued_items", "with --metrics-names: the 20 fullest queues", _OBJECT),
+    _gauge("object_unfinished_tasks", "the unfinished tasks of those queues", _OBJECT),
+    _gauge("object_failed_items", "the failed items of those queues", _OBJECT),
+    _gauge("object_delayed_items", "the delayed items of those queues", _OBJECT),
+    _gauge("object_oldest_item_seconds", "the age of their oldest waiting items", _OBJECT),
 )

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The page's certificate beyond loopback: the replica's issued one, or else a self-signed one that is made at start.
+"""The TLS certificate of the overview page, for addresses other than loopback.
 
+It is the certificate that the operator has given the replica, or else a self-signed one that is made at start.
 The certificate that derives from the group's secret will not do: browsers do not accept Ed25519 keys.
 """
 
@@ -19,8 +20,11 @@ __all__ = ["Certificate"]
 class Certificate:
     """The page's TLS context.
 
+    Args:
+        issued: the files of the operator's certificate; None to make a self-signed one.
+
     Raises:
-        ImportError: `cryptography` is not there.
+        ImportError: `cryptography` is not installed.
 
     """
 
@@ -28,25 +32,31 @@ class Certificate:
         self._issued = issued
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.minimum_version = ssl.TLSVersion.TLSv1_3
-        self.fingerprint = "" if issued else self._make()
+        self.fingerprint = ""
         """The fingerprint of a self-signed certificate, to compare with what the browser shows."""
-        self.renew()
+        if issued is None:
+            self.fingerprint = self._load_self_signed()
+        self.reload()
 
-    def renew(self) -> None:
-        """Read the files again, if there are any."""
+    def reload(self) -> None:
+        """Reads the files of an issued certificate again."""
         if self._issued is not None:
             self.context.load_cert_chain(self._issued.certificate, self._issued.key or None)
 
-    def _make(self) -> str:
-        from cryptography import x509  # noqa: PLC0415 - an extra
+    def _load_self_signed(self) -> str:
+        """Makes a certificate, loads it into the context, and returns its fingerprint."""
+        from cryptography import x509  # noqa: PLC0415 - an optional dependency
         from cryptography.hazmat.primitives import hashes, serialization  # noqa: PLC0415
         from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
 
-        key, encoding = ec.generate_private_key(ec.SECP256R1()), serialization.Encoding
+        encoding = serialization.Encoding
+        key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "dthreading page")])
-        builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
+        builder = x509.CertificateBuilder(
+            issuer_name=name, subject_name=name, public_key=key.public_key(), serial_number=x509.random_serial_number()
+        )
         certificate = builder.not_valid_before(BEGINS).not_valid_after(ENDS).sign(key, hashes.SHA256())
         private = key.private_bytes(encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-        with as_file(certificate.public_bytes(encoding.PEM) + private) as path:
+        with as_file(certificate.public_bytes(encoding.PEM) + private) as path:  # `ssl` loads keys only from files
             self.context.load_cert_chain(path)
         return hashlib.sha256(certificate.public_bytes(encoding.DER)).hexdigest()

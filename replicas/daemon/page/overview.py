@@ -1,69 +1,50 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the JSON document that the page and `dthreading top` show, from the same queries that `dthreading status`,
-`locks` and `why` send to the members.
+"""Builds the JSON document that the page and `dthreading top` show.
 
-Work is done in rounds. Within one, each query is asked and each document is made only once, however many viewers
-there are.
+It sends the members the same queries as `dthreading status`, `locks` and `why`. Within a round of a few seconds
+(`round_cache.py`), each query is sent and each document is built only once, however many viewers there are.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import shlex
 import time
-from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.admin.deadlocks import ShownDeadlock
+from dthreading.wire.admin.answers import ShownParty
 from dthreading.wire.admin.listing import (
-    backlog_of,
     by_urgency,
-    chain_of,
     command_of,
-    holders_of,
-    is_unserved,
     own_line,
-    state_of,
 )
-from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
+from dthreading.wire.admin.overview import OverviewDocument, OverviewObject
+from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from replicas.daemon.health_check import HealthCheck
+from replicas.daemon.page import sections
+from replicas.daemon.page.round_cache import RoundCache
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets.admin_client import MemberClient
 
 __all__ = ["Overview", "PageQuery"]
 
-ROUND_S: Final = 2.0
-ROUND_S_MAX: Final = 20.0
-"""The bounds of a round's length, which grows with the last round's work: viewers wait, so that clients do not."""
-
-WORK_PER_S: Final = 20
-"""The budget, in queries a second; a document counts as `DOCUMENT_WORK`. That is below a hundredth of a core."""
-
 DOCUMENT_WORK: Final = 10
-
-IDLE_S: Final = 10.0
-"""How long after the last round the connections to the members are closed."""
+"""How many queries cost as much as building one document."""
 
 LISTED_MAX: Final = 50
 """The most objects, and sessions in jeopardy, that are listed. Others are found by typing their name."""
 
-STUCK_MAX: Final = 3
-"""The most objects with blocked waiters that are shown in detail."""
-
 LOCATED_MAX: Final = 16
 """The most threads whose stacks are fetched for one document."""
 
-PATIENCE_S: Final = 0.3
-"""How long a document waits for programs and other members. Later answers go into the next one."""
-
 PLACES_MAX: Final = 8
 """The most stack frames that are kept of a thread; our clients send no more."""
+
+OPEN_WAITERS_MAX: Final = 8
+"""The most waiters of the opened object whose stacks are fetched."""
 
 
 class PageQuery(NamedTuple):
@@ -77,219 +58,156 @@ class PageQuery(NamedTuple):
     """The namespace and name of an object to show in detail."""
 
 
+class _QueryKey(NamedTuple):
+    """A query to the member at the address `server`."""
+
+    server: str
+    name: str
+    arguments: tuple[object, ...] = ()
+
+
+class _ThreadKey(NamedTuple):
+    """A thread of the program that has this session."""
+
+    session: int
+    thread: int
+
+    @classmethod
+    def of(cls, party: ShownParty) -> _ThreadKey:
+        return cls(party["session"], party["thread"])
+
+
 class Overview:
     """Makes the documents, and caches them for a round."""
 
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
         self._health = health
-        self._loop = loop = daemon.loop
-        self._own = str(daemon.options.address)
-        self._members = MemberClient(self._own, daemon.clients, loop)
-        self._round: dict[object, asyncio.Task[Any]] = {}
-        self._last_round: dict[object, asyncio.Task[Any]] = {}
-        self._idle: asyncio.TimerHandle | None = None
-        self.ends_s = 0.0
-        """When this round is over, by the loop's clock."""
+        self._own_address = str(daemon.options.address)
+        self._members = MemberClient(self._own_address, daemon.clients, daemon.loop)
+        self._cache = RoundCache(daemon.loop, on_idle=self.close)
 
     async def document(self, view: PageQuery) -> bytes:
         """The document for this view, as one line of JSON."""
-        if self._loop.time() >= self.ends_s:
-            work = sum(DOCUMENT_WORK if isinstance(key, PageQuery) else 1 for key in self._round)
-            lasts_s = min(max(ROUND_S, work / WORK_PER_S), ROUND_S_MAX)
-            self._last_round, self._round, self.ends_s = self._round, {}, self._loop.time() + lasts_s
-            if self._idle is not None:
-                self._idle.cancel()
-            self._idle = self._loop.call_later(lasts_s + IDLE_S, self.close)
-        line: bytes = await asyncio.shield(self._once(view, lambda: self._make(view)))
-        return line
+        self._cache.begin_round_if_due()
+        task = self._cache.once(view, partial(self._build_document, view), work=DOCUMENT_WORK)
+        return await asyncio.shield(task)  # viewers share the task, so one that disconnects must not cancel it
+
+    async def wait_for_next_round(self) -> None:
+        """Returns when `document` has something new to show."""
+        await asyncio.sleep(self._cache.remaining_s)
 
     def close(self) -> None:
         """Drops the cache and the connections, until the next viewer comes."""
-        self._round, self._last_round = {}, {}
+        self._cache.clear()
         self._members.close()
 
-    def _once(self, key: object, make: Callable[[], Coroutine[Any, Any, Any]]) -> asyncio.Task[Any]:
-        if key not in self._round:
-            self._round[key] = self._loop.create_task(make())
-            # Its awaiters report its error. An exception that nobody retrieves would end the replica.
-            self._round[key].add_done_callback(lambda task: task.cancelled() or task.exception())
-        return self._round[key]
+    def _ask(self, query: _QueryKey) -> asyncio.Task[Any]:
+        """Sends a query at most once in this round. The answer's type depends on the query; None means no answer."""
+        return self._cache.once(query, partial(self._members.ask, query.server, query.name, *query.arguments))
 
-    def _ask(self, *query: Any) -> asyncio.Task[Any]:
-        return self._once(query, lambda: self._members.ask(*query))
-
-    async def _latest(self, tasks: dict[Any, asyncio.Task[Any]]) -> dict[Any, Any]:
-        """The tasks' results by key, or else those of the last round, so that a stalled member delays nobody."""
-        if waiting := [task for task in tasks.values() if not task.done()]:
-            await asyncio.wait(waiting, timeout=PATIENCE_S)
-        found = {key: task if task.done() else self._last_round.get(key) for key, task in tasks.items()}
-        return {key: task.result() for key, task in found.items() if task is not None and task.done()}
-
-    async def _statuses(self) -> dict[str, dict[str, Any]]:
+    async def _statuses(self) -> dict[str, ReplicaStatus]:
         """The statuses of this replica and the members that answer, by address: the leader's first, then this one's."""
-        own = await self._ask(self._own, "status")
+        own = await self._ask(_QueryKey(self._own_address, "status"))
         if own is None or not own["cluster"]:
             raise ConnectionError("this replica is in no group yet")
-        away = {own["replica"], *self._health.silent()}
-        others = [address for address, replica in zip(own["servers"], own["ids"], strict=True) if replica not in away]
-        said = await self._latest({(address, "status"): self._ask(address, "status") for address in others})
-        statuses = {self._own: own} | {address: status for (address, _), status in said.items() if status}
-        return dict(sorted(statuses.items(), key=lambda each: each[1]["replica"] != own["leader"]))
+        skipped = {own["replica"], *self._health.silent()}
+        members = zip(own["servers"], own["ids"], strict=True)
+        queries = [_QueryKey(address, "status") for address, replica in members if replica not in skipped]
+        answers = await self._cache.latest_results({query: self._ask(query) for query in queries})
+        statuses = {self._own_address: own}
+        statuses.update((query.server, status) for query, status in answers.items() if status)
+        leader_first = sorted(statuses, key=lambda address: statuses[address]["replica"] != own["leader"])
+        return {address: statuses[address] for address in leader_first}
 
-    async def _listed(self, statuses: dict[str, dict[str, Any]], *query: Any) -> Any:
-        """The answer of the first replica that gives one. The leader comes first: it has applied most, and alone knows
-        leases.
+    async def _first_answer(self, statuses: dict[str, ReplicaStatus], query_name: str, *arguments: object) -> Any:
+        """Asks the replicas in order, and returns the first answer.
+
+        The leader comes first, since it has applied the most entries and alone knows the leases.
         """
         for address in statuses:
-            if (listed := await self._ask(address, *query)) is not None:
-                return listed
+            answer = await self._ask(_QueryKey(address, query_name, arguments))
+            if answer is not None:
+                return answer
         raise ConnectionError("no replica answers")
 
-    async def _make(self, view: PageQuery) -> bytes:
+    async def _build_document(self, view: PageQuery) -> bytes:
         statuses = await self._statuses()
-        own, best, may = statuses[self._own], next(iter(statuses.values())), Rights(namespaces=view.namespaces)
-        busiest = await self._listed(statuses, "locks", "", LISTED_MAX, view.namespaces)
-        found = await self._listed(statuses, "locks", view.part, LISTED_MAX, view.namespaces)
-        endangered = await self._listed(statuses, "endangered", LISTED_MAX, view.namespaces)
-        deadlocks = list(_deadlocks(best.get("deadlocks", ()), may))
-        objects = _objects(by_urgency(found), busiest, deadlocks, view)
-        await self._locate(objects, [at for at, status in statuses.items() if status["cluster"]])
+        own = statuses[self._own_address]
+        freshest = next(iter(statuses.values()))  # the leader's, if it has answered
+        rights = Rights(namespaces=view.namespaces)
+        # Chains and problems must not depend on the viewer's filter, so the objects are also listed without it.
+        busiest = await self._first_answer(statuses, "locks", "", LISTED_MAX, view.namespaces)
+        matching = await self._first_answer(statuses, "locks", view.part, LISTED_MAX, view.namespaces)
+        endangered = await self._first_answer(statuses, "endangered", LISTED_MAX, view.namespaces)
+        deadlocks = list(sections.visible_deadlocks(freshest.get("deadlocks", ()), rights))
+        objects = sections.listed_objects(by_urgency(matching), busiest, deadlocks, view.opened)
+        servers_in_group = [address for address, status in statuses.items() if status["cluster"]]
+        await self._add_stacks(objects, servers_in_group)
+        totals = {}
+        if view.namespaces:  # totals, and what a session holds or waits for, may reveal other namespaces
+            endangered = [{**session, "holds": [], "waits": []} for session in endangered]
+        else:
+            totals = {"sessions": freshest["sessions"], "objects": freshest["objects"], "waiting": freshest["waiting"]}
         now_s = time.time()
-        document = {
+        document: OverviewDocument = {
             "at": now_s,
             "group": own["cluster"],
-            "served_by": self._own,
+            "served_by": self._own_address,
             "namespaces": view.namespaces,
-            "totals": {} if view.namespaces else {key: best[key] for key in ("sessions", "objects", "waiting")},
-            "members": list(_members(own, statuses, self._health.silent())),
+            "totals": totals,
+            "members": list(sections.members(own, statuses, self._health.silent())),
             "deadlocks": deadlocks,
-            "worries": [*_problems(statuses, now_s), *_queue_problems(busiest)],
+            "worries": [*sections.member_problems(statuses, now_s, rights), *sections.queue_problems(busiest)],
             "objects": objects,
             "is_cut": len(objects) == LISTED_MAX,
-            # What a session holds may be of any namespace.
-            "endangered": [one | {"holds": (), "waits": ()} if view.namespaces else one for one in endangered],
-            "events": [event for event in self._health.timeline() if _concerns(event, may)],
+            "endangered": endangered,
+            "events": [event for event in self._health.timeline() if sections.is_visible(event, rights)],
         }
         return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
 
-    async def _locate(self, objects: list[dict[str, Any]], servers: list[str]) -> None:
-        """Adds their stacks to holders and waiters: `places` as in `dthreading why`, and the most telling `line`."""
-        full = sorted((known for known in objects if "chain" in known), key=lambda known: not known["is_open"])
-        parties = [holder for known in full for each in (known, *known["chain"]) for holder in each["holders"][:1]]
-        parties += [waiter for known in full for waiter in known["waiters"][: 8 if known["is_open"] else 1]]
-        parties += [holder for known in objects for holder in known["holders"] if holder.get("for_s")]
-        parties = [party for party in parties if not command_of(party)]
-        threads = dict.fromkeys((party["session"], party["thread"]) for party in parties if party.get("thread", 0) > 0)
-        asked = {one: self._once(one, partial(self._where, servers, *one)) for one in list(threads)[:LOCATED_MAX]}
-        said = await self._latest(asked)
+    async def _add_stacks(self, objects: list[OverviewObject], servers: list[str]) -> None:
+        """Adds to holders and waiters their stack, as `places`, and the program's innermost frame, as `line`."""
+        parties = _parties_to_locate(objects)
+        threads = list(dict.fromkeys(map(_ThreadKey.of, parties)))[:LOCATED_MAX]
+        tasks = {thread: self._cache.once(thread, partial(self._fetch_stack, servers, thread)) for thread in threads}
+        stacks = await self._cache.latest_results(tasks)
         for party in parties:
-            if (places := said.get((party["session"], party.get("thread")))) is not None:
-                party |= {"places": places, "line": own_line(places)}
+            places = stacks.get(_ThreadKey.of(party))
+            if places is not None:
+                party["places"] = places
+                party["line"] = own_line(places)
 
-    async def _where(self, servers: list[str], session: int, thread: int) -> Any:
-        """Only the replica that a program is connected to can ask it."""
+    async def _fetch_stack(self, servers: list[str], key: _ThreadKey) -> list[str] | None:
+        """Fetches a thread's stack from the server that its program is connected to; None if there is none."""
         for server in servers:
-            if (places := await self._members.ask(server, "where", session, thread)) is not None:
-                return [place[-PLACE_CHARACTERS_MAX:] for place in places[0][:PLACES_MAX]] if places else []
+            match await self._members.ask(server, "where", key.session, key.thread):
+                case [places, *_]:
+                    return [place[-PLACE_CHARACTERS_MAX:] for place in places[:PLACES_MAX]]
+                case []:  # the program has not answered
+                    return []
         return None
 
 
-def _concerns(event: dict[str, Any], may: Rights) -> bool:
-    """Whether the viewer may see the event. One without a namespace may name objects of any."""
-    if not may.namespaces or event["kind"] == "election":
-        return True
-    return bool(event["namespace"]) and not may.forbids_namespace(event["namespace"])
+def _parties_to_locate(objects: list[OverviewObject]) -> list[ShownParty]:
+    """The holders and waiters (*parties*) whose stacks are worth showing, the most important first.
+
+    They are the first holder of each object that is shown in detail and of those in its chain, then the first waiters
+    of the detailed objects, and then all holders that have held an object for some time.
+    """
+    detailed = [entry for entry in objects if "chain" in entry]  # the stuck objects and the open one
+    detailed.sort(key=lambda entry: entry["is_open"], reverse=True)
+    parties: list[ShownParty] = []
+    for entry in detailed:
+        for link in (entry, *entry["chain"]):
+            parties += link["holders"][:1]
+    for entry in detailed:
+        count = OPEN_WAITERS_MAX if entry["is_open"] else 1
+        parties += entry["waiters"][:count]
+    for entry in objects:
+        parties += [holder for holder in entry["holders"] if holder.get("for_s")]
+    return list(filter(_has_stack, parties))
 
 
-def _deadlocks(found: Sequence[ShownDeadlock], may: Rights) -> Iterator[dict[str, Any]]:
-    """The deadlocks that touch the viewer's namespaces. Waits in other namespaces show only whom they wait for."""
-    for deadlock in found:
-        waits = [
-            {"waits_for": wait["waits_for"], "operation": ""}
-            if may.forbids_namespace(wait["namespace"])
-            else {**wait, "line": own_line(wait["places"])}
-            for wait in deadlock["waits"]
-        ]
-        if any(wait["operation"] for wait in waits):
-            yield {"size": deadlock["size"], "waits": waits}
-
-
-def _objects(
-    listed: list[dict[str, Any]], busiest: Any, deadlocks: list[dict[str, Any]], view: PageQuery
-) -> list[dict[str, Any]]:
-    """The objects as shown; copies, since answers serve many documents. Those shown in detail have a `chain`."""
-    objects: list[dict[str, Any]] = []
-    told: set[tuple[str, str]] = set()
-    room = STUCK_MAX
-    dead = Counter((wait.get("namespace"), wait.get("name")) for one in deadlocks for wait in one["waits"])
-    for known in listed:
-        place = known["namespace"], known["name"]
-        is_stuck = room > 0 and place not in told and known["waiting"] > dead[place] and _is_stuck(known)
-        is_open = place == view.opened
-        shown = _copy(known, None if is_open else 1) | {"is_stuck": is_stuck, "is_open": is_open}
-        shown["is_deadlocked"] = place in dead
-        if is_stuck or is_open:
-            shown["chain"] = [_copy(each, 0) for each in chain_of(known, busiest)]
-        if is_stuck:
-            room -= 1
-            told |= {(each["namespace"], each["name"]) for each in chain_of(known, busiest)}
-        objects.append(shown)
-    return objects
-
-
-def _is_stuck(known: dict[str, Any]) -> bool:
-    """Whether its holders have kept somebody waiting for a second. Waiting at a queue does not count."""
-    if not known["holders"] or not known["waiters"] or known["waiters"][0]["for_s"] < 1:
-        return False
-    return "fence" in known or "acquire" in known["waiters"][0]["operation"]
-
-
-def _copy(known: dict[str, Any], waiters: int | None) -> dict[str, Any]:
-    return {
-        **{key: known[key] for key in ("kind", "namespace", "name", "waiting", "fault")},
-        "state": state_of(known),
-        "backlog": backlog_of(known),
-        "oldest": known.get("oldest", {}),
-        "is_kept": bool(known.get("kept")),
-        "holders": holders_of(known),
-        "waiters": [dict(waiter) for waiter in known["waiters"][:waiters]],
-    }
-
-
-def _problems(statuses: dict[str, Any], now_s: float) -> list[str]:
-    """The problems of all members. A missing member is reported once, and deadlocks separately."""
-    texts: dict[object, str] = {}
-    for status in statuses.values():
-        for problem in problems_of(status, now_s):
-            if problem.kind is not ProblemKind.DEADLOCK:
-                other_replica, _ = problem.about
-                texts.setdefault(other_replica or problem.text, problem.text)
-    return [*texts.values(), *partial_revocations(statuses.values())]
-
-
-def _queue_problems(listed: Sequence[dict[str, Any]]) -> list[str]:
-    """Failed items, and backlogs without consumers. Either of a queue and its failed items may be listed alone."""
-    texts = []
-    for known in filter(backlog_of, listed):
-        name = known["name"].removesuffix(FAILED_SUFFIX)
-        queue = f"Queue {name!r}" + (f" of {known['namespace']}" if known["namespace"] else "")
-        if failed := known.get("failed") if name == known["name"] else known["size"]:
-            texts.append(f"{queue} has {failed} failed: `dthreading show {shlex.quote(name)}` says why")
-        if is_unserved(known):
-            texts.append(f"{queue} has {known['size']} queued and no consumers: check that its workers run")
-    return list(dict.fromkeys(texts))
-
-
-def _members(own: dict[str, Any], statuses: dict[str, Any], silent: dict[int, str]) -> Iterator[dict[str, Any]]:
-    by_id = {status["replica"]: status for status in statuses.values()}
-    newest = max((status.get("chosen", 0) for status in statuses.values()), default=0)
-    for address, replica in zip(own["servers"], own["ids"], strict=True):
-        status = by_id.get(replica, {})
-        yield {
-            "replica": replica,
-            "address": address,
-            "role": status.get("role", "silent" if replica in silent else "no answer"),
-            "behind": newest - status["applied"] if "applied" in status else None,
-            "zone": status.get("zone", ""),
-            "version": status.get("version", ""),
-        }
+def _has_stack(party: ShownParty) -> bool:
+    """Whether the party is a known thread, and not of `dthreading lock`, whose stack is of no interest."""
+    return party.get("thread", 0) > 0 and not command_of(party)

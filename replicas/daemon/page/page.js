@@ -15,13 +15,13 @@ let following = new AbortController();
 
 // --- words
 
-const visible = (text) => text.replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (one) => `\\u{${one.codePointAt(0).toString(16)}}`);
+const escapeControls = (text) => text.replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (one) => `\\u{${one.codePointAt(0).toString(16)}}`);
 const number = (count) => count.toLocaleString("en");
 const counted = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
 const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString([], { hourCycle: "h23" });
 const idOf = (object) => JSON.stringify([object.namespace, object.name]);
 
-function lasting(party) {
+function duration(party) {
   if (party?.for_s === undefined) return "";
   const [size, unit] = UNITS.find(([size]) => party.for_s >= 2 * size) ?? [1, "s"];
   return `${party.or_longer ? "≥\u00a0" : ""}${Math.floor(party.for_s / size)}\u00a0${unit}`;
@@ -37,7 +37,7 @@ function h(what, ...children) {
   if (children[0]?.constructor === Object) {
     for (const [name, value] of Object.entries(children.shift())) element.setAttribute(name, value);
   }
-  element.append(...children.flat(Infinity).filter(Boolean).map((child) => (child instanceof Node ? child : visible(child))));
+  element.append(...children.flat(Infinity).filter(Boolean).map((child) => (child instanceof Node ? child : escapeControls(child))));
   return element;
 }
 
@@ -68,11 +68,11 @@ function place(text, { short = false } = {}) {
   return h("code.place", { title: text }, !short && h("span.folder", folder), h("b", file));
 }
 
-const isSilent = (party) => "lease_left_s" in party && h("span.tag.warn", "silent");
+const silentTag = (party) => "lease_left_s" in party && h("span.tag.warn", "silent");
 
 // --- what needs a look
 
-function standing(party) {
+function stackLines(party) {
   if (!party.places) return null;
   if (!party.line) return h("p.faint", "It does not say where it stands: it is stopped or hangs, or that thread has ended.");
   const at = party.places.indexOf(party.line);
@@ -92,20 +92,20 @@ function chain(object) {
     const lead = at ? ["which waits for ", named(each), ", held"] : each.is_kept ? "Kept" : "Held";
     if (!holder) return h("li", h("p", lead, " by nobody"));
     return h(at === steps.length - 1 ? "li.root" : "li",
-      h("p", lead, lasting(holder) && [" for ", h("b", lasting(holder))], " by ", program(holder),
-        others.length > 0 && ` and ${others.length} more`, " ", isSilent(holder)),
-      standing(holder));
+      h("p", lead, duration(holder) && [" for ", h("b", duration(holder))], " by ", program(holder),
+        others.length > 0 && ` and ${others.length} more`, " ", silentTag(holder)),
+      stackLines(holder));
   }));
 }
 
-function stuck(object) {
+function stuckCard(object) {
   const [first] = object.waiters;
   return h("article.card",
     h("p.count", h("b", number(object.waiting)), " ", h("span", "waiting")),
     h("div",
       h("h2", named(object), " ", h("bdi.namespace", object.namespace)),
       chain(object),
-      h("p.first", "First in line, for ", lasting(first), ": ", program(first), first.line && [" at ", place(first.line, { short: true })])));
+      h("p.first", "First in line, for ", duration(first), ": ", program(first), first.line && [" at ", place(first.line, { short: true })])));
 }
 
 const letter = (index) => h("span.letter", String.fromCharCode(97 + index));
@@ -114,7 +114,7 @@ function deadlock({ size, waits }) {
   const wait = (one, index) => h("li", letter(index), h("div",
     h("p", one.operation ? [program(one), " waits at ", named(one)] : "One of another namespace waits",
       " for ", one.waits_for.length ? one.waits_for.map(letter) : "one that is not listed"),
-    one.line && standing(one)));
+    one.line && stackLines(one)));
   return h("article.card.bad",
     h("p.count", h("b", number(size)), " ", h("span", "deadlocked")),
     h("div",
@@ -127,11 +127,11 @@ function deadlock({ size, waits }) {
 function urgent(overview) {
   const notices = [
     overview.deadlocks.map(deadlock),
-    overview.worries.map((worry) => h("p.notice", sentence(worry))),
+    overview.worries.map((problem) => h("p.notice", sentence(problem))),
     overview.endangered.map((session) => h("p.notice", program(session), " is silent: its lease ends in ",
       h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`),
       session.holds.length > 0 && `, and with it its hold of ${session.holds.join(", ")}`)),
-    overview.objects.filter((object) => object.is_stuck).map(stuck),
+    overview.objects.filter((object) => object.is_stuck).map(stuckCard),
   ].flat();
   if (notices.length || $("search").value) return notices;
   return [h("p.calm", "All is well: no lock keeps anybody waiting for long.")];
@@ -140,8 +140,8 @@ function urgent(overview) {
 // --- the objects
 
 function details(object) {
-  const party = (one) => h("li", program(one), " ", isSilent(one),
-    h("span.faint", one.operation && ` in ${one.operation}`, lasting(one) && ` for ${lasting(one)}`), " ",
+  const party = (one) => h("li", program(one), " ", silentTag(one),
+    h("span.faint", one.operation && ` in ${one.operation}`, duration(one) && ` for ${duration(one)}`), " ",
     one.line && place(one.line, { short: true }));
   const more = object.waiting - object.waiters.length;
   return h("div.details",
@@ -165,7 +165,7 @@ function backlog({ backlog: { queued, unfinished, failed, delayed }, oldest }) {
     delayed > 0 && ` · ${number(delayed)} delayed`,
     unfinished !== undefined && ` · ${number(unfinished)} unfinished`,
     failed > 0 && [" ", h("span.tag.bad", `${number(failed)} failed`)],
-    lasting(oldest) && ` · oldest ${lasting(oldest)}`);
+    duration(oldest) && ` · oldest ${duration(oldest)}`);
 }
 
 function row(object, longest) {
@@ -178,10 +178,10 @@ function row(object, longest) {
       h("span.waiting", object.waiting > 0 && [
         h("b", number(object.waiting)), h("span.unseen", " waiting, the first for "),
         bar(object.waiting / longest, object.is_stuck),
-        h("span.faint", lasting(object.waiters[0]))]),
+        h("span.faint", duration(object.waiters[0]))]),
       h("span.holder", object.fault && h("span.tag.bad", "broken"), backlog(object), holder ? [
-        h("span", object.is_kept ? h("span.faint", "kept by ") : h("span.unseen.faint", " held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", isSilent(holder)),
-        h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], lasting(holder)),
+        h("span", object.is_kept ? h("span.faint", "kept by ") : h("span.unseen.faint", " held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
+        h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], duration(holder)),
       ] : !backlog(object) && h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
     isOpen && details(object));
 }

@@ -4,6 +4,9 @@
 It is signed with the secret that authenticated the operator, so nothing is stored and every replica accepts it. It
 expires with the operator's own credentials: when that secret is replaced, the grant ends or is revoked, or the
 certificate's rights change. Where no secret was needed, it is signed with one that ends with this process.
+
+A page key is the URL-safe base64 of a signature followed by its `_Claims`. It is unrelated to the class `Key`, which
+holds a secret of the group. A *ticket* is a short-lived random string that can be exchanged for a page key once.
 """
 
 from __future__ import annotations
@@ -11,75 +14,109 @@ from __future__ import annotations
 import base64
 import hmac
 import os
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgpack
 
-from dthreading.wire.auth.grants import Grant, moment_of
-from dthreading.wire.auth.keys import Key
+from dthreading.wire.auth.grants import moment_of
+from replicas.daemon.sockets.clients import ConnectionProof
 from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["PageKeys"]
 
-GOOD_S: Final = 86400
+KEY_VALID_S: Final = 86400
 """How long a key is valid: enough for a shift or an incident, and an address that leaks soon expires."""
 
 SIGNATURE_BYTES: Final = 16
+"""The length of the truncated HMAC, and of a ticket: too long to guess, and short enough for an address."""
 
-TICKET_S: Final = 300
+TICKET_VALID_S: Final = 300
 """How long a ticket is valid: enough for a browser to start, and its user to read a certificate warning."""
 
 TICKETS_MAX: Final = 16
 """The most unredeemed tickets; beyond that the oldest is dropped."""
 
 
+class _Claims(NamedTuple):
+    """The signed contents of a page key."""
+
+    ends_s: int
+    namespaces: tuple[str, ...]
+    grant_id: str
+    """Empty if the operator has used no grant."""
+    certificate_name: str
+    rights: tuple[str, tuple[str, ...]] | None
+    """The role and namespaces of that certificate name when the key was made."""
+
+
+class _Ticket(NamedTuple):
+    page_key: str
+    ends_s: float
+
+
 class PageKeys:
-    """Issues and checks keys."""
+    """Issues and verifies page keys and tickets."""
 
     def __init__(self, credentials: Credentials) -> None:
         self._credentials = credentials
-        self._own = os.urandom(32)
-        self._tickets: dict[str, tuple[str, float]] = {}
+        self._own_secret = os.urandom(32)
+        self._tickets: dict[str, _Ticket] = {}
+        """The unredeemed tickets, the oldest first."""
 
-    def make(self, key: Key | None, grant: Grant | None, name: str, namespaces: tuple[str, ...], now_s: float) -> str:
-        """A key for an operator with that secret, grant and certificate name."""
-        ends_s = int(min(now_s + GOOD_S, moment_of(grant.until if grant else "")))
-        terms = msgpack.packb((ends_s, namespaces, grant.id if grant else "", name, self._rights(name)))
-        signature = _sign(key.secret if key else self._own, terms)
-        return base64.urlsafe_b64encode(signature + terms).decode().rstrip("=")
+    def issue(self, proof: ConnectionProof, namespaces: tuple[str, ...], now_s: float) -> str:
+        """Returns a page key to these namespace patterns, for an operator who has authenticated with `proof`."""
+        ends_s = now_s + KEY_VALID_S
+        grant_id = ""
+        if proof.grant is not None:
+            ends_s = min(ends_s, moment_of(proof.grant.until))
+            grant_id = proof.grant.id
+        name = proof.certificate_name
+        payload = msgpack.packb(_Claims(int(ends_s), namespaces, grant_id, name, self._rights(name)))
+        secret = self._own_secret if proof.key is None else proof.key.secret
+        signature = _sign(secret, payload)
+        return base64.urlsafe_b64encode(signature + payload).decode().rstrip("=")
 
-    def namespaces(self, text: str, now_s: float) -> tuple[str, ...] | None:
-        """The namespace patterns that the key may see, or () for all. None: the key is invalid or has expired."""
+    def verify(self, page_key: str, now_s: float) -> tuple[str, ...] | None:
+        """Returns the namespace patterns that the key may see, or () for all; None if it is invalid or has expired."""
         try:
-            data = base64.urlsafe_b64decode(text + "==")
+            data = base64.urlsafe_b64decode(page_key + "==")  # `issue` strips the padding; an excess is ignored
         except ValueError:
             return None
-        signature, terms, keys = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:], self._credentials.keys
-        secrets = (self._own, *(key.secret for key in (keys.all if keys else ())))
-        if not any(hmac.compare_digest(signature, _sign(secret, terms)) for secret in secrets):
+        signature, payload = data[:SIGNATURE_BYTES], data[SIGNATURE_BYTES:]
+        keys = self._credentials.keys
+        secrets = [self._own_secret]
+        if keys is not None:
+            secrets += [key.secret for key in keys.all]
+        if not any(hmac.compare_digest(signature, _sign(secret, payload)) for secret in secrets):
             return None
-        ends_s, namespaces, grant, name, rights = msgpack.unpackb(terms, use_list=False)
-        if now_s >= ends_s or (keys is not None and grant in keys.revoked) or rights != self._rights(name):
+        claims = _Claims(*msgpack.unpackb(payload, use_list=False))
+        if keys is not None and claims.grant_id in keys.revoked:
             return None
-        return tuple(namespaces)
+        if now_s >= claims.ends_s or claims.rights != self._rights(claims.certificate_name):
+            return None
+        return tuple(claims.namespaces)
 
-    def ticket(self, key: str, now_s: float) -> str:
-        """A ticket that can be exchanged for the key once. For a browser's command line, which all users can read."""
+    def issue_ticket(self, page_key: str, now_s: float) -> str:
+        """Issues a ticket, which replaces the page key on a browser's command line, since all users can read that."""
         if len(self._tickets) >= TICKETS_MAX:
             del self._tickets[next(iter(self._tickets))]
         ticket = os.urandom(SIGNATURE_BYTES).hex()
-        self._tickets[ticket] = key, now_s + TICKET_S
+        self._tickets[ticket] = _Ticket(page_key, now_s + TICKET_VALID_S)
         return ticket
 
     def redeem(self, ticket: str, now_s: float) -> str:
-        """The ticket's key; "" if it is used up or has expired."""
-        key, ends_s = self._tickets.pop(ticket, ("", 0.0))
-        return key if now_s < ends_s else ""
+        """Uses up the ticket, and returns its page key; "" if the ticket is unknown or has expired."""
+        entry = self._tickets.pop(ticket, None)
+        if entry is None or now_s >= entry.ends_s:
+            return ""
+        return entry.page_key
 
     def _rights(self, name: str) -> tuple[str, tuple[str, ...]] | None:
         rights = self._credentials.rights(name)
-        return None if rights is None else (rights.role, rights.namespaces)
+        if rights is None:
+            return None
+        return rights.role, rights.namespaces
 
 
-def _sign(secret: bytes, terms: bytes) -> bytes:
-    return hmac.digest(secret, b"dthreading page" + terms, "sha256")[:SIGNATURE_BYTES]
+def _sign(secret: bytes, payload: bytes) -> bytes:
+    return hmac.digest(secret, b"dthreading page" + payload, "sha256")[:SIGNATURE_BYTES]

@@ -22,10 +22,13 @@ def foreign_package() -> str | None:
     """An error message if another distribution's `replicas` has overwritten ours, which pip permits."""
     import replicas  # noqa: PLC0415
 
-    found, expected = getattr(replicas, "__version__", None), version()
-    if found == expected or (found is not None and expected == UNKNOWN):
+    actual = getattr(replicas, "__version__", None)
+    expected = version()
+    if actual == expected:
+        return None
+    if actual is not None and expected == UNKNOWN:  # a source tree
         return None
     return (
-        f"the package `replicas` found at {replicas.__file__} is version {found}, and the installed dthreading is"
+        f"the package `replicas` found at {replicas.__file__} is version {actual}, and the installed dthreading is"
         f" {expected}: another distribution has overwritten its files; uninstall that one and reinstall dthreading"
     )

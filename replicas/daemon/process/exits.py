@@ -13,7 +13,7 @@ class ExitCode(IntEnum):
     STOPPED = 0
     """Asked to stop (SIGTERM, SIGINT, or an embedded group that nobody uses), and stopped cleanly."""
     FAILED = 1
-    """An error of ours; the log has the details. Restarting is safe."""
+    """An internal error; the log has the details. Restarting is safe."""
     REFUSED = 2
     """Bad options, or a data directory, address or secret that cannot be used. Restarting changes nothing."""
     DISK_FAILED = 3
@@ -23,9 +23,9 @@ class ExitCode(IntEnum):
     DATA_GONE = 5
     """The directory is empty, but the group knows this replica: its data is gone and it must not vote again."""
     REMOVED = 6
-    """The group has gone on without this replica, whose id is used up: its directory is of no more use."""
+    """This replica was removed from its group. Ids are never reused, so its directory cannot rejoin."""
     DIVERGED = 7
-    """Its state was found to differ from that of the majority: its memory or its program is wrong. To be replaced."""
+    """This replica's state differs from the majority's, because of bad memory or a bug. Replace the replica."""
 
 
 class FatalError(Exception):

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads and names the host's clocks, by which a replica measures delays even across its own restart."""
+"""Reads the host's clocks, by which a replica measures delays even across its own restart.
+
+Each reading comes with an id of its clock. Steady times are comparable only within one boot, and wall times only on one
+host.
+"""
 
 from __future__ import annotations
 
@@ -18,19 +22,21 @@ __all__ = ["read_host_clocks"]
 
 def read_host_clocks() -> HostClocks:
     """The steady clock, which also runs while the host sleeps, and the wall clock."""
-    boot, host = _names()
-    return HostClocks(boot, int(boottime() * 1_000_000), host, time.time_ns() // 1000)
+    boot, host = _clock_ids()
+    return HostClocks(boot=boot, steady_us=int(boottime() * 1_000_000), host=host, wall_us=time.time_ns() // 1000)
 
 
 @functools.cache
-def _names() -> tuple[int, int]:
-    """Where a boot cannot be identified, the steady clock's name lasts as long as this process."""
+def _clock_ids() -> tuple[int, int]:
+    """Numbers that identify this boot and this host. A boot that cannot be identified gets a random one."""
     boot = _contents("/proc/sys/kernel/random/boot_id") or os.urandom(16)
     host = _contents("/etc/machine-id") + os.fsencode(socket.gethostname())
-    return _digest(boot + _contents("/proc/self/timens_offsets")), _digest(host)
+    offsets = _contents("/proc/self/timens_offsets")  # a container's time namespace shifts the steady clock
+    return _digest(boot + offsets), _digest(host)
 
 
 def _contents(path: str) -> bytes:
+    """Returns the file's contents, or b"" if this system lacks it or hides it."""
     try:
         return Path(path).read_bytes()
     except OSError:
@@ -38,4 +44,5 @@ def _contents(path: str) -> bytes:
 
 
 def _digest(name: bytes) -> int:
+    """A hash that fits a signed 64-bit integer."""
     return int.from_bytes(hashlib.sha256(name).digest()[:7])

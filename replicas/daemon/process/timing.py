@@ -14,10 +14,10 @@ __all__ = ["BOUNDS_S", "Durations", "Stopwatch"]
 BOUNDS_S: Final = (
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 )  # fmt: skip
-"""The histogram's buckets, from a sync of a good disk to one that hangs."""
+"""The upper bounds of the histogram's buckets. They range from a fast disk sync to one that hangs."""
 
 PAUSE_S: Final = 0.1
-"""From the end of one measurement to the next. Ten a second are thousands in the minutes that a rate is taken over."""
+"""The pause between two samples. Ten samples a second give thousands in a typical monitoring window."""
 
 
 class Durations:
@@ -27,7 +27,7 @@ class Durations:
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS_S) + 1)
-        """By the first bound that they do not exceed; the last ones exceed all."""
+        """The number of durations in each bucket of `BOUNDS_S`. An extra bucket has those above all bounds."""
         self.sum_s = 0.0
 
     def add(self, took_s: float) -> None:
@@ -37,42 +37,51 @@ class Durations:
 
 
 class Stopwatch:
-    """Times one command of this replica's clients at a time, from its arrival until it is applied here; the others are
-    not timed. If the group stalls, the timed command is among the oldest that wait.
+    """Samples the latency of commands, one at a time, from their arrival until this replica applies them.
+
+    If the group stalls, the timed command is among the oldest that wait.
+
+    To save calls on its hot path, the daemon reads two attributes itself: it calls `on_command` only while `is_armed`
+    is true, and `on_applied` only while `body` is set.
 
     Args:
-        loop: whose clock it reads.
-        runs: whether metrics are wanted at all.
+        loop: provides the clock and the timer.
+        runs: whether metrics are enabled. If not, no command is ever timed.
 
     """
 
-    __slots__ = ("_loop", "_since_s", "body", "took", "wants")
+    __slots__ = ("_loop", "_since_s", "body", "is_armed", "took")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, runs: bool) -> None:
         self._loop = loop
         self._since_s = 0.0
         self.took = Durations()
-        self.wants = runs
+        """The latencies of all commands that were timed."""
+        self.is_armed = runs
         """Whether the next command is to be timed."""
         self.body: bytes | None = None
-        """The command that is timed now."""
+        """The encoded command that is being timed; None between two samples."""
 
     def on_command(self, core: Replica, body: bytes) -> None:
         """Starts timing a command that has just come, unless it was refused or answered at once."""
         if body in core.clients.pending:
-            self.wants, self.body, self._since_s = False, body, self._loop.time()
+            self.is_armed = False
+            self.body = body
+            self._since_s = self._loop.time()
 
     def on_applied(self, core: Replica) -> None:
         """Called after entries were applied; stops timing if the command was among them."""
         if self.body is not None and self.body not in core.clients.pending:
             self.took.add(self.lasts_s)
             self.body = None
-            self._loop.call_later(PAUSE_S, self._again)
+            self._loop.call_later(PAUSE_S, self._rearm)
 
     @property
     def lasts_s(self) -> float:
-        """For how long the present one has waited; 0 when there is none."""
-        return 0.0 if self.body is None else self._loop.time() - self._since_s
+        """For how long the timed command has waited; 0 if there is none."""
+        if self.body is None:
+            return 0.0
+        return self._loop.time() - self._since_s
 
-    def _again(self) -> None:
-        self.wants = True
+    def _rearm(self) -> None:
+        self.is_armed = True

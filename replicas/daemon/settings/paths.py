@@ -20,7 +20,9 @@ __all__ = ["resolve_path"]
 
 
 def resolve_path(where: str, written: str, folder: str = "") -> str:
-    """The path, with `~` expanded and relative to `folder`; or its former meaning, if the data is only there.
+    """Expands `~` in a path, and resolves it against `folder`.
+
+    If data exists only where version 0.2.0 would have looked, this prints a warning and returns that place instead.
 
     Args:
         where: the option, the variable, or the file and key, for messages.
@@ -35,24 +37,27 @@ def resolve_path(where: str, written: str, folder: str = "") -> str:
         path = expanded(written)
     except ValueError as error:
         raise BadOptions(f"{where} {written!r} {error}") from None
-    path = path and os.path.join(folder, path)  # noqa: PTH118 - keeps the spelling of an absolute path
-    if path == written or not path:
+    if not path:
         return path
-    # The server may have been started in the file's folder before, and elsewhere now.
+    path = os.path.join(folder, path)  # noqa: PTH118 - keeps the spelling of an absolute path
+    if path == written:
+        return path
+    # The present meaning, then the former one for each of two likely working folders: ours, and the TOML file's.
     candidates = (Path(path), Path(written), Path(folder, written))
-    used = list(dict.fromkeys(os.path.realpath(one) for one in candidates if _has_data(one)))
+    used = list(dict.fromkeys(os.path.realpath(candidate) for candidate in candidates if _has_data(candidate)))
     if len(used) > 1:
         raise BadOptions(f"{where} {written!r} may mean {' or '.join(used)}, which both have data: write the full path")
     if not used or _has_data(Path(path)):
         return path
+    (former,) = used
     say(
-        f"dthreading-server: {where} {written!r} now means {path}, but the data is in {used[0]}, so that is used:"
+        f"dthreading-server: {where} {written!r} now means {path}, but the data is in {former}, so that is used:"
         " move it, or write the full path",
         sys.stderr,
     )
-    return used[0]
+    return former
 
 
 def _has_data(path: Path) -> bool:
-    """Whether it is a file, or a data directory that a replica has used."""
+    """Whether the path is a file, or a data directory that a replica has used."""
     return os.path.isfile(path) or os.path.exists(path / IDENTITY_NAME)  # noqa: PTH110, PTH113 - these raise nothing

@@ -6,15 +6,15 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-import socket
 from typing import Any, Final
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import limits
-from dthreading.wire.auth.handshake import Connector, Relayed, refusal
+from dthreading.wire.auth.handshake import NONCE_BYTES, Connector, Relayed, refusal
 from dthreading.wire.auth.keys import Identity
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import ConnectorRole, Query, QueryAnswer, Rejected, Welcome
+from dthreading.wire.messages import ConnectorRole, Message, Query, QueryAnswer, Rejected, Welcome
+from dthreading.wire.sockets.unix_sockets import private_pair
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
@@ -25,25 +25,26 @@ from replicas.daemon.sockets.tls_streams import binding, dial
 __all__ = ["AdminConnection", "MemberClient"]
 
 ANSWER_S: Final = 3.0
-"""How long a member may take to answer. It may itself wait a second for a program."""
+"""How long a member may take to answer. For some queries the member itself waits a second for a client."""
 
 
 class AdminConnection(Connection):
-    """One connection, with concurrent queries. Once it has closed, all callers get `error`."""
+    """An operator's connection to one replica. Several queries may be in flight at once."""
 
     __slots__ = ("_answers", "_connector", "_handshake_over", "_in_flight", "_numbers", "_server", "_welcome", "error")
 
     def __init__(self, outgoing: Outgoing, identity: Identity | None, server: str) -> None:
         super().__init__(outgoing, limits.FRAME_BYTES_MAX)
         self._server = server
-        self._connector = Connector(ConnectorRole.ADMIN, identity, os.urandom(16))
+        self._connector = Connector(ConnectorRole.ADMIN, identity, os.urandom(NONCE_BYTES))
         self._welcome: Welcome | None = None
         self._handshake_over = asyncio.Event()
         """Set on success and on failure."""
         self._in_flight = asyncio.Semaphore(QUERIES_MAX)
         self._numbers = itertools.count(1)
-        self._answers: dict[int, asyncio.Future[Any]] = {}
+        self._answers: dict[int, asyncio.Future[object]] = {}
         self.error: DThreadingError | None = None
+        """The first error that ended the connection. All pending and later queries raise it."""
         self.on_frame = self._received
 
     async def welcome(self) -> Welcome:
@@ -54,13 +55,15 @@ class AdminConnection(Connection):
             raise self.error
         return self._welcome
 
-    async def ask(self, query_name: str, *arguments: Any) -> Any:
+    async def ask(self, query_name: str, *arguments: object) -> Any:
+        """Sends a query, and returns its answer, whose type depends on the query."""
         await self.welcome()
         async with self._in_flight:
             if self.error is not None:
                 raise self.error
             number = next(self._numbers)
-            answer = self._answers[number] = asyncio.get_running_loop().create_future()
+            answer = asyncio.get_running_loop().create_future()
+            self._answers[number] = answer
             self.send(encode(Query(number, query_name, arguments)))
             return await answer
 
@@ -74,11 +77,13 @@ class AdminConnection(Connection):
         self._fail(ProtocolError(f"{self._server} is no replica of ours: {why}"))
 
     def _fail(self, error: DThreadingError) -> None:
-        self.error = self.error or error
+        if self.error is None:
+            self.error = error
         self.disconnect()
         self._handshake_over.set()
         while self._answers:
-            if not (answer := self._answers.popitem()[1]).done():
+            _, answer = self._answers.popitem()
+            if not answer.done():
                 answer.set_exception(self.error)
 
     def _received(self, body: bytes) -> None:
@@ -86,43 +91,47 @@ class AdminConnection(Connection):
             case Rejected() as rejected:
                 self._fail(refusal(rejected, self._server))
             case message if self._welcome is None:
-                try:
-                    self._welcome = self._connector.step(message, lambda reply: self.send(encode(reply)))
-                except NotAuthenticated as error:
-                    self._fail(error)
-                if self._welcome is not None:
-                    self._handshake_over.set()
+                self._continue_handshake(message)
             case QueryAnswer(number=number, value=value) if number in self._answers:
-                if not (answer := self._answers.pop(number)).done():
+                answer = self._answers.pop(number)
+                if not answer.done():  # its caller may have been cancelled
                     answer.set_result(value)
             case message:
-                raise ProtocolError(f"it said {type(message).__name__} out of turn")
+                raise ProtocolError(f"it sent an unexpected {type(message).__name__}")
+
+    def _continue_handshake(self, message: Message) -> None:
+        try:
+            self._welcome = self._connector.step(message, lambda reply: self.send(encode(reply)))
+        except NotAuthenticated as error:
+            self._fail(error)
+        if self._welcome is not None:
+            self._handshake_over.set()
 
 
 class MemberClient:
-    """Keeps one connection to each member until `close`. This replica is reached by a socket pair, since its advertised
-    address may not be reachable from here.
+    """Keeps one connection to each member until `close`.
+
+    This replica is reached by a socket pair, since its advertised address may not be reachable from here.
     """
 
-    def __init__(self, own: str, clients: Clients, loop: Loop) -> None:
-        self._own = own
+    def __init__(self, own_address: str, clients: Clients, loop: Loop) -> None:
+        self._own_address = own_address
         self._clients = clients
         self._loop = loop
         self._connections: dict[str, AdminConnection] = {}
         self._dials = itertools.count()
         self._relayed: set[str] = set()
-        """Members behind a relay, which are dialed with TLS from now on."""
+        """Members whose handshake showed a relay (a proxy or tunnel) in between. They are dialed with TLS."""
 
-    async def ask(self, server: str, query_name: str, *arguments: Any) -> Any:
-        """The member's answer; None if it gives none."""
+    async def ask(self, server: str, query_name: str, *arguments: object) -> Any:
+        """Queries the member at `server`, connecting if necessary. Returns None after any failure or timeout."""
         connection = self._connections.get(server)
         if connection is not None and isinstance(connection.error, Relayed):
             self._relayed.add(server)
         try:
             async with asyncio.timeout(ANSWER_S):
                 if connection is None or connection.closed:
-                    identities = self._clients.credentials.identities(Address.parse(server))
-                    identity = None if server == self._own else identities[next(self._dials) % len(identities)]
+                    identity = self._next_identity(server)
                     connection = AdminConnection(self._clients.outgoing, identity, server)
                     self._connections[server] = connection
                     await self._dial(server, connection, identity)
@@ -130,17 +139,27 @@ class MemberClient:
         except (OSError, DThreadingError):
             assert connection is not None
             connection.abort()
-            connection.lost()
+            connection.lost()  # fails the other queries now; if dialing failed, no transport would report the loss
             return None
 
+    def _next_identity(self, server: str) -> Identity | None:
+        """Alternates between our secret and our certificate, since a member may accept only one of them."""
+        if server == self._own_address:
+            return None
+        identities = self._clients.credentials.identities(Address.parse(server))
+        return identities[next(self._dials) % len(identities)]
+
     async def _dial(self, server: str, connection: AdminConnection, identity: Identity | None) -> None:
-        if server == self._own:
-            for end, protocol in zip(socket.socketpair(), (self._clients.accept(), connection), strict=True):
-                end.setblocking(False)
-                Stream(self._loop, end, protocol)
+        if server == self._own_address:
+            server_end, client_end = private_pair()
+            server_end.setblocking(False)
+            client_end.setblocking(False)
+            Stream(self._loop, server_end, self._clients.accept(is_from_self=True))
+            Stream(self._loop, client_end, connection)
         else:
             await dial(self._loop, Address.parse(server), connection, identity, relayed=server in self._relayed)
 
     def close(self) -> None:
         while self._connections:
-            self._connections.popitem()[1].abort()
+            _, connection = self._connections.popitem()
+            connection.abort()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import socket
     import ssl
 
-__all__ = ["HttpRequest", "HttpServer", "Parts", "Response"]
+__all__ = ["Chunks", "HttpRequest", "HttpServer", "RequestHandler", "Response"]
 
 HEAD_BYTES_MAX: Final = 8192
 """The largest request, headers included, unless a server sets its own `head_bytes_max`."""
@@ -30,7 +30,7 @@ VISITS_MAX: Final = 64
 """Concurrent requests: a few monitoring systems and probes, or ten browsers that fetch their files in parallel."""
 
 REQUEST_S: Final = 5.0
-"""From the connection to the end of its request."""
+"""How long a visitor may take to send its request, and likewise for the TLS handshake."""
 
 WRITE_S: Final = 10.0
 """How long the client may take to read the response."""
@@ -60,11 +60,12 @@ SECURITY_HEADERS: Final = (
 sites.
 """
 
-Parts: TypeAlias = AsyncGenerator[bytes, None]
+Chunks: TypeAlias = AsyncGenerator[bytes, None]
+"""The chunks of a streamed response."""
 
 
 class HttpRequest(NamedTuple):
-    """An HTTP request."""
+    """What a handler gets to see of a request."""
 
     query: dict[str, str]
     headers: dict[str, str]
@@ -77,15 +78,27 @@ class Response(NamedTuple):
     status: HTTPStatus
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
-    more: Parts | None = None
-    """Streamed after the body, for as long as the reader stays. That reader is authenticated, and does not count as a
-    visit.
+    stream: Chunks | None = None
+    """Chunks that are streamed after the body until the visitor disconnects.
+
+    A stream does not count towards VISITS_MAX, so a handler may return one only to a visitor that it has authenticated.
     """
 
     @classmethod
-    def of(cls, status: HTTPStatus, message: str) -> Response:
-        """A line of text."""
+    def text(cls, status: HTTPStatus, message: str) -> Response:
+        """A response whose body is one line of plain text."""
         return cls(status, f"{message}\n".encode())
+
+
+RequestHandler: TypeAlias = Callable[[HttpRequest], Awaitable[Response]]
+
+
+class _BadRequest(Exception):
+    """The head of a request could not be read."""
+
+    def __init__(self, status: HTTPStatus, message: str) -> None:
+        super().__init__(message)
+        self.status = status
 
 
 class HttpServer:
@@ -99,112 +112,130 @@ class HttpServer:
 
     head_bytes_max = HEAD_BYTES_MAX
 
-    def __init__(
-        self, pages: Mapping[str, Callable[[HttpRequest], Awaitable[Response]]], tls: ssl.SSLContext | None = None
-    ) -> None:
+    def __init__(self, pages: Mapping[str, RequestHandler], tls: ssl.SSLContext | None = None) -> None:
         self._pages = pages
         self._tls = tls
         self._visits = 0
         self._server: asyncio.Server | None = None
 
     async def open(self, listening: socket.socket) -> None:
-        self._server = await asyncio.start_server(self._connected, sock=listening, limit=self.head_bytes_max)
+        self._server = await asyncio.start_server(self._on_connection, sock=listening, limit=self.head_bytes_max)
 
     def close(self) -> None:
         if self._server is not None:
             self._server.close()
 
-    async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Handles one connection from start to end."""
         try:
             if self._visits >= VISITS_MAX:
-                _write(writer, Response.of(HTTPStatus.SERVICE_UNAVAILABLE, f"{VISITS_MAX} visitors are here already"))
+                _write(writer, Response.text(HTTPStatus.SERVICE_UNAVAILABLE, f"{VISITS_MAX} visitors are here already"))
                 return
             self._visits += 1
             try:
-                more = await self._serve(reader, writer)
+                chunks = await self._serve(reader, writer)
             finally:
                 self._visits -= 1
-            if more is not None:
-                await _stream(more, reader, writer)
+            if chunks is not None:
+                await _stream(chunks, reader, writer)
         except (OSError, TimeoutError, asyncio.CancelledError):
             writer.transport.abort()  # the visitor has gone or does not read, or we are stopping
         finally:
             writer.close()
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Parts | None:
-        """Returns the parts that are still to be streamed."""
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Chunks | None:
+        """Reads one request and writes the response. Returns the chunks that are still to be streamed, if any."""
         if self._tls is not None:
             await writer.start_tls(self._tls, ssl_handshake_timeout=REQUEST_S)
         try:
-            async with asyncio.timeout(REQUEST_S):
-                head = await reader.readuntil(b"\r\n\r\n")
-        except TimeoutError:
-            response, head = (
-                Response.of(HTTPStatus.REQUEST_TIMEOUT, f"no request has come within {REQUEST_S:g} seconds"),
-                b"",
-            )
-        except asyncio.LimitOverrunError:
-            why = f"a request has {self.head_bytes_max} bytes at most"
-            response, head = Response.of(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, why), b""
-        except asyncio.IncompleteReadError as error:
-            if not error.partial:
-                return None  # a port probe
-            response, head = Response.of(HTTPStatus.BAD_REQUEST, "the request has no end"), b""
+            head = await self._read_head(reader)
+        except _BadRequest as error:
+            response = Response.text(error.status, str(error))
+            has_body = True
         else:
+            if head is None:
+                return None
             response = await self._answer(head)
-        has_body = not head.startswith(b"HEAD ")
+            has_body = not head.startswith(b"HEAD ")
         _write(writer, response, has_body=has_body)
-        if has_body and response.more is not None:
-            return response.more
-        async with asyncio.timeout(WRITE_S):
-            await writer.drain()
-            if writer.can_write_eof():
-                writer.write_eof()
-                await _discard_input(reader)
+        if has_body and response.stream is not None:
+            return response.stream
+        await _finish(reader, writer)
         return None
 
+    async def _read_head(self, reader: asyncio.StreamReader) -> bytes | None:
+        """Returns the request line and the headers; None if the visitor has sent nothing, as a port probe does."""
+        try:
+            async with asyncio.timeout(REQUEST_S):
+                return await reader.readuntil(b"\r\n\r\n")
+        except TimeoutError:
+            why = f"no request has come within {REQUEST_S:g} seconds"
+            raise _BadRequest(HTTPStatus.REQUEST_TIMEOUT, why) from None
+        except asyncio.LimitOverrunError:
+            why = f"a request has {self.head_bytes_max} bytes at most"
+            raise _BadRequest(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, why) from None
+        except asyncio.IncompleteReadError as error:
+            if error.partial:
+                raise _BadRequest(HTTPStatus.BAD_REQUEST, "the request has no end") from None
+            return None
+
     async def _answer(self, head: bytes) -> Response:
+        """Parses the request line and the headers, and calls the path's handler."""
         text = head.decode("latin-1")
         request = _REQUEST.match(text)
         if request is None:
-            return Response.of(HTTPStatus.BAD_REQUEST, "this is no request of HTTP/1.1")
+            return Response.text(HTTPStatus.BAD_REQUEST, "this is not an HTTP/1.1 request")
         method, path, query = request.groups()
-        make = self._pages.get(path)
-        if make is None:
-            return Response.of(HTTPStatus.NOT_FOUND, f"there are {', '.join(self._pages)}")
+        handler = self._pages.get(path)
+        if handler is None:
+            return Response.text(HTTPStatus.NOT_FOUND, f"there are {', '.join(self._pages)}")
         if method not in {"GET", "HEAD"}:
-            return Response.of(HTTPStatus.METHOD_NOT_ALLOWED, "pages are read here: GET")
+            return Response.text(HTTPStatus.METHOD_NOT_ALLOWED, "the method must be GET")
         headers = {name.lower(): value.strip() for name, value in _HEADER.findall(text)}
         try:
-            return await make(HttpRequest(dict(parse_qsl(query)), headers))
+            return await handler(HttpRequest(dict(parse_qsl(query)), headers))
         except Exception:  # noqa: BLE001 - it must not end the replica
             log.exception("%s cannot be served", path)
-            return Response.of(HTTPStatus.INTERNAL_SERVER_ERROR, "an error of ours: this replica's log has the details")
+            return Response.text(HTTPStatus.INTERNAL_SERVER_ERROR, "internal error: this replica's log has the details")
 
 
 def _write(writer: asyncio.StreamWriter, response: Response, *, has_body: bool = True) -> None:
-    lines = (
-        f"HTTP/1.1 {response.status.value} {response.status.phrase}",
-        f"Content-Type: {response.content_type}",
-        f"Content-Length: {len(response.body)}" if response.more is None else "X-Accel-Buffering: no",
-        *SECURITY_HEADERS,
-        *(["Allow: GET, HEAD"] if response.status is HTTPStatus.METHOD_NOT_ALLOWED else []),
-        "Connection: close",
-    )
-    writer.write("\r\n".join((*lines, "", "")).encode() + (response.body if has_body else b""))
+    lines = [f"HTTP/1.1 {response.status.value} {response.status.phrase}", f"Content-Type: {response.content_type}"]
+    if response.stream is None:
+        lines.append(f"Content-Length: {len(response.body)}")
+    else:
+        lines.append("X-Accel-Buffering: no")  # asks a reverse proxy to pass each part on at once
+    lines += SECURITY_HEADERS
+    if response.status is HTTPStatus.METHOD_NOT_ALLOWED:
+        lines.append("Allow: GET, HEAD")
+    lines.append("Connection: close")
+    data = "\r\n".join(lines).encode() + b"\r\n\r\n"
+    if has_body:
+        data += response.body
+    writer.write(data)
 
 
-async def _stream(parts: Parts, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    async with contextlib.aclosing(parts):
-        async for part in parts:
+async def _stream(chunks: Chunks, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async with contextlib.aclosing(chunks):
+        async for chunk in chunks:
             if reader.at_eof():
                 return
-            writer.write(part)
+            writer.write(chunk)
             async with asyncio.timeout(WRITE_S):
                 await writer.drain()
 
 
+async def _finish(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Waits until the response has left, and ends the connection gracefully where it can be half closed."""
+    async with asyncio.timeout(WRITE_S):
+        await writer.drain()
+        if writer.can_write_eof():
+            writer.write_eof()
+            await _discard_input(reader)
+
+
 async def _discard_input(reader: asyncio.StreamReader) -> None:
+    """Reads until the visitor closes its end, but at most DISCARD_BYTES_MAX bytes."""
     for _ in range(DISCARD_BYTES_MAX // HEAD_BYTES_MAX):
         if not await reader.read(HEAD_BYTES_MAX):
             return

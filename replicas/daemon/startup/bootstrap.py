@@ -16,15 +16,15 @@ __all__ = ["Bootstrap"]
 
 
 class BootstrapHandler(Protocol):
-    """Receives the outcome."""
+    """The daemon's callbacks for the three ways in which forming a group can end."""
 
-    def formed(self, configuration: Configuration) -> None: ...
-    def refused(self, message: str) -> None: ...
+    def on_formed(self, configuration: Configuration) -> None: ...
+    def on_data_gone(self, message: str) -> None: ...
     def disk_failed(self, error: StorageFailed) -> None: ...
 
 
 class Bootstrap:
-    """Drives one `Formation` until it is formed, and answers for it afterwards."""
+    """Drives a `Formation` until the group is formed, and goes on answering founders that start later."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Bootstrap:
         self._stopped = False
 
     def start(self) -> None:
-        """Announce our status, and repeat it until the group is formed."""
+        """Announces our status, and repeats it until the group is formed."""
         self._tick()
 
     def stop(self) -> None:
@@ -58,9 +58,9 @@ class Bootstrap:
             self._carry_out()
 
     def link_up(self) -> None:
-        """A link has come up: repeat our status, which could not pass it before."""
+        """Repeats our status at once, since messages were dropped while the link was down."""
         if not self._stopped and self.formation.wake_ms is not None:
-            self.formation.tick(self.formation.wake_ms)
+            self.formation.tick(self.formation.wake_ms)  # as if its next repetition were due
             self._carry_out()
 
     def _tick(self) -> None:
@@ -71,6 +71,7 @@ class Bootstrap:
         self._carry_out()
 
     def _carry_out(self) -> None:
+        """Performs the formation's output. Its state is stored before any message that depends on it is sent."""
         output = self.formation.take()
         if output.persist is not None:
             try:
@@ -85,10 +86,10 @@ class Bootstrap:
             log.warning("%s", output.notice)
         if output.formed is not None:
             log.info("replica %d of the group %s", self.formation.replica, output.formed.cluster)
-            self._handler.formed(output.formed)
+            self._handler.on_formed(output.formed)
         if output.refused is not None:
             self.stop()
-            self._handler.refused(output.refused)
+            self._handler.on_data_gone(output.refused)
             return
         if self.formation.wake_ms is not None and self._timer is None and not self._stopped:
             self._timer = self._loop.call_at(self.formation.wake_ms / 1000, self._tick)

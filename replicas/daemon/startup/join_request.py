@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica started with `--join` asks to be admitted: at each address in turn, until one lets it in.
 
-It asks as an operator would (`members.join`), and repeats the request, which is idempotent. A problem that an operator
-can fix is reported as a problem and waited out; one that nobody can fix ends the process.
+It asks as an operator would (`members.join`), and repeats the request, which is idempotent. An obstacle that an
+operator can remove is reported through `hindrance` while the requests go on. A final refusal ends the process.
 
 A replica that is already admitted asks as well, to learn the others' present addresses. It goes on whether or not it
 gets an answer.
@@ -12,9 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any, Final, Protocol
+from enum import Enum, auto
+from typing import Final, Protocol
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
+from dthreading.wire.admin.requests import RequestAnswer
+from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.messages import Welcome
 from replicas.daemon.process.exits import ExitCode
@@ -31,11 +34,11 @@ from replicas.replica.members.admission import Admission
 
 __all__ = ["JoinRequest"]
 
-AGAIN_S: Final = 0.1
+POLL_S: Final = 0.1
 """The pause between two requests while the group is working on the admission."""
 
 PAUSE_S: Final = 0.5
-"""Between two rounds when nobody could be asked, or when an operator has to do something first."""
+"""The pause after an answer that needs an operator, and the sum of the pauses in a round over all addresses."""
 
 ANSWER_S: Final = 5.0
 """How long one replica may take from connect to answer."""
@@ -43,20 +46,41 @@ ANSWER_S: Final = 5.0
 NOT_SHARED: Final = "it does not share this replica's secret; give both the same file (--secret-file)"
 
 
-class JoinRequestHandler(Protocol):
-    """Receives the outcome."""
+class _NotAdmitted(Exception):
+    """The request failed. The message tells the operator why."""
 
-    def admitted(self, admission: Admission) -> None: ...
+
+class _OtherGroup(_NotAdmitted):
+    """The request can never succeed: the address belongs to another group."""
+
+
+class _Step(Enum):
+    """What follows a request."""
+
+    FINISH = auto()
+    """The replica was admitted, or refused for good."""
+    NEXT_SERVER = auto()
+    """This server cannot answer for the group."""
+    POLL = auto()
+    """The group is working on the admission."""
+    WAIT = auto()
+    """The group has answered with an obstacle that an operator has to remove."""
+
+
+class JoinRequestHandler(Protocol):
+    """What the request needs of the daemon around it."""
+
+    def on_admitted(self, admission: Admission) -> None: ...
     def fail(self, code: ExitCode, message: str) -> None: ...
     def has_leader(self) -> bool: ...
 
 
 class JoinRequest:
-    """Asks until it is admitted.
+    """Sends join requests until this replica is admitted or finally refused.
 
     Args:
         options: whom to join, whom to replace, and our own address.
-        incarnation: of our directory.
+        incarnation: the random id of our data directory.
         replica: our id, when the directory knows one already; else 0.
         cluster: the group that the directory belongs to; else "".
         credentials: what we authenticate with.
@@ -77,11 +101,11 @@ class JoinRequest:
     ) -> None:
         self._servers = list(options.join)
         self._cluster = cluster
-        self._replica = replica
+        self._was_admitted = replica != 0
         self._directory = str(options.data_dir)
         self._address = str(options.address)
-        self._arguments = (self._address, incarnation, options.replace, replica)
-        self._memory = options.memory
+        self._join_arguments = (self._address, incarnation, options.replace, replica)
+        self._is_in_memory = options.memory
         self._credentials = credentials
         self._tries = 0
         self._relayed: set[Address] = set()
@@ -94,8 +118,8 @@ class JoinRequest:
         self._incompatible: set[Address] = set()
         """Addresses that will never admit us: they have another secret or group."""
         self._has_reached_group = False
-        self.disk_lost = ""
-        """The id of the member that the group has at our address, though our directory is new; "": it has none."""
+        self.former_id = ""
+        """If our directory is new but the group has a member at our address, that member's id; otherwise ""."""
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -103,12 +127,15 @@ class JoinRequest:
         """What keeps this replica out, for the operator; "" if nothing is known."""
         return "; ".join(dict.fromkeys(self._hindrances.values()))
 
-    def looked_for_by(self, member: str) -> None:
-        """A member of a group looks for one of its peers at our address. If none of the given addresses answers, ask
-        that member too; otherwise a replica that has lost its disk could not be replaced in place.
+    def on_dialed_by(self, member: str) -> None:
+        """Notes that the member at this address has dialed us, expecting one of its peers.
+
+        If all addresses of `--join` have failed, that member is asked too. Otherwise a replica that has lost its disk
+        could not be replaced in place.
         """
-        with contextlib.suppress(BadOptions):
-            if not self._has_reached_group and self._hindrances.keys() >= set(self._servers):
+        all_have_failed = all(server in self._hindrances for server in self._servers)
+        if all_have_failed and not self._has_reached_group:
+            with contextlib.suppress(BadOptions):  # the member has sent an invalid address
                 self._add_server(member)
 
     def _add_server(self, server: str) -> None:
@@ -124,54 +151,74 @@ class JoinRequest:
             self._task.cancel()
 
     async def _run(self) -> None:
-        at = 0
-        while at < len(self._servers) or not self._handler.has_leader():
-            server = self._servers[at % len(self._servers)]
-            at += 1
-            pause_s = PAUSE_S / len(self._servers)
-            self._incompatible.discard(server)
-            try:
-                answer = await self._ask(server)
-            except (NotAuthenticated, _OtherGroup) as error:
-                self._incompatible.add(server)
-                self._note_hindrance(server, f"--join {server}: {error}")
-                if self._incompatible.issuperset(self._servers):
-                    if not self._replica:
-                        self._handler.fail(ExitCode.REFUSED, self.hindrance)
+        """Asks the servers in turn, and stays with the first that can answer for the group."""
+        index = 0
+        # Every server gets one request. After that, a replica that hears a leader needs no answer any more.
+        while index < len(self._servers) or not self._handler.has_leader():
+            server = self._servers[index % len(self._servers)]
+            next_server_pause_s = PAUSE_S / len(self._servers)
+            match await self._request(server):
+                case _Step.FINISH:
                     return
-            except OSError as error:
-                what = "is the address right, and does that replica run?"
-                self._note_hindrance(server, f"cannot join by way of {server} ({failure_text(error)}): {what}")
-            except _NotAdmitted as failure:
-                self._note_hindrance(server, str(failure))
-            else:
-                if self._take_answer(answer, server):
-                    return
-                if not answer.get("elsewhere"):
-                    at -= 1  # it knows the leader: no need to ask another
-                    pause_s = AGAIN_S if answer.get("begun") else PAUSE_S
-            await asyncio.sleep(pause_s)
+                case _Step.NEXT_SERVER:
+                    index += 1
+                    await asyncio.sleep(next_server_pause_s)
+                case _Step.POLL:
+                    await asyncio.sleep(POLL_S)
+                case _Step.WAIT:
+                    await asyncio.sleep(PAUSE_S)
 
-    def _take_answer(self, answer: dict[str, Any], server: Address) -> bool:
-        """Takes an answer. Returns whether it was final."""
+    async def _request(self, server: Address) -> _Step:
+        """Sends one request, and acts on its outcome."""
+        answer = await self._try_server(server)
+        if answer is not None:
+            return self._take_answer(answer, server)
+        if not self._incompatible.issuperset(self._servers):
+            return _Step.NEXT_SERVER
+        if not self._was_admitted:  # otherwise it goes on without an answer
+            self._handler.fail(ExitCode.REFUSED, self.hindrance)
+        return _Step.FINISH
+
+    async def _try_server(self, server: Address) -> RequestAnswer | None:
+        """Returns the server's answer, or None after noting why there is none."""
+        self._incompatible.discard(server)
+        try:
+            return await self._ask(server)
+        except (NotAuthenticated, _OtherGroup) as error:
+            self._incompatible.add(server)
+            self._note_hindrance(server, f"--join {server}: {error}")
+        except OSError as error:
+            advice = "is the address right, and does that replica run?"
+            self._note_hindrance(server, f"cannot join by way of {server} ({failure_text(error)}): {advice}")
+        except _NotAdmitted as failure:
+            self._note_hindrance(server, str(failure))
+        return None
+
+    def _take_answer(self, answer: RequestAnswer, server: Address) -> _Step:
+        """Acts on an answer, whose keys `RequestAnswer` explains."""
         if answer.get("refused"):
-            self._handler.fail(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
-            return True
+            code = ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED
+            self._handler.fail(code, str(answer["say"]))
+            return _Step.FINISH
         for text in answer.get("servers", ()):
             self._add_server(text)
-        if not answer.get("elsewhere"):
-            self._hindrances.clear()  # this is the leader's answer
-        if not answer.get("done"):
-            if not answer.get("begun"):
-                self._note_hindrance(server, f"the group answers: {answer.get('say')}")
-            return False
-        admission = Admission.decode(answer["admission"])
-        if admission is None:
-            raise ProtocolError(f"{server} has sent no admission")
-        self._handler.admitted(admission)
-        return True
+        is_from_leader = not answer.get("elsewhere")
+        if is_from_leader:
+            self._hindrances.clear()
+        if answer.get("done"):
+            admission = Admission.decode(answer["admission"])
+            if admission is None:
+                raise ProtocolError(f"{server} has sent no admission")
+            self._handler.on_admitted(admission)
+            return _Step.FINISH
+        if not answer.get("begun"):
+            self._note_hindrance(server, f"the group answers: {answer.get('say')}")
+        if not is_from_leader:
+            return _Step.NEXT_SERVER
+        return _Step.POLL if answer.get("begun") else _Step.WAIT
 
-    async def _ask(self, server: Address) -> dict[str, Any]:
+    async def _ask(self, server: Address) -> RequestAnswer:
+        """Connects to the server, and returns its answer to one request."""
         identities = self._credentials.identities(server)
         identity = identities[self._tries % len(identities)]
         self._tries += 1
@@ -179,20 +226,34 @@ class JoinRequest:
         async with asyncio.timeout(ANSWER_S):
             try:
                 await dial(self._loop, server, connection, identity, relayed=server in self._relayed)
-                self._check_group(await connection.welcome(), server)
-                self._check_status(await connection.ask("status"), server)
-                answer = await connection.ask("members.join", *self._arguments)
+                answer = await self._check_and_join(connection, server)
             except Relayed as error:
                 self._relayed.add(server)
                 raise _NotAdmitted(str(error)) from None
             except NotAuthenticated as error:
-                raise NotAuthenticated(NOT_SHARED) if error is connection.error else error from None
+                if error is connection.error:  # the handshake has failed
+                    raise NotAuthenticated(NOT_SHARED) from None
+                raise  # our own certificate cannot be used
             except DThreadingError as error:
                 raise _NotAdmitted(str(error)) from None
             finally:
                 connection.disconnect()
         if not isinstance(answer, dict):
             raise _NotAdmitted(f"{server} does not know how to let a replica in: is it an older version?")
+        return answer
+
+    async def _check_and_join(self, connection: AdminConnection, server: Address) -> RequestAnswer | None:
+        """Checks that the server's group suits this replica, and then asks to join it."""
+        self._check_group(await connection.welcome(), server)
+        self._has_reached_group = True
+        status: ReplicaStatus | None = await connection.ask("status")
+        if not isinstance(status, dict):
+            status = {}
+        if not self._was_admitted:
+            ids = dict(zip(status.get("servers", ()), status.get("ids", ()), strict=False))
+            self.former_id = str(ids.get(self._address, ""))
+        self._check_durability(server, is_durable=status.get("durable", True))
+        answer: RequestAnswer | None = await connection.ask("members.join", *self._join_arguments)
         return answer
 
     def _check_group(self, welcome: Welcome, server: Address) -> None:
@@ -206,38 +267,22 @@ class JoinRequest:
                 f"{self._directory} belongs to the group {self._cluster}, and that leads to the group"
                 f" {welcome.cluster}: give an empty --data-dir to join that one"
             )
-        self._has_reached_group = True
 
-    def _check_status(self, about: Any, server: Address) -> None:
-        """Checks a replica's status: a durable replica may join only a durable group, and likewise for `--memory`."""
-        about = about if isinstance(about, dict) else {}
-        ids = dict(zip(about.get("servers", ()), about.get("ids", ()), strict=False))
-        self.disk_lost = "" if self._replica else str(ids.get(self._address, ""))
-        durable = about.get("durable", True)
-        if durable is not self._memory:
-            return
-        if durable:
-            message = (
+    def _check_durability(self, server: Address, *, is_durable: bool) -> None:
+        """Checks that both or neither of us use `--memory`."""
+        if is_durable and self._is_in_memory:
+            raise _OtherGroup(
                 f"{server} and its group keep their state on disk, and this replica was started with --memory: it would"
                 " forget its promises with each restart; give it a --data-dir"
             )
-        else:
-            message = (
+        if not is_durable and not self._is_in_memory:
+            raise _OtherGroup(
                 f"{server} and its group keep nothing on disk (--memory), and this replica was started with a data"
                 f" directory, {self._directory}, which would promise what the group does not keep: start it with"
                 " --memory, or join a group that is durable"
             )
-        raise _OtherGroup(message)
 
     def _note_hindrance(self, server: Address, message: str) -> None:
-        if self._replica and server in self._incompatible and message != self._hindrances.get(server):
+        if self._was_admitted and server in self._incompatible and message != self._hindrances.get(server):
             log.warning("%s. This replica goes on as its directory says", message)
         self._hindrances[server] = message
-
-
-class _NotAdmitted(Exception):
-    """The request failed; the text says why, for people."""
-
-
-class _OtherGroup(_NotAdmitted):
-    """The request can never succeed: the address belongs to another group."""

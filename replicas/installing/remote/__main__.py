@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import sys
+from typing import Final
 
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.group_commands import Group
@@ -12,23 +13,36 @@ from replicas.installing.remote.remote_host import RemoteHost
 from replicas.installing.remote.ssh import connections
 from replicas.installing.steps import StepFailed
 
+FAILED: Final = 1
+"""The exit code if a host or the group has failed. Some hosts may have been changed."""
 
-def main(file: str, verb: str, name: str, successor: str, *words: str) -> int:
-    """Returns 0: done; 1: something needs attention; 2: refused, and nothing was changed."""
+REFUSED: Final = 2
+"""The command was refused, and nothing was changed."""
+
+INTERRUPTED: Final = 130
+"""128 + SIGINT, as a shell reports it."""
+
+
+def main(file: str, verb: str, host_name: str, successor: str, *words: str) -> int:
+    """Runs the command `verb` on the hosts in `file`, and returns the exit code.
+
+    `host_name` is the argument of `logs` and `replace`, `successor` the second of `replace`, and `words` are those of
+    `run`. `dthreading up` has parsed them already, and passes "" for a name that was left out.
+    """
     hosts: list[RemoteHost] = []
     try:
         plan = read_plan(file)
         with connections() as connect:
-            hosts += [RemoteHost(entry, plan, connect(entry.ssh)) for entry in plan.hosts]
+            hosts = [RemoteHost(entry, plan, connect(entry.ssh)) for entry in plan.hosts]
             group = Group(plan, hosts)
             verbs = {
                 "up": group.up,
                 "check": group.check,
                 "prepare": group.prepare,
                 "status": group.status,
-                "logs": lambda: group.logs(name),
+                "logs": lambda: group.logs(host_name),
                 "upgrade": lambda: group.up(upgrade=True),
-                "replace": lambda: group.replace(name, successor),
+                "replace": lambda: group.replace(host_name, successor),
                 "run": lambda: group.run(words),
                 "down": group.down,
             }
@@ -36,16 +50,18 @@ def main(file: str, verb: str, name: str, successor: str, *words: str) -> int:
     except (BadOptions, StepFailed) as error:
         print(f"dthreading: {error}", file=sys.stderr)
         if any(host.is_changed for host in hosts):
-            print("The steps before that are done; the command can be given again.", file=sys.stderr)
-            return 1
+            print("The earlier steps are done; it is safe to repeat the command.", file=sys.stderr)
+            return FAILED
         print("Nothing was changed.", file=sys.stderr)
-        return 2 if isinstance(error, BadOptions) else 1
+        if isinstance(error, BadOptions):
+            return REFUSED
+        return FAILED
     except KeyboardInterrupt:
-        print("dthreading: interrupted; the command can be given again", file=sys.stderr)
-        return 130
+        print("dthreading: interrupted; it is safe to repeat the command", file=sys.stderr)
+        return INTERRUPTED
     except BrokenPipeError:  # the reader (head, less) has exited
-        sys.stdout = None
-        return 1
+        sys.stdout = None  # or Python would flush it at exit, and report the error again
+        return FAILED
 
 
 if __name__ == "__main__":

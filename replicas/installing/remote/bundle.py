@@ -7,6 +7,7 @@ or C library, pip fetches the same versions on this machine.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import hashlib
 import importlib.util
@@ -30,26 +31,35 @@ __all__ = ["Bundle", "archive", "libraries_for", "version"]
 PACKAGES: Final = ("dthreading", "replicas")
 LIBRARIES: Final = ("msgpack", "cryptography", "dnspython")
 LIBRARY_BY_OPTION: Final = {"metrics": "prometheus_client", "route53": "boto3"}
+"""The libraries that only a replica with that option needs."""
 
 GLIBC_MINOR_MIN: Final = 17
 """No wheel that we need is built for an older glibc."""
+
+
+class _CannotCopy(Exception):
+    """A library is not installed here, or its files would not work elsewhere."""
 
 
 class Bundle(NamedTuple):
     """The contents of an archive, and the platform that it is for."""
 
     modules: tuple[str, ...]
+    """The user's top-level modules, which are included beside PACKAGES."""
     libraries: tuple[str, ...]
+    """The names of the third-party distributions."""
     python_version: str
     abi: str
     machine: str
+    """The system and the processor, as in "linux x86_64"."""
     glibc: str
+    """The version of glibc; "" for another C library, which is taken to be musl."""
 
     @property
     def name(self) -> str:
         """A name that changes whenever the contents do."""
-        about = (version(), _digest(self.modules), _pinned(self.libraries), self.abi, self.machine)
-        return f"dthreading-{hashlib.sha256(repr(about).encode()).hexdigest()[:12]}"
+        contents = (version(), _digest(self.modules), _requirements(self.libraries), self.abi, self.machine)
+        return f"dthreading-{hashlib.sha256(repr(contents).encode()).hexdigest()[:12]}"
 
 
 def version() -> str:
@@ -70,32 +80,50 @@ def archive(bundle: Bundle) -> bytes:
         BadOptions: a module or library is not available.
 
     """
-    made = io.BytesIO()
-    with tempfile.TemporaryDirectory() as folder, zipfile.ZipFile(made, "w", zipfile.ZIP_DEFLATED) as zipped:
-        libraries = (_matches_this_machine(bundle) and _installed(bundle.libraries)) or _fetched(bundle, Path(folder))
+    buffer = io.BytesIO()
+    with tempfile.TemporaryDirectory() as folder, zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as zipped:
+        libraries = _library_files(bundle, Path(folder))
         for name, path in (libraries | _sources((*PACKAGES, *bundle.modules))).items():
             zipped.writestr(name, path.read_bytes(), compresslevel=1)
-    return made.getvalue()
+    return buffer.getvalue()
+
+
+def _library_files(bundle: Bundle, folder: Path) -> dict[str, Path]:
+    """The files of the bundle's libraries: those installed here if they fit, or else fetched into `folder`."""
+    if _matches_this_machine(bundle):
+        with contextlib.suppress(_CannotCopy):
+            return _installed_files(bundle.libraries)
+    return _fetch_libraries(bundle, folder)
 
 
 @functools.cache
 def _digest(modules: tuple[str, ...]) -> str:
+    """A short hash of the names and contents of all files of these modules."""
     files = [(name, hashlib.sha256(path.read_bytes()).digest()) for name, path in sorted(_sources(modules).items())]
     return hashlib.sha256(repr(files).encode()).hexdigest()[:8]
 
 
 def _sources(modules: tuple[str, ...]) -> dict[str, Path]:
+    """The files of these top-level modules or packages, by their names in the archive."""
     files: dict[str, Path] = {}
     for module in modules:
-        spec = importlib.util.find_spec(module) if module.isidentifier() else None
-        if spec is None or not (spec.has_location or spec.submodule_search_locations):
-            raise BadOptions(f"`modules` names {module!r}, which is no top-level module on this machine's PYTHONPATH")
-        for path in map(Path, spec.submodule_search_locations or [str(spec.origin)]):
-            files |= dict(_files_below(path, path.parent))
+        for path in _locations(module):
+            files.update(_files_below(path, base=path.parent))
     return files
 
 
+def _locations(module: str) -> list[Path]:
+    """The folders of a top-level package, or the file of a top-level module."""
+    spec = importlib.util.find_spec(module) if module.isidentifier() else None
+    if spec is not None and spec.submodule_search_locations:
+        return [Path(folder) for folder in spec.submodule_search_locations]
+    if spec is not None and spec.has_location:
+        return [Path(str(spec.origin))]
+    raise BadOptions(f"`modules` names {module!r}, which is not a top-level module on this machine's PYTHONPATH")
+
+
 def _files_below(top: Path, base: Path) -> Iterator[tuple[str, Path]]:
+    """Yields the name relative to `base`, and the path, of each file in `top`. Skips caches and hidden files."""
     for path in (top, *top.rglob("*")):
         name = path.relative_to(base)
         if path.is_file() and not any(part == "__pycache__" or part.startswith(".") for part in name.parts):
@@ -103,38 +131,65 @@ def _files_below(top: Path, base: Path) -> Iterator[tuple[str, Path]]:
 
 
 def _matches_this_machine(bundle: Bundle) -> bool:
+    """Whether the compiled libraries that are installed here also run on the bundle's platform."""
     abi, machine, glibc = platform_tags()
-    return (abi, machine) == (bundle.abi, bundle.machine) and 0 < _minor(glibc) <= _minor(bundle.glibc)
+    if abi != bundle.abi or machine != bundle.machine:
+        return False
+    both_have_glibc = bool(glibc and bundle.glibc)
+    return both_have_glibc and _glibc_minor(glibc) <= _glibc_minor(bundle.glibc)
 
 
-def _minor(glibc: str) -> int:
-    return int(glibc.split(".")[1]) if glibc else 0
+def _glibc_minor(glibc: str) -> int:
+    _major, minor, *_ = glibc.split(".")
+    return int(minor)
 
 
-def _installed(libraries: tuple[str, ...]) -> dict[str, Path]:
-    """The files of these libraries and their dependencies; empty unless all can be copied."""
+def _installed_files(libraries: tuple[str, ...]) -> dict[str, Path]:
+    """The files of these libraries and their dependencies, by their names in the archive. Raises `_CannotCopy`."""
     files: dict[str, Path] = {}
-    pending, seen = list(libraries), set(libraries)
+    pending = list(libraries)
+    seen = set(libraries)
     while pending:
+        name = pending.pop()
         try:
-            found = metadata.distribution(name := pending.pop())
+            distribution = metadata.distribution(name)
         except metadata.PackageNotFoundError:
             if name in libraries:
-                return {}
+                raise _CannotCopy(name) from None
             continue  # a dependency for other platforms
-        # Packages from conda or the system depend on files outside of them.
-        if not found.files or (found.read_text("INSTALLER") or "").strip() not in {"pip", "uv"}:
-            return {}
-        files |= {str(file): Path(file.locate()) for file in found.files if not {"..", "__pycache__"} & {*file.parts}}
-        needed = {
-            re.split(r"[^\w.-]", line)[0] for line in found.requires or () if "extra" not in line.partition(";")[2]
-        }
+        if not _is_self_contained(distribution):
+            raise _CannotCopy(name)
+        files.update(_files_of(distribution))
+        needed = set(_dependencies(distribution))
         pending += needed - seen
         seen |= needed
     return files
 
 
-def _pinned(libraries: tuple[str, ...]) -> list[str]:
+def _is_self_contained(distribution: metadata.Distribution) -> bool:
+    """Whether copying its files is enough. Packages from conda or the system depend on files outside of them."""
+    installer = distribution.read_text("INSTALLER") or ""
+    return bool(distribution.files) and installer.strip() in {"pip", "uv"}
+
+
+def _files_of(distribution: metadata.Distribution) -> Iterator[tuple[str, Path]]:
+    """Yields the name and the path of each of its files, except for caches and scripts."""
+    for file in distribution.files or ():
+        if ".." not in file.parts and "__pycache__" not in file.parts:  # ".." leads to its scripts
+            yield str(file), Path(file.locate())
+
+
+def _dependencies(distribution: metadata.Distribution) -> Iterator[str]:
+    """The names of the distributions that it requires, without those of its extras."""
+    for line in distribution.requires or ():
+        requirement, _, marker = line.partition(";")
+        if "extra" not in marker:
+            name, *_ = re.split(r"[^\w.-]", requirement)
+            yield name
+
+
+def _requirements(libraries: tuple[str, ...]) -> list[str]:
+    """The requirements for pip. A library that is installed here is pinned to that version."""
     pins = []
     for name in libraries:
         try:
@@ -144,18 +199,25 @@ def _pinned(libraries: tuple[str, ...]) -> list[str]:
     return pins
 
 
-def _fetched(bundle: Bundle, folder: Path) -> dict[str, Path]:
+def _wheel_platforms(bundle: Bundle) -> list[str]:
+    """The platform tags of the wheels that run on the bundle's platform, the newest first."""
     systems = ["musllinux_1_2", "musllinux_1_1"]
     if bundle.glibc:
-        minors = range(_minor(bundle.glibc), GLIBC_MINOR_MIN - 1, -1)
+        minors = range(_glibc_minor(bundle.glibc), GLIBC_MINOR_MIN - 1, -1)
         systems = [*(f"manylinux_2_{minor}" for minor in minors), "manylinux2014"]
+    _, processor = bundle.machine.split(maxsplit=1)
+    return [f"{system}_{processor}" for system in systems]
+
+
+def _fetch_libraries(bundle: Bundle, folder: Path) -> dict[str, Path]:
+    """Has pip install the libraries for the bundle's platform into `folder`, and returns their files by name."""
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--only-binary=:all:"]
     command += [f"--target={folder}", f"--python-version={bundle.python_version}", f"--abi={bundle.abi}"]
-    command += [f"--platform={system}_{bundle.machine.split()[1]}" for system in systems]
-    done = run_locally([*command, *_pinned(bundle.libraries)], b"")
-    if done.returncode:
+    command += [f"--platform={tag}" for tag in _wheel_platforms(bundle)]
+    result = run_locally([*command, *_requirements(bundle.libraries)], stdin=b"")
+    if result.returncode:
         raise BadOptions(
             f"pip on this machine cannot fetch {', '.join(bundle.libraries)} for Python {bundle.python_version} on"
-            f" {bundle.machine}: {output_of(done)}"
+            f" {bundle.machine}: {output_of(result)}"
         )
     return dict(_files_below(folder, folder))

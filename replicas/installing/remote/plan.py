@@ -15,15 +15,28 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, OptionType
 from replicas.daemon.settings.options import PATHS
 from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_wildcard
-from replicas.installing.systemd_service import parsed
+from replicas.installing.systemd_service import parse_options
 
 __all__ = ["HostEntry", "Plan", "read_plan"]
 
 GROUP_KEYS: Final = {"replicas": OptionType.WHOLE, "secret_file": OptionType.TEXT, "modules": OptionType.LIST}
-HOST_KEYS: Final = dict.fromkeys(("ssh", "address", "python", "folder"), OptionType.TEXT)
+"""The keys that stand above the first host, with their types."""
+DEFAULT_KEYS: Final = {"python": OptionType.TEXT, "folder": OptionType.TEXT}
+"""The keys of a host that may also stand above the first host, as defaults for all."""
+HOST_KEYS: Final = {"ssh": OptionType.TEXT, "address": OptionType.TEXT, **DEFAULT_KEYS}
+"""The keys of a host's table."""
 RESERVED: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", "database", *PATHS})
-"""Options of a replica that `up` sets itself, or that contradict those."""
-REPLICA_KEYS: Final = {option.key: option.kind for option in OPTIONS if option.in_file and option.key not in RESERVED}
+"""The options of a replica that `up` sets itself, or that would conflict with what it sets."""
+REPLICA_KEYS: Final = {
+    option.name.replace("-", "_"): option.kind for option in OPTIONS if option.in_file and option.key not in RESERVED
+}
+"""The other options of a replica. They may be set for one host or for all."""
+
+NOT_IN_FOLDER: Final = frozenset(":$\\'\"")
+"""Characters that have a meaning in PYTHONPATH or in a unit file."""
+
+NOT_IN_HOST: Final = frozenset(" ,/@")
+"""Characters that no host name has."""
 
 
 class HostEntry(NamedTuple):
@@ -35,11 +48,11 @@ class HostEntry(NamedTuple):
     address: str
     """HOST:PORT, where the others reach its replica."""
     python: str
-    """Empty: any that is new enough."""
+    """The interpreter to use there; "" for any that is new enough."""
     folder: str
     environment: dict[str, str]
     """Its replica's environment, which may hold secrets."""
-    options: dict[str, Any]
+    options: dict[str, object]
     """Its replica's options."""
     ports: tuple[Address, ...]
     """All addresses that its replica listens at."""
@@ -64,120 +77,178 @@ def read_plan(file: str) -> Plan:
         BadOptions: with the one sentence that says what to change.
 
     """
+    table = _read_toml(file)
+    environment = _parse_environment(table.pop("environment", {}), f"{file}:")
+    host_tables = {name: value for name, value in table.items() if isinstance(value, dict)}
+    top_level = {key: value for key, value in table.items() if key not in host_tables}
+    common = _parse_table(top_level, GROUP_KEYS | DEFAULT_KEYS | REPLICA_KEYS, f"{file}:")
+    if not host_tables:
+        raise BadOptions(f"{file} names no host: each is a table, as [one]")
+    hosts = [
+        _read_host(name, host_table, common, environment, f"{file}: [{name}]")
+        for name, host_table in host_tables.items()
+    ]
+    _check_conflicts(hosts, file)
+    replicas = _replica_count(common.get("replicas"), len(hosts), file)
+    secret_file = _resolve_path(common.get("secret_file") or default_secret_path(), Path(file).absolute().parent)
+    modules = common.get("modules", "").replace(",", " ").split()
+    return Plan(file, tuple(hosts), replicas, secret_file, tuple(modules))
+
+
+def _read_host(
+    name: str, table: dict[str, object], common: dict[str, Any], environment: dict[str, str], where: str
+) -> HostEntry:
+    """Parses a host's table, which overrides the `common` settings and `environment`."""
+    variables = environment | _parse_environment(table.pop("environment", {}), where)
+    own = _parse_table(table, HOST_KEYS | REPLICA_KEYS, where)
     try:
-        table = tomllib.loads(text_of(Path(file).read_bytes()))
+        return _host_entry(name, common | own, variables)
+    except BadOptions as error:
+        raise BadOptions(f"{where} {error}") from None
+
+
+def _replica_count(asked: int | None, hosts: int, file: str) -> int:
+    """Returns the number that the file asks for, or by default the largest group that so many hosts allow."""
+    most = min(hosts, max(GROUP_SIZES))
+    if asked is None:
+        return max(size for size in GROUP_SIZES if size <= most)
+    if not 1 <= asked <= most:
+        raise BadOptions(f"{file}: replicas = {asked} is out of range: these hosts can have from 1 to {most}")
+    return asked
+
+
+def _read_toml(file: str) -> dict[str, object]:
+    try:
+        return tomllib.loads(text_of(Path(file).read_bytes()))
     except OSError as error:
         raise BadOptions(f"{file} cannot be read: {error.strerror}") from None
     except tomllib.TOMLDecodeError as error:
         raise BadOptions(f"{file} is not a TOML file: {error}") from None
     except ValueError as error:
         raise BadOptions(f"{file} {error}") from None
-    environment = _variables(table.pop("environment", {}), f"{file}:")
-    tables = {name: value for name, value in table.items() if isinstance(value, dict)}
-    above = {key: value for key, value in table.items() if key not in tables}
-    shared = {key: kind for key, kind in HOST_KEYS.items() if key not in {"ssh", "address"}}
-    common = _checked(above, GROUP_KEYS | shared | REPLICA_KEYS, f"{file}:")
-    if not tables:
-        raise BadOptions(f"{file} names no host: each is a table, as [one]")
-    hosts = []
-    for name, about in tables.items():
-        where = f"{file}: [{name}]"
-        variables = environment | _variables(about.pop("environment", {}), where)
-        own = _checked(about, HOST_KEYS | REPLICA_KEYS, where) | {"environment": variables}
-        try:
-            hosts.append(_entry(name, common | own))
-        except BadOptions as error:
-            raise BadOptions(f"{where} {error}") from None
-    _check_conflicts(hosts, file)
-    most = min(len(hosts), max(GROUP_SIZES))
-    replicas = common.get("replicas", max(size for size in GROUP_SIZES if size <= most))
-    if not 1 <= replicas <= most:
-        raise BadOptions(f"{file}: replicas = {replicas} cannot be: these hosts can have from 1 to {most}")
-    secret_file = _path(common.get("secret_file") or default_secret_path(), Path(file).absolute().parent)
-    return Plan(file, tuple(hosts), replicas, secret_file, tuple(common.get("modules", "").replace(",", " ").split()))
 
 
-def _checked(table: dict[str, Any], known: dict[str, OptionType], where: str) -> dict[str, Any]:
-    values: dict[str, Any] = {}
-    for written, value in table.items():
-        key = written.replace("-", "_")
+def _parse_table(table: dict[str, object], types: dict[str, OptionType], where: str) -> dict[str, Any]:
+    """The table's values, each parsed as the type of its key. `where` begins each error message."""
+    values = {}
+    for spelling, value in table.items():
+        key = spelling.replace("-", "_")
         if isinstance(value, dict):
             raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
         if isinstance(value, list) and any(isinstance(item, dict) for item in value):
-            raise BadOptions(f"{where} has a list [[{written}]]: each host is a table of its own name, as [one]")
-        if key == "database":
-            raise BadOptions(
-                f"{where} has a database, but `up` sets up replicas with disks only: run"
-                " `dthreading-server install --database URL` on each host instead"
-            )
-        if key not in known:
-            if key in GROUP_KEYS | HOST_KEYS:
-                place = "above the first host" if key in GROUP_KEYS else "in the table of a host, as below [one]"
-                raise BadOptions(f"{where} {written} belongs {place}")
-            names = ", ".join(sorted(known)).replace("_", "-")
-            raise BadOptions(f"{where} has an unknown key {written!r}; known are {names}")
+            raise BadOptions(f"{where} has a list [[{spelling}]]: each host is a table of its own name, as [one]")
+        _check_key(key, spelling, types, where)
         if key in {"secret_file", "tls_key"} and is_secret(str(value)):
-            raise BadOptions(f"{where} {written} {NOT_A_PATH}")
-        values[key] = known[key].check(f"{where} {written}", value)
+            raise BadOptions(f"{where} {spelling} {NOT_A_PATH}")
+        values[key] = types[key].check(f"{where} {spelling}", value)
         if isinstance(value, str) and not (value and value.isprintable() and value == value.strip()):
-            raise BadOptions(f"{where} {written} = {value!a} is empty, or has blanks around it or invisible characters")
+            raise BadOptions(
+                f"{where} {spelling} = {value!a} is empty, or has blanks around it or invisible characters"
+            )
     return values
 
 
-def _variables(table: object, where: str) -> dict[str, str]:
-    if not isinstance(table, dict) or not all(
-        name.isascii() and name.isidentifier() and isinstance(value, str) and "\0" not in value
-        for name, value in table.items()
-    ):
+def _check_key(key: str, spelling: str, types: dict[str, OptionType], where: str) -> None:
+    """Refuses a key that is not in `types`, with advice. `spelling` is the key as the file has it."""
+    if key == "database":
+        raise BadOptions(
+            f"{where} has a database, but `up` sets up replicas with disks only: run"
+            " `dthreading-server install --database URL` on each host instead"
+        )
+    if key not in types:
+        if key in GROUP_KEYS:
+            raise BadOptions(f"{where} {spelling} belongs above the first host")
+        if key in HOST_KEYS:
+            raise BadOptions(f"{where} {spelling} belongs in the table of a host, as below [one]")
+        names = ", ".join(sorted(types)).replace("_", "-")
+        raise BadOptions(f"{where} has an unknown key {spelling!r}; known are {names}")
+
+
+def _is_variable(name: str, value: object) -> bool:
+    """Whether a shell can export an environment variable with this name and value."""
+    if not (name.isascii() and name.isidentifier()):
+        return False
+    return isinstance(value, str) and "\0" not in value
+
+
+def _parse_environment(table: object, where: str) -> dict[str, str]:
+    if not isinstance(table, dict) or not all(_is_variable(name, value) for name, value in table.items()):
         raise BadOptions(f'{where} environment must be a table of strings, as {{ NAME = "value" }}')
     if "PYTHONPATH" in table:
         raise BadOptions(f"{where} environment cannot set PYTHONPATH: `modules` copies your code to the hosts")
     return table
 
 
-def _entry(name: str, values: dict[str, Any]) -> HostEntry:
-    try:
-        ssh = tuple(shlex.split(values["ssh"])) if "ssh" in values else (name,)
-    except ValueError as error:
-        raise BadOptions(f"ssh is not what a shell would take: {error}") from None
-    host = ssh[-1].rpartition("@")[2]
-    if ssh[0] == "ssh" or not host or host.startswith("-") or host.isdecimal() or host.count(":") == 1:
-        raise BadOptions('ssh is what is typed after that word, and ends with the host, as "-p 2222 me@one"')
-    address = _address(values.get("address", host))
+def _host_entry(name: str, values: dict[str, Any], environment: dict[str, str]) -> HostEntry:
+    """Makes a host's entry from its parsed settings, and fills in the defaults."""
+    ssh = [name]
+    if "ssh" in values:
+        try:
+            ssh = shlex.split(values["ssh"])
+        except ValueError as error:
+            raise BadOptions(f"ssh cannot be split into arguments: {error}") from None
+    host = _ssh_host(ssh)
+    address = _parse_address(values.get("address", host))
     folder = values.get("folder", f"~/.local/share/dthreading/replica-{address.port}")
-    if {*folder} & {*":$\\'\""}:
-        raise BadOptions(f"folder {folder!r} has a character that Python or systemd would take for something else")
-    options = {"listen": str(address), "advertise": str(address)}
+    if not NOT_IN_FOLDER.isdisjoint(folder):
+        raise BadOptions(f"folder {folder!r} has a character that is special in PYTHONPATH or in a systemd unit")
+    options: dict[str, object] = {"listen": str(address), "advertise": str(address)}
     options |= {key: value for key, value in values.items() if key in REPLICA_KEYS}
-    chosen = parsed(options)
-    ports = (Address.parse(options["listen"]), chosen.metrics, chosen.page, chosen.names and chosen.names.listen)
-    python = values.get("python", "")
+    services = parse_options(options).service_addresses
     return HostEntry(
-        name, ssh, str(address), python, folder, values["environment"], options, tuple(filter(None, ports))
+        name=name,
+        ssh=tuple(ssh),
+        address=str(address),
+        python=values.get("python", ""),
+        folder=folder,
+        environment=environment,
+        options=options,
+        ports=(Address.parse(str(options["listen"])), *services),
     )
 
 
-def _address(text: str) -> Address:
+def _ssh_host(words: list[str]) -> str:
+    """The host that these arguments of `ssh` name."""
+    _user, _, host = words[-1].rpartition("@")
+    is_option = host.startswith("-") or host.isdecimal()  # or its value, as in "-p 2222"
+    has_port = host.count(":") == 1  # an IPv6 address has more colons
+    if words[0] == "ssh" or not host or is_option or has_port:
+        raise BadOptions(
+            'ssh takes the arguments without the command `ssh`, and ends with the host, as "-p 2222 me@one"'
+        )
+    return host
+
+
+def _parse_address(text: str) -> Address:
+    """Parses HOST or HOST:PORT, which must be an address that others can connect to."""
+    # The colons of a bare or bracketed IPv6 address do not introduce a port.
     has_port = ":" in text and not family_of(text) and not text.endswith("]")
-    address = Address.parse(text if has_port else str(Address(text.strip("[]"), DEFAULT_PORT)))
-    if address.path or not address.port or is_wildcard(address) or {*address.host} & {*" ,/@"}:
-        raise BadOptions(f'{text!r} is no address at which others could find it: write address = "HOST" or HOST:PORT')
+    with_port = text
+    if not has_port:
+        with_port = str(Address(text.strip("[]"), DEFAULT_PORT))
+    address = Address.parse(with_port)
+    is_dialable = not address.path and address.port != 0 and not is_wildcard(address)
+    if not is_dialable or not NOT_IN_HOST.isdisjoint(address.host):
+        raise BadOptions(f'{text!r} is not an address that other hosts can reach: write address = "HOST" or HOST:PORT')
     return address
 
 
-def _path(text: str, here: Path) -> Path:
+def _resolve_path(text: str, base: Path) -> Path:
     try:
-        return here / Path(text).expanduser()
+        return base / Path(text).expanduser()
     except RuntimeError:
         raise BadOptions(f"{text} begins with the home of a user who is not known here") from None
 
 
 def _check_conflicts(hosts: list[HostEntry], file: str) -> None:
+    """Refuses hosts that share an address or a folder, or that could not reach each other."""
     seen: dict[object, str] = {}
     for host in hosts:
         for what, value in (("address", host.address.lower()), ("folder", (host.ssh, host.folder))):
-            if (first := seen.setdefault(value, host.name)) != host.name:
+            first = seen.setdefault(value, host.name)
+            if first != host.name:
                 raise BadOptions(f"{file}: [{first}] and [{host.name}] have the same {what}")
+    # A loopback address works only if all replicas have one, and are on the same machine.
     local = [host for host in hosts if Address.parse(host.address).is_local]
     if local and any(host.ssh != local[0].ssh or host not in local for host in hosts):
         raise BadOptions(f"{file}: [{local[0].name}] is at {local[0].address}, where the other hosts cannot reach it")

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import shlex
@@ -20,12 +21,12 @@ from replicas.installing.steps import Runner, run_locally
 __all__ = ["LOGIN_FAILED", "connections"]
 
 OPTIONS: Final = (
-    # Several hosts are asked at once, so none may ask for a password.
+    # Several hosts are contacted at once, so none may prompt for a password.
     "BatchMode=yes",
-    # A host that is gone is given up, also in the middle of a command.
+    # Time out if a host stops answering, even in the middle of a command.
     "ConnectTimeout=20",
     "ServerAliveInterval=10",
-    # All commands for a host share one login: firewalls count those.
+    # All commands for a host share one login: firewalls may limit the rate of new connections.
     "ControlMaster=auto",
     "ControlPersist=60",
     # What the user's configuration adds to an interactive login would conflict with our commands.
@@ -37,10 +38,13 @@ OPTIONS: Final = (
 LOGIN_FAILED: Final = 255
 """The exit code of `ssh` itself, and of any login that has not run the command."""
 
-# The login shell may print before and after a command, so markers enclose both of its outputs.
+# The login shell may print before and after a command, so markers enclose both of its outputs:
+#     stdout:  RS "out<" text RS "out>" exit code ";"
+#     stderr:  RS "err<" text RS "err>"
+# RS is the ASCII record separator, \036 or \x1e. If the login merges the streams, "err<" follows "out<" on stdout.
 _FRAMED: Final = "printf '\036out<'; printf '\036err<' >&2; ({}); printf '\036out>%s;' $?; printf '\036err>' >&2"
-_OUTPUT: Final = re.compile(rb"\x1eout<(?:\x1eerr<)?(.*)\x1eout>(\d+);", re.DOTALL)
-_ERRORS: Final = re.compile(rb"\x1eerr<(.*)\x1eerr>", re.DOTALL)
+_OUTPUT: Final = re.compile(rb"\x1eout<(?:\x1eerr<)?(?P<text>.*)\x1eout>(?P<code>\d+);", re.DOTALL)
+_ERRORS: Final = re.compile(rb"\x1eerr<(?P<text>.*)\x1eerr>", re.DOTALL)
 _MARKER: Final = re.compile(rb"\x1e(?:out|err)(?:<|>(?:\d+;)?)")
 
 _SPECIAL: Final = re.compile(rb"[^ -~]|['\\!]")
@@ -52,34 +56,43 @@ def connections() -> Iterator[Callable[[Sequence[str]], Runner]]:
     """Yields a function that makes a `Runner` from the arguments of `ssh`. All logins end with the block."""
     if shutil.which("ssh") is None:
         raise BadOptions("there is no `ssh` on this machine: install OpenSSH's client")
-    logins: list[Path] = []
+    control_sockets: list[Path] = []
 
-    def connect(words: Sequence[str]) -> Runner:
-        logins.append(Path(folder, str(len(logins))))
-        ssh = ["ssh", "-T", "-S", str(logins[-1]), *(f"-o{option}" for option in OPTIONS), *words]
+    def connect(folder: str, words: Sequence[str]) -> Runner:
+        control_socket = Path(folder, str(len(control_sockets)))
+        control_sockets.append(control_socket)
+        ssh = ["ssh", "-T", "-S", str(control_socket), *(f"-o{option}" for option in OPTIONS), *words]
         return lambda command, stdin: _unframed(run_locally([*ssh, _login_command(command)], stdin))
 
     # Not in TMPDIR, which on macOS is too long for the path of a socket.
     with tempfile.TemporaryDirectory(prefix="dthreading-", dir="/tmp") as folder:
         try:
-            yield connect
+            yield functools.partial(connect, folder)
         finally:
-            for login in filter(Path.exists, logins):
-                run_locally(["ssh", "-F", "none", "-S", str(login), "-O", "exit", "host"], b"")
+            for control_socket in filter(Path.exists, control_sockets):
+                # The socket selects the login to end. `ssh` requires a host name, but ignores it.
+                run_locally(["ssh", "-F", "none", "-S", str(control_socket), "-O", "exit", "host"], stdin=b"")
 
 
 def _login_command(command: Sequence[str]) -> str:
     """A line that makes any login shell run `command` through `sh`, between markers."""
     script = os.fsencode(_FRAMED.format(shlex.join(command)))
-    escaped = _SPECIAL.sub(lambda found: b"\\0%03o" % ord(found[0]), script).decode()
+    # Special bytes travel as octal escapes, which `printf %b` decodes.
+    escaped = _SPECIAL.sub(lambda match: b"\\0%03o" % ord(match.group()), script).decode()
     return f"""sh -c 'eval "$(printf %b "$1")"' sh '{escaped}'"""
 
 
-def _unframed(done: subprocess.CompletedProcess[bytes]) -> subprocess.CompletedProcess[bytes]:
-    """The command's own exit code and outputs; if it has not run to its end, all that the login has printed."""
-    output, errors = _OUTPUT.search(done.stdout), _ERRORS.search(done.stderr)
+def _unframed(result: subprocess.CompletedProcess[bytes]) -> subprocess.CompletedProcess[bytes]:
+    """Extracts the command's own exit code and outputs from between the markers.
+
+    If the command has not run to its end, the code is LOGIN_FAILED, and stderr has all that the login has printed.
+    """
+    output = _OUTPUT.search(result.stdout)
+    errors = _ERRORS.search(result.stderr)
     if output is None:
-        text = _MARKER.sub(b"", done.stdout + b"\n" + done.stderr).strip()
-        text = text or b"the login ends with code %d without running the command" % done.returncode
-        return subprocess.CompletedProcess(done.args, LOGIN_FAILED, b"", text)
-    return subprocess.CompletedProcess(done.args, int(output[2]), output[1], errors[1] if errors else b"")
+        text = _MARKER.sub(b"", result.stdout + b"\n" + result.stderr).strip()
+        if not text:
+            text = b"the login ends with code %d without running the command" % result.returncode
+        return subprocess.CompletedProcess(result.args, LOGIN_FAILED, b"", text)
+    stderr = errors["text"] if errors else b""
+    return subprocess.CompletedProcess(result.args, int(output["code"]), output["text"], stderr)

@@ -8,6 +8,7 @@ import fcntl
 import hashlib
 import os
 import platform
+import re
 import shutil
 import socket
 import subprocess
@@ -21,10 +22,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-__all__ = ["Facts", "facts", "platform_tags", "problems"]
+__all__ = ["Facts", "PlatformTags", "facts", "platform_tags", "problems"]
 
 FREE_BYTES_MIN: Final = 300_000_000
-"""For two versions of the package, and a log until its first snapshot."""
+"""The disk space for two versions of the package, and for a log until its first snapshot."""
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """A host that has not even refused a connection by then is behind a firewall that drops it."""
@@ -33,26 +34,31 @@ NOT_DURABLE: Final = frozenset({"tmpfs", "ramfs", "nobarrier", "barrier=0", "vol
 """File systems and mount options that lose synced data in a power failure."""
 
 BUNDLES: Final = "lib/dthreading-*"
-"""A folder that has these belongs to a replica."""
+"""Matches the *bundles* in a replica's folder: the copies of our code and libraries that `up` has made."""
 
 
 class Facts(NamedTuple):
     """The state of a host and its replica."""
 
     folder: str
+    """The absolute path of the replica's folder."""
     python: str
+    """The path of the interpreter."""
     python_version: str
     abi: str
-    """As in the names of wheels."""
+    """The ABI tag, as in the names of wheels: "cp311"."""
     machine: str
+    """The system and the processor: "linux x86_64"."""
     glibc: str
-    """Empty: it has another C library."""
+    """The version of glibc; "" for another C library."""
     files: dict[str, str]
     """By name, the SHA-256 of each file that `up` has written."""
-    libraries: list[str]
-    """The bundles that it has."""
+    bundles: list[str]
+    """The names of the bundles in the folder, including incomplete ones."""
     version: str
+    """The version of dthreading that is installed; "" if none is."""
     options: dict[str, Any]
+    """The contents of the replica's options file."""
     has_data: bool
     has_systemd: bool
     lingers: bool
@@ -64,69 +70,102 @@ class Facts(NamedTuple):
     """Whether its unit belongs to a replica in another folder."""
 
 
-def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
-    """The `Facts`, as a dict."""
-    home = Path.home() / Path(folder).expanduser()
+class PlatformTags(NamedTuple):
+    """What decides which wheels a Python can use. The fields are those of `Facts`."""
+
+    abi: str
+    machine: str
+    glibc: str
+
+
+def facts(folder: str, unit: str, identity: str) -> dict[str, object]:
+    """Returns the `Facts` as a dict, for JSON.
+
+    Args:
+        folder: the replica's folder, which may be relative to the user's home.
+        unit: the name of its systemd unit.
+        identity: the name of the file that every data directory in use has.
+
+    """
+    root = Path.home() / Path(folder).expanduser()
     files = {}
     for name in ("secret", "server.toml", "version", "bin/dthreading", "bin/dthreading-server", unit):
         with contextlib.suppress(FileNotFoundError):
-            files[name] = (home / name).read_bytes()
-    # A replica that was started without systemd is also stopped without it.
-    properties = {} if (home / "pid").exists() else _properties("systemctl", "--user", "show", unit)
+            files[name] = (root / name).read_bytes()
+    properties = {}
+    if not (root / "pid").exists():  # a replica that was started without systemd is also stopped without it
+        properties = _properties("systemctl", "--user", "show", unit)
     is_loaded = properties.get("LoadState") == "loaded"
-    is_running = _is_locked(home / "pid") or (
-        is_loaded
-        and (
-            properties["SubState"] in {"start", "running"} or (properties["SubState"] == "dead" and "Job" in properties)
-        )
-    )
+    is_running = _is_locked(root / "pid") or (is_loaded and _is_active(properties))
+    has_systemd = bool(properties)
+    # A unit is named after its port alone, so it may be that of a replica in another folder.
+    is_own_unit = "version" in files or f"={root}/bin/" in properties.get("ExecStart", "")
     abi, machine, glibc = platform_tags()
     return Facts(
-        folder=str(home),
+        folder=str(root),
         python=sys.executable,
         python_version=sysconfig.get_python_version(),
         abi=abi,
         machine=machine,
         glibc=glibc,
         files={name: hashlib.sha256(text).hexdigest() for name, text in files.items()},
-        libraries=[path.name for path in home.glob(BUNDLES)],
+        bundles=[path.name for path in root.glob(BUNDLES)],
         version=files.get("version", b"").decode().strip(),
         options=tomllib.loads(files.get("server.toml", b"").decode()),
-        has_data=(home / "data" / identity).exists(),
-        has_systemd=bool(properties),
-        lingers=bool(properties) and _properties("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes",
+        has_data=(root / "data" / identity).exists(),
+        has_systemd=has_systemd,
+        lingers=has_systemd and _lingers(),
         is_started=is_loaded or is_running,
         is_running=is_running,
-        is_elsewhere=is_loaded and "version" not in files and f"={home}/bin/" not in properties.get("ExecStart", ""),
+        is_elsewhere=is_loaded and not is_own_unit,
     )._asdict()
 
 
-def platform_tags() -> tuple[str, str, str]:
+def _lingers() -> bool:
+    return _properties("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes"
+
+
+def _is_active(properties: dict[str, str]) -> bool:
+    """Whether the unit with these properties runs, or is about to."""
+    state = properties["SubState"]
+    if state == "dead":
+        return "Job" in properties  # its start is queued
+    return state in {"start", "running"}
+
+
+def platform_tags() -> PlatformTags:
     """The `abi`, `machine` and `glibc` of this Python."""
     abi = f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}"
     library, version = platform.libc_ver()
-    return abi, f"{sys.platform} {platform.machine()}", version if library == "glibc" else ""
+    glibc = version if library == "glibc" else ""
+    return PlatformTags(abi, f"{sys.platform} {platform.machine()}", glibc)
 
 
-def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> dict[str, Any]:
-    """What keeps this host from running a replica, one sentence each; and its clock."""
+def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> dict[str, object]:
+    """Checks that a replica could use `folder`, listen at `ports` and reach `peers`, both lists of (host, port).
+
+    Returns the "problems", one sentence each, and this host's "time", which the caller compares with its own.
+    """
     if sys.platform != "linux":
         return {"problems": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
     with ThreadPoolExecutor() as pool:
-        found = [*_disk_problems(Path(folder)), *map(_port_problem, ports), *pool.map(_route_problem, peers)]
-    return {"problems": [message for message in found if message], "time": time.time()}
+        messages = [*_disk_problems(Path(folder)), *map(_port_problem, ports), *pool.map(_route_problem, peers)]
+    return {"problems": [message for message in messages if message], "time": time.time()}
 
 
 def _properties(*command: str) -> dict[str, str]:
     """The properties that a systemd tool prints; empty if it is missing or fails."""
     if shutil.which(command[0]) is None:
         return {}
-    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
-    pairs = (line.partition("=") for line in done.stdout.splitlines())
-    return {} if done.returncode else {name: value for name, _, value in pairs if value}
+    result = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+    if result.returncode:
+        return {}
+    pairs = (line.partition("=") for line in result.stdout.splitlines())
+    return {name: value for name, _, value in pairs if value}
 
 
 def _is_locked(path: Path) -> bool:
+    """Whether a process holds the lock on that file, as a replica without systemd does on `pid`."""
     try:
         with path.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -137,13 +176,26 @@ def _is_locked(path: Path) -> bool:
     return False
 
 
+def _mount_of(folder: Path) -> set[str]:
+    """The type and the options of the file system that has this folder."""
+    mounts = {}
+    for line in Path("/proc/self/mounts").read_bytes().splitlines():  # names may be in any encoding
+        _device, escaped, kind, options, *_ = map(os.fsdecode, line.split())
+        point = re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), escaped)  # "\040" is a space
+        mounts[Path(point)] = {kind, *options.split(",")}
+    for path in (folder, *folder.parents):
+        if path in mounts:
+            return mounts[path]
+    return set()
+
+
 def _disk_problems(folder: Path) -> Iterator[str]:
+    """Yields the reasons why a replica cannot use the folder. If it does not exist, checks its nearest parent."""
     existing = next(path for path in (folder, *folder.parents) if path.exists()).resolve()
-    if any(path.name != "lost+found" for path in folder.glob("*")) and not any(folder.glob(BUNDLES)):
+    has_files = any(path.name != "lost+found" for path in folder.glob("*"))
+    if has_files and not any(folder.glob(BUNDLES)):
         yield f"{folder} holds other files: name an empty `folder`"
-    rows = [line.replace("\\040", "\0").split() for line in Path("/proc/self/mounts").read_text().splitlines()]
-    mounts = {Path(point.replace("\0", " ")): {kind, *options.split(",")} for _, point, kind, options, *_ in rows}
-    mount: set[str] = next((mounts[path] for path in (existing, *existing.parents) if path in mounts), set())
+    mount = _mount_of(existing)
     if not_durable := mount & NOT_DURABLE:
         yield f"{existing} does not keep what was synced ({min(not_durable)}): name a `folder` on a disk"
     if "noexec" in mount:
@@ -154,31 +206,36 @@ def _disk_problems(folder: Path) -> Iterator[str]:
             os.fsync(file.fileno())
     except OSError as error:
         yield f"nothing can be written and synced in {existing} ({error.strerror}): name another `folder`"
-    if (free := shutil.disk_usage(existing).free) < FREE_BYTES_MIN:
+    free = shutil.disk_usage(existing).free
+    if free < FREE_BYTES_MIN:
         yield f"{existing} has {free // 10**6} MB left, and a replica needs {FREE_BYTES_MIN // 10**6}"
 
 
-def _port_problem(place: tuple[str, int]) -> str:
-    host, port = place
+def _port_problem(endpoint: tuple[str, int]) -> str:
+    """Why a replica could not listen at that host and port; "" if it could."""
+    host, port = endpoint
     try:
         family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
         socket.create_server(address, family=family).close()
     except PermissionError:
-        return f"this user may not listen at port {port}: take one above 1023, or net.ipv4.ip_unprivileged_port_start"
+        return (
+            f"this user may not listen at port {port}: use one above 1023, or set net.ipv4.ip_unprivileged_port_start"
+        )
     except socket.gaierror as error:
-        return f"it cannot look up {host} ({error.strerror}): say its `address`"
+        return f"it cannot look up {host} ({error.strerror}): set its `address`"
     except OSError as error:
         why = os.strerror(error.errno or 0)
-        return f"it cannot listen at {host}:{port} ({why}): mend its `address`, or say where to `listen`"
+        return f"it cannot listen at {host}:{port} ({why}): correct its `address`, or set `listen`"
     return ""
 
 
-def _route_problem(place: tuple[str, int]) -> str:
+def _route_problem(endpoint: tuple[str, int]) -> str:
+    """Why that host and port cannot be reached from here; "" if they can."""
     try:
-        socket.create_connection(place, CONNECT_TIMEOUT_S).close()
+        socket.create_connection(endpoint, CONNECT_TIMEOUT_S).close()
     except ConnectionRefusedError:  # reachable, though nothing listens there yet
         pass
     except OSError as error:
-        host, port = place
-        return f"it does not reach {host}:{port} ({error.strerror or error}): look at address and firewall"
+        host, port = endpoint
+        return f"it does not reach {host}:{port} ({error.strerror or error}): check the address and the firewall"
     return ""

@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from itertools import count
-from typing import Any, Final
+from typing import Final, TypeAlias
 
+from dthreading.wire.admin.answers import ShownHolder, ShownParty
+from dthreading.wire.admin.traces import SpanChange, SpanEnd, SpanStart, TracePart
 from replicas.machine.reports.inspection import holder_of, waiter_of
 from replicas.machine.state import MachineState
 from replicas.objects.base import Waiter
@@ -15,39 +18,65 @@ __all__ = ["Recording"]
 CHANGES_MAX: Final = 30_000
 """The most changes that are buffered, which fit one answer. Recording pauses while the buffer is full."""
 
+_Hold: TypeAlias = tuple[int, int | None]
+"""(session, fence)."""
+
 
 class Recording:
-    """Follows one name, whose object may be dropped and made again.
+    """The trace of the object with one name. It continues if the object is dropped and made again.
 
-    Each hold and each wait is a numbered span. A change gives the span and the time; the one that begins a span also
-    says whose it is.
+    Each hold and each wait is a numbered *span* of time. The trace is a list of *changes*: a `SpanStart`, which names
+    the holder or waiter, and later a `SpanEnd` with the same number.
     """
 
     def __init__(self, namespace: str, name: str) -> None:
-        self._place = namespace, name
-        self._numbers = count()
-        self._open: dict[Any, int] = {}
-        self._fingerprint: object = None
-        self._changes: list[dict[str, Any]] = []
+        self._namespace = namespace
+        self._name = name
+        self._span_numbers = count()
+        self._open_spans: dict[_Hold | Waiter, int] = {}
+        """The span of each present hold and wait."""
+        self._fingerprint: list[object] | None = None
+        """A summary of the holders and waiters that were last recorded, which is cheap to compare."""
+        self._changes: list[SpanChange] = []
 
     def on_applied(self, state: MachineState, now_us: int) -> None:
-        """Called after each entry. If the object is unchanged, the cost does not depend on the number of waiters."""
-        obj = state.find(*self._place)
-        holders = {} if obj is None else {(one["session"], one.get("fence")): one for one in obj.shown_holders()}
-        # Waiters join only at the end, so a queue's length and last waiter show any change.
-        fingerprint = [*holders, *((len(queue), next(reversed(queue), None)) for queue in (obj.queues if obj else ()))]
+        """Records what the latest entry has changed. If that is nothing, the cost does not grow with the waiters."""
+        obj = state.find(self._namespace, self._name)
+        holders: dict[_Hold, ShownHolder] = {}
+        fingerprint: list[object] = []
+        if obj is not None:
+            holders = {(holder["session"], holder.get("fence")): holder for holder in obj.shown_holders()}
+            # Waiters join only at the end, so a queue's length and last waiter show any change.
+            tails = [(len(queue), next(reversed(queue), None)) for queue in obj.queues]
+            fingerprint = [*holders, *tails]
         if fingerprint == self._fingerprint or len(self._changes) >= CHANGES_MAX:
             return
         self._fingerprint = fingerprint
-        present = dict.fromkeys((*holders, *(obj.all_waiters() if obj else ())))
-        for party in [party for party in self._open if party not in present]:
-            self._changes.append({"span": self._open.pop(party), "at_us": now_us})
-        for party in [party for party in present if party not in self._open]:
-            self._open[party] = span = next(self._numbers)
-            who = waiter_of(state, party) if isinstance(party, Waiter) else holder_of(state, holders[party])
-            self._changes.append({"span": span, "at_us": now_us, "waits": party not in holders, **who})
+        waiters = {} if obj is None else dict.fromkeys(obj.all_waiters())
+        self._update_spans(state, holders, waiters, now_us)
 
-    def take(self) -> dict[str, Any]:
+    def _update_spans(
+        self, state: MachineState, holders: dict[_Hold, ShownHolder], waiters: Collection[Waiter], now_us: int
+    ) -> None:
+        """Ends the spans of the holds and waits that are over, and starts one for each that is new."""
+        for key in list(self._open_spans):
+            if key not in holders and key not in waiters:
+                self._changes.append(SpanEnd(span=self._open_spans.pop(key), at_us=now_us))
+        for hold, holder in holders.items():
+            if hold not in self._open_spans:
+                self._start_span(hold, holder_of(state, holder), now_us)
+        for waiter in waiters:
+            if waiter not in self._open_spans:
+                self._start_span(waiter, waiter_of(state, waiter), now_us)
+
+    def _start_span(self, key: _Hold | Waiter, party: ShownParty, now_us: int) -> None:
+        span = next(self._span_numbers)
+        self._open_spans[key] = span
+        start: SpanStart = {"span": span, "at_us": now_us, "waits": isinstance(key, Waiter), **party}
+        self._changes.append(start)
+
+    def take(self) -> TracePart:
         """The changes since the last call, and whether some may be missing."""
-        changes, self._changes = self._changes[:CHANGES_MAX], self._changes[CHANGES_MAX:]
+        changes = self._changes[:CHANGES_MAX]
+        del self._changes[:CHANGES_MAX]
         return {"changes": changes, "has_gap": len(changes) == CHANGES_MAX}

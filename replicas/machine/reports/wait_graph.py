@@ -17,11 +17,12 @@ Long computations are generators that yield after each small step.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Collection, Iterator
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 from dthreading.wire.messages import Wait, Waits
+from replicas.machine.reports.components import Steps, strong_components
 from replicas.machine.state import MachineState
 from replicas.objects.base import Blockers, Waiter, WaitQueue
 
@@ -30,15 +31,13 @@ __all__ = ["BlockedCall", "Graph", "Node", "blockers_of", "parked"]
 CHECKED_MAX: Final = 200
 """The most nodes of a deadlock that are checked again, in one step, before it is reported."""
 
-T = TypeVar("T")
-Steps: TypeAlias = Generator[None, None, T]
 Party: TypeAlias = tuple[int, int]
-"""(session, thread)."""
+"""A thread or task, as (session, thread)."""
 Node: TypeAlias = Party | Waiter | WaitQueue
 
 
 class BlockedCall(NamedTuple):
-    """A parked call without a timeout. Members sort by age, the youngest last, alike on all replicas."""
+    """A parked call without a timeout. Such calls sort by age, the youngest last, alike on all replicas."""
 
     slot: int
     session: int
@@ -46,35 +45,50 @@ class BlockedCall(NamedTuple):
 
 
 def parked(state: MachineState, session: int, wait: Wait) -> Waiter | None:
-    """That call, if it still waits."""
-    known = state.sessions.get(session)
-    waiter = None if known is None else known.waits.get(wait.call_slot)
-    return waiter if waiter is not None and waiter.number == wait.number else None
+    """The waiter of the call that a client has reported as `wait`; None if the call no longer waits."""
+    if session not in state.sessions:
+        return None
+    waiter = state.sessions[session].waits.get(wait.call_slot)
+    if waiter is None or waiter.number != wait.number:
+        return None
+    return waiter
 
 
 def blockers_of(waiter: Waiter) -> Blockers:
+    """Whom the call waits for: nobody if it was answered, or if its object is broken."""
     queue = waiter.queue
-    return Blockers() if queue is None or queue.owner.fault is not None else queue.owner.blockers(waiter)
+    if queue is None or queue.owner.fault is not None:
+        return Blockers()
+    return queue.owner.blockers(waiter)
+
+
+def _blockers_at(queue: WaitQueue) -> Blockers:
+    """Whom the waiters in this queue wait for. The first stands for all."""
+    return next(map(blockers_of, queue), Blockers())
 
 
 class Graph:
-    """Built from one state and one round of clients' reports."""
+    """The wait-for graph of one state. `add` each client's report, and then search it with `deadlocks`."""
 
     def __init__(self, state: MachineState) -> None:
         self._state = state
         self.members: dict[Waiter, BlockedCall] = {}
+        """The reported calls that were still parked when they were added."""
         self._calls: dict[Party, list[Waiter]] = {}
+        """The calls that block each thread or task."""
         self._takers: dict[int, dict[Party, int]] = {}
-        """By the number of the object."""
+        """By the number of an object: how many of its permits or tasks each thread has taken."""
         self._signalling: dict[Waiter, list[Party]] = {}
-        """The threads that wait in that call for something they hold themselves, which another thread may release."""
+        """By call, the threads that may be waiting for another thread to release their own hold, as a signal."""
         self._edges: dict[Node, list[Node]] = {}
         self._needs_all: dict[Node, bool] = {}
+        """Whether a wait queue is stuck only when all its successors are."""
 
     def add(self, reported: Waits, slots: tuple[int, ...]) -> Steps[None]:
         """Adds one client's report. `slots`: the slot in which each of its calls parked."""
         for wait, slot in zip(reported.waits, slots, strict=False):
-            if (waiter := parked(self._state, reported.session, wait)) is not None:
+            waiter = parked(self._state, reported.session, wait)
+            if waiter is not None:
                 party = reported.session, wait.thread
                 self.members[waiter] = BlockedCall(slot, reported.session, wait)
                 self._calls.setdefault(party, []).append(waiter)
@@ -85,22 +99,22 @@ class Graph:
             self._takers.setdefault(number, {})[reported.session, thread] = count
 
     def deadlocks(self) -> Steps[list[list[Node]]]:
-        """Finds all deadlocks."""
-        nodes: list[Node] = [*self._calls]
-        for node in nodes:
-            if node not in self._edges:
-                self._edges[node] = self._successors(node)
-                nodes += self._edges[node]
-            yield
-        found = []
-        parts: list[Collection[Node]] = [self._edges]
-        while parts:
-            components = yield from self._components((yield from self._stuck(parts.pop())))
+        """Returns the nodes of each deadlock.
+
+        It first collects the edges. Then it removes the nodes that can proceed, splits the rest into strongly connected
+        components, and repeats both steps on each component until that no longer splits.
+        """
+        yield from self._collect_edges()
+        deadlocks = []
+        candidates: list[Collection[Node]] = [self._edges]
+        while candidates:
+            stuck = yield from self._stuck(candidates.pop())
+            components = yield from strong_components(self._edges, stuck)
             if len(components) == 1:
-                found += components
+                deadlocks += components
             else:  # each may be stuck only because another one is
-                parts += [dict.fromkeys(component) for component in components if len(component) > 1]
-        return found
+                candidates += [dict.fromkeys(component) for component in components if len(component) > 1]
+        return deadlocks
 
     def persists(self, deadlock: Collection[Node]) -> bool:
         """Whether the deadlock still exists: the state changes during the search and after it."""
@@ -113,75 +127,77 @@ class Graph:
     def waits_for(self, node: Node) -> Iterator[Waiter]:
         """The nearest parked calls on each path from that node."""
         for successor in self._edges[node]:
-            yield from (successor,) if isinstance(successor, Waiter) else self.waits_for(successor)
+            if isinstance(successor, Waiter):
+                yield successor
+            else:
+                yield from self.waits_for(successor)
+
+    def _collect_edges(self) -> Steps[None]:
+        """Records the successors of every node that can be reached from a blocked thread or task."""
+        nodes: list[Node] = [*self._calls]
+        for node in nodes:  # the list grows meanwhile
+            if node not in self._edges:
+                self._edges[node] = self._successors(node)
+                nodes += self._edges[node]
+                if isinstance(node, WaitQueue):
+                    self._needs_all[node] = _blockers_at(node).one_will_do
+            yield
 
     def _successors(self, node: Node) -> list[Node]:
+        """The nodes that this node waits for, according to the current state."""
         if isinstance(node, tuple):
             return [*self._calls.get(node, ())]
         if isinstance(node, WaitQueue):
             return self._takers_at(node)
-        if node.queue is None or parked(self._state, node.session, self.members[node].wait) is not node:
+        return self._successors_of_call(node)
+
+    def _successors_of_call(self, waiter: Waiter) -> list[Node]:
+        if waiter.queue is None or parked(self._state, waiter.session, self.members[waiter].wait) is not waiter:
             return []
-        blockers = blockers_of(node)
-        others = self._takers.get(node.queue.owner.number, {}) if blockers.takers else blockers.threads
-        if any(party in others for party in self._signalling.get(node, ())):
-            return []
-        return [node.queue] if blockers.takers else [*blockers.threads]
+        blockers = blockers_of(waiter)
+        holders: Collection[Party] = blockers.threads
+        successors: list[Node] = [*blockers.threads]
+        if blockers.takers:
+            holders = self._takers.get(waiter.queue.owner.number, {})
+            successors = [waiter.queue]
+        if any(party in holders for party in self._signalling.get(waiter, ())):
+            return []  # the caller waits for its own hold, which any other thread may release
+        return successors
 
     def _takers_at(self, queue: WaitQueue) -> list[Node]:
-        blockers = next(map(blockers_of, queue), Blockers())
-        taken, reported = blockers.takers or {}, self._takers.get(queue.owner.number, {})
+        """The waiting threads that have taken permits or tasks of the queue's object."""
+        blockers = _blockers_at(queue)
+        taken = blockers.takers or {}
+        reported = self._takers.get(queue.owner.number, {})
         counts: Counter[int] = Counter()
         for (session, _), count in reported.items():
             counts[session] += count
-        self._needs_all[queue] = blockers.one_will_do
         if blockers.one_will_do and counts != Counter(taken):
             return []  # a permit is held by a thread that is not known to wait
-        return [party for party in reported if party[0] in taken]
+        return [(session, thread) for session, thread in reported if session in taken]
 
     def _stuck(self, nodes: Collection[Node]) -> Steps[dict[Node, list[Node]]]:
         """The nodes that stay stuck even if all nodes outside the set proceed, each with its predecessors."""
         predecessors: dict[Node, list[Node]] = {}
-        left: dict[Node, int] = {}  # how many more of its successors must proceed
+        remaining: dict[Node, int] = {}  # how many more of its successors must proceed
         free = []
         for node in nodes:
             inside = [successor for successor in self._edges[node] if successor in nodes]
             predecessors.setdefault(node, [])
             for successor in inside:
                 predecessors.setdefault(successor, []).append(node)
-            left[node] = len(inside)
+            remaining[node] = len(inside)
             if inside and self._needs_all.get(node):
-                left[node] = int(len(inside) == len(self._edges[node]))
-            if not left[node]:
+                # Any one successor frees it, and one outside the set is assumed to proceed.
+                has_outside = len(inside) < len(self._edges[node])
+                remaining[node] = 0 if has_outside else 1
+            if not remaining[node]:
                 free.append(node)
             yield
-        for node in free:
+        for node in free:  # the list grows meanwhile
             for predecessor in predecessors.pop(node):
-                left[predecessor] -= 1
-                if not left[predecessor]:
+                remaining[predecessor] -= 1
+                if not remaining[predecessor]:
                     free.append(predecessor)
             yield
         return predecessors
-
-    def _components(self, predecessors: dict[Node, list[Node]]) -> Steps[list[list[Node]]]:
-        """The strongly connected components, by Kosaraju's algorithm."""
-        finished: list[Node] = []
-        unseen = dict.fromkeys(predecessors, True)
-        path: list[tuple[Node | None, Iterator[Node]]] = [(None, iter(predecessors))]
-        while path:
-            node, successors = path[-1]
-            if (successor := next(successors, None)) is None:
-                path.pop()
-                finished += [] if node is None else [node]
-            elif unseen.pop(successor, False):
-                path.append((successor, iter(self._edges[successor])))
-            yield
-        components = []
-        unseen = dict.fromkeys(predecessors, True)
-        for root in reversed(finished):
-            if unseen.pop(root, False):
-                components.append(component := [root])
-                for member in component:
-                    component += [one for one in predecessors[member] if unseen.pop(one, False)]
-                    yield
-        return components

@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable
-from itertools import accumulate
+from collections.abc import Callable, Iterable, MutableSequence
+from itertools import accumulate, pairwise
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final, Generic, TypeVar
 
 __all__ = ["Blocks"]
+
+T = TypeVar("T", bound="int | tuple[object, ...]")
 
 BLOCK: Final = 1024
 """A block has between a quarter and twice this length, unless it is the only one."""
@@ -17,8 +19,10 @@ BLOCK: Final = 1024
 _last: Final = itemgetter(-1)
 
 
-class Blocks:
-    """Indexes are not negative. `add`, `remove` and `count_below` need the numbers to ascend.
+class Blocks(Generic[T]):
+    """A list of blocks that acts as one sequence.
+
+    Indexes must be in range and not negative. `add`, `remove` and `count_below` require the elements to be sorted.
 
     Args:
         new: makes an empty block: a list or an array.
@@ -27,82 +31,98 @@ class Blocks:
 
     __slots__ = ("_blocks", "_ends", "size")
 
-    def __init__(self, new: Callable[[], Any]) -> None:
+    def __init__(self, new: Callable[[], MutableSequence[T]]) -> None:
         self._blocks = [new()]
         self._ends: list[int] | None = None
-        """For each block, the index after its last number; None if that is out of date."""
+        """For each block, the index after its last element; None if that is out of date."""
         self.size = 0
 
-    def at(self, index: int) -> Any:
-        """The number at that index."""
-        block, offset = self._locate(index)
-        return self._blocks[block][offset]
+    def at(self, index: int) -> T:
+        """The element at that index."""
+        number, offset = self._locate(index)
+        return self._blocks[number][offset]
 
-    def slice(self, start: int, stop: int) -> Any:
-        """A copy of these numbers, of the blocks' type."""
+    def slice(self, start: int, stop: int) -> MutableSequence[T]:
+        """Returns a copy of the elements from `start` up to `stop`, in a sequence of the same type as the blocks."""
         first, offset = self._locate(start)
-        found = self._blocks[first][offset : offset + stop - start]
-        while len(found) < stop - start:
+        copy = self._blocks[first][offset : offset + stop - start]
+        while len(copy) < stop - start:
             first += 1
-            found += self._blocks[first][: stop - start - len(found)]
-        return found
+            copy += self._blocks[first][: stop - start - len(copy)]
+        return copy
 
-    def replace(self, start: int, stop: int, numbers: Iterable[Any]) -> None:
-        """Replaces the numbers from `start` up to `stop`."""
-        (first, begin), (last, end) = self._locate(start), self._locate(stop)
+    def replace(self, start: int, stop: int, elements: Iterable[T]) -> None:
+        """Replaces the elements from `start` up to `stop`."""
+        first, begin = self._locate(start)
+        last, end = self._locate(stop)
         block = self._blocks[first]
         tail = self._blocks[last][end:]
-        del block[begin:], self._blocks[first + 1 : last + 1]
-        block.extend(numbers)
-        self.size += len(block) - begin - (stop - start)
+        # The first block takes the new elements and the tail of the last; `_balance` then corrects its length.
+        del block[begin:]
+        del self._blocks[first + 1 : last + 1]
+        block.extend(elements)
+        added = len(block) - begin
+        self.size += added - (stop - start)
         block += tail
         self._balance(first)
 
-    def append(self, number: Any) -> None:
-        """Adds a number at the end."""
-        (block := self._blocks[-1]).append(number)
+    def append(self, element: T) -> None:
+        """Adds an element at the end."""
+        block = self._blocks[-1]
+        block.append(element)
         self.size += 1
-        if len(block) > 2 * BLOCK:  # `_locate` does not use the last of `_ends`
+        # `_ends` can stay as it is, since `_locate` finds the last block without it.
+        if len(block) > 2 * BLOCK:
             self._balance(len(self._blocks) - 1)
 
-    def add(self, number: Any) -> None:
-        """Inserts a number at its place in the order."""
-        block, offset = self._search(number)
-        self._blocks[block].insert(offset, number)
+    def add(self, element: T) -> None:
+        """Inserts an element at its place in the order."""
+        number, offset = self._search(element)
+        self._blocks[number].insert(offset, element)
         self.size += 1
-        self._balance(block)
+        self._balance(number)
 
-    def remove(self, number: Any) -> None:
-        """Removes a number that it has."""
-        block, offset = self._search(number)
-        del self._blocks[block][offset]
+    def remove(self, element: T) -> None:
+        """Removes `element`, which must be present."""
+        number, offset = self._search(element)
+        del self._blocks[number][offset]
         self.size -= 1
-        self._balance(block)
+        self._balance(number)
 
-    def count_below(self, number: Any) -> int:
-        """How many numbers are less than that one."""
-        block, offset = self._search(number)
-        return sum(map(len, self._blocks[:block])) + offset
+    def count_below(self, element: T) -> int:
+        """Returns how many elements are less than `element`."""
+        number, offset = self._search(element)
+        return sum(map(len, self._blocks[:number])) + offset
 
     def _locate(self, index: int) -> tuple[int, int]:
+        """Returns the number of the block that contains `index`, and the offset in that block.
+
+        Most accesses are to the first or the last block, so these are found without recomputing `_ends`.
+        """
         if index < len(self._blocks[0]):
             return 0, index
-        if (offset := index - self.size + len(self._blocks[-1])) >= 0:
+        offset = index - self.size + len(self._blocks[-1])
+        if offset >= 0:
             return len(self._blocks) - 1, offset
         if self._ends is None:
             self._ends = list(accumulate(map(len, self._blocks)))
-        block = bisect_right(self._ends, index)
-        return block, index - self._ends[block - 1]
+        number = bisect_right(self._ends, index)
+        return number, index - self._ends[number - 1]
 
-    def _search(self, number: Any) -> tuple[int, int]:
-        block = bisect_left(self._blocks, number, hi=len(self._blocks) - 1, key=_last)
-        return block, bisect_left(self._blocks[block], number)
+    def _search(self, element: T) -> tuple[int, int]:
+        """Returns the number of the block, and the offset in it, where `element` is or belongs."""
+        number = bisect_left(self._blocks, element, hi=len(self._blocks) - 1, key=_last)
+        return number, bisect_left(self._blocks[number], element)
 
-    def _balance(self, at: int) -> None:
-        blocks, self._ends = self._blocks, None
-        if len(blocks[at]) < BLOCK // 4 and len(blocks) > 1:
-            at = max(at - 1, 0)
-            blocks[at] += blocks.pop(at + 1)
-        if (size := len(blocks[at])) > 2 * BLOCK:
+    def _balance(self, number: int) -> None:
+        """Merges a block that has become too short with a neighbour, and splits one that is too long."""
+        blocks = self._blocks
+        self._ends = None
+        if len(blocks[number]) < BLOCK // 4 and len(blocks) > 1:
+            number = max(number - 1, 0)
+            blocks[number] += blocks.pop(number + 1)
+        size = len(blocks[number])
+        if size > 2 * BLOCK:
             parts = size // BLOCK
-            blocks[at : at + 1] = [blocks[at][size * n // parts : size * (n + 1) // parts] for n in range(parts)]
+            bounds = [size * n // parts for n in range(parts + 1)]
+            blocks[number : number + 1] = [blocks[number][start:stop] for start, stop in pairwise(bounds)]

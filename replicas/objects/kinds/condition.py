@@ -16,22 +16,26 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
+from replicas.objects.base import Blockers, Caller, Parked, Refused, Replicated, Services, Waiter, WaitQueue
 from replicas.objects.kinds.lock import Ownable
+from replicas.objects.operations import operation
 
 __all__ = ["Condition"]
 
-TOGETHER_MAX: Final = 65_000
+RECORD_ELEMENTS_MAX: Final = 65_000
 """The most sessions and call slots of `unacknowledged` in one snapshot record, since an array has at most ELEMENTS_MAX
 elements. With more, they are written as rows.
 """
 
+_ALL: Final = -1
+"""The number of waiters that a client sends for `notify_all`."""
+
 
 class _Payload(NamedTuple):
-    """Names the fields of a waiter's payload, which is stored as a plain tuple."""
+    """The payload of a waiter. A snapshot restores it as a plain tuple."""
 
     depth: int
-    """Of the lock, to be restored."""
+    """The recursion depth at which the waiter held the lock. `Ownable.readmit` needs it to be the first field."""
     is_notified: bool
     lock_number: int
 
@@ -43,7 +47,7 @@ class Condition(Replicated):
     parameters = (str, str, str)
     parameters_text = "the namespace, the name and the kind of its lock"
 
-    def __init__(self, machine: Services, *arguments: Any) -> None:
+    def __init__(self, machine: Services, *arguments: str) -> None:
         super().__init__(machine, *arguments)
         # Invariant: each waiter, here or in the lock's queue, has pinned the lock and this condition.
         self.waiting = WaitQueue(self)
@@ -51,37 +55,41 @@ class Condition(Replicated):
         self.unacknowledged: dict[int, dict[int, None]] = {}
 
     @operation(follow=True, takes=True)
-    def wait(self, call: Caller, lock: int, thread: int, fence: int | None) -> Any:
-        """Answers (notified, fence of the new hold)."""
-        owned = self._owned(call, lock, thread, fence, "cannot wait on un-acquired lock")
-        self.machine.touch(owned)
-        self.machine.pin(owned)
+    def wait(self, call: Caller, lock_handle: int, thread: int, fence: int | None) -> Parked:
+        """Releases the lock and waits. Answers whether the caller was notified, and the fence of its new hold."""
+        lock = self._held_lock(call, lock_handle, thread, fence, "cannot wait on un-acquired lock")
+        self.machine.touch(lock)
+        self.machine.pin(lock)
         self.machine.pin(self)
-        parked = call.park(self.waiting, (owned.count, False, owned.number), thread)
-        owned.give_up()
+        parked = call.park(self.waiting, _Payload(lock.count, is_notified=False, lock_number=lock.number), thread)
+        lock.give_up()
         return parked
 
     @operation
-    def notify(self, call: Caller, lock: int, thread: int, n: int, fence: int | None) -> None:
-        """Notifies the first `n` waiters; all of them if `n` is -1."""
-        owned = self._owned(call, lock, thread, fence, "cannot notify on un-acquired lock")
-        self.machine.touch(owned)
-        self._notify(len(self.waiting) if n == -1 else n)
+    def notify(self, call: Caller, lock_handle: int, thread: int, n: int, fence: int | None) -> None:
+        """Notifies the first `n` waiters; all of them if `n` is _ALL."""
+        lock = self._held_lock(call, lock_handle, thread, fence, "cannot notify on un-acquired lock")
+        self.machine.touch(lock)
+        if n == _ALL:
+            n = len(self.waiting)
+        self._notify(n)
 
     @operation(reads=True)
     def waiters(self, call: Caller) -> int:
         """How many wait to be notified."""
         return len(self.waiting)
 
-    def _lock(self, session: int, handle: int) -> Ownable:
+    def _lock_by_handle(self, session: int, handle: int) -> Ownable:
+        """Returns the lock that `handle` stands for. Raises Refused unless it is the lock of this condition."""
         lock = self.machine.attached(session, handle)
         namespace, name, kind = self.arguments
         if not isinstance(lock, Ownable) or lock.kind != kind or self.machine.find(namespace, name) is not lock:
             raise Refused("mismatch", f"Condition {self.name!r} is over {kind} {name!r} of {namespace!r}, not this one")
         return lock
 
-    def _owned(self, call: Caller, handle: int, thread: int, fence: int | None, message: str) -> Ownable:
-        lock = self._lock(call.session, handle)
+    def _held_lock(self, call: Caller, handle: int, thread: int, fence: int | None, message: str) -> Ownable:
+        """As `_lock_by_handle`, but also raises Refused, with `message`, unless the caller holds the lock."""
+        lock = self._lock_by_handle(call.session, handle)
         lock.check_fence(fence)
         if not lock.owned_by(call.session, thread):
             raise Refused("runtime", message)
@@ -91,12 +99,14 @@ class Condition(Replicated):
         for _ in range(min(n, len(self.waiting))):
             waiter = self.waiting.unpark()
             assert waiter is not None
-            depth, _, number = waiter.payload
-            waiter.amend((depth, True, number))
-            self._back_to_lock(waiter)
+            waiter.amend(_Payload(*waiter.payload)._replace(is_notified=True))
+            self._return_to_lock(waiter)
 
-    def _lock_of(self, waiter: Waiter) -> Ownable | None:
-        """The lock that the waiter gave up; None when that one was deleted (another may have its name now)."""
+    def _touch_lock_of(self, waiter: Waiter) -> Ownable | None:
+        """Returns the lock that the waiter has released, ready to be changed, or None if the lock was deleted.
+
+        The lock is found by its number, since a new lock may have taken its name.
+        """
         lock = self.machine.numbered(_Payload(*waiter.payload).lock_number)
         if lock is None:
             return None
@@ -104,59 +114,73 @@ class Condition(Replicated):
         self.machine.touch(lock)
         return lock
 
-    def _back_to_lock(self, waiter: Waiter) -> None:
-        lock = self._lock_of(waiter)
-        if lock is not None and lock.fault is None:
+    def _return_to_lock(self, waiter: Waiter) -> None:
+        """Lets the waiter reacquire its lock, or refuses the call if the lock is deleted or broken."""
+        lock = self._touch_lock_of(waiter)
+        if lock is None:
+            self._unpin(waiter)
+            waiter.refuse(Refused("gone", f"the lock of Condition {self.name!r} was deleted"))
+        elif lock.fault is not None:
+            self._unpin(waiter)
+            waiter.refuse(lock.fault)
+        else:
             lock.readmit(waiter)
-            return
-        self._unpin(waiter)
-        fault = lock.fault if lock is not None else None
-        waiter.refuse(fault or Refused("gone", f"the lock of Condition {self.name!r} was deleted"))
 
     def _unpin(self, waiter: Waiter) -> None:
-        lock = self._lock_of(waiter)
+        """Removes the pins by which `wait` has kept the lock and this condition from being dropped."""
+        lock = self._touch_lock_of(waiter)
         if lock is not None:
             self.machine.unpin(lock)
         self.machine.unpin(self)
 
     # --- hooks of `Replicated`
 
-    def predict_answer(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[Any] | None:
+    def predict_answer(self, session: int, operation: str, arguments: tuple[Any, ...]) -> tuple[None] | None:
         if operation != "notify":
             return None
         handle, thread, _, fence = arguments
-        return (None,) if self._lock(session, handle).is_held_as(session, thread, fence) else None
+        if not self._lock_by_handle(session, handle).is_held_as(session, thread, fence):
+            return None
+        return (None,)
 
     def reacquired(self, waiter: Waiter, fence: int) -> None:
         self.machine.touch(self)
         self._unpin(waiter)
-        if _Payload(*waiter.payload).is_notified:
+        is_notified = _Payload(*waiter.payload).is_notified
+        if is_notified:
             if waiter.session not in self.unacknowledged:
                 self.machine.add_holder(waiter.session, self)
-            self.unacknowledged.setdefault(waiter.session, {})[waiter.call_slot] = None
-        waiter.answer((_Payload(*waiter.payload).is_notified, fence))
+                self.unacknowledged[waiter.session] = {}
+            self.unacknowledged[waiter.session][waiter.call_slot] = None
+        waiter.answer((is_notified, fence))
 
     def acknowledged(self, session: int, call_slot: int) -> None:
-        call_slots = self.unacknowledged.get(session, {})
+        call_slots = self.unacknowledged.get(session)
+        if call_slots is None:
+            return
         call_slots.pop(call_slot, None)
-        if session in self.unacknowledged and not call_slots:
+        if not call_slots:
             del self.unacknowledged[session]
             self.machine.remove_holder(session, self)
 
     def session_ended(self, session: int) -> None:
-        self._notify(len(self.unacknowledged.pop(session, ())))
+        call_slots = self.unacknowledged.pop(session, ())
+        self._notify(len(call_slots))  # pass on the notifications that the session may never have received
 
     def holders(self) -> tuple[int, ...]:
         return tuple(self.unacknowledged)
 
     def blockers(self, waiter: Waiter) -> Blockers:
-        lock = self.machine.numbered(_Payload(*waiter.payload).lock_number)  # needed again, notified or not
-        return Blockers() if lock is None else lock.blockers(waiter)
+        # Whether or not the waiter is notified, it cannot return without the lock.
+        lock = self.machine.numbered(_Payload(*waiter.payload).lock_number)
+        if lock is None:
+            return Blockers()
+        return lock.blockers(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
         if waiter.queue is self.waiting:
             waiter.leave()
-            self._back_to_lock(waiter)
+            self._return_to_lock(waiter)
         # Else it is in the lock's queue already, and its answer comes when it holds the lock.
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
@@ -167,30 +191,31 @@ class Condition(Replicated):
     def is_initial(self) -> bool:
         return not self.unacknowledged
 
-    def dump(self) -> tuple[Any, ...]:
+    def dump(self) -> tuple[tuple[int, ...], ...]:
         if not self._fits_one_record:
             return ()
         return tuple((session, *call_slots) for session, call_slots in self.unacknowledged.items())
 
-    def load(self, state: tuple[Any, ...]) -> None:
+    def load(self, state: tuple[tuple[int, ...], ...]) -> None:
         for row in state:
             self.load_row(row)
 
-    def dump_rows(self) -> Iterable[Any]:
+    def dump_rows(self) -> Iterable[tuple[int, ...]]:
         if self._fits_one_record:
             return ()
-        unacknowledged = ((session, list(call_slots)) for session, call_slots in self.unacknowledged.items())
-        most = TOGETHER_MAX - 1
-        return [
-            (session, *call_slots[at : at + most])
-            for session, call_slots in unacknowledged
-            for at in range(0, len(call_slots), most)
-        ]
+        rows = []
+        slots_per_row = RECORD_ELEMENTS_MAX - 1  # the first element is the session
+        for session, unacknowledged in self.unacknowledged.items():
+            call_slots = list(unacknowledged)
+            starts = range(0, len(call_slots), slots_per_row)
+            rows += [(session, *call_slots[start : start + slots_per_row]) for start in starts]
+        return rows
 
-    def load_row(self, row: Any) -> None:
+    def load_row(self, row: tuple[int, ...]) -> None:
         session, *call_slots = row
         self.unacknowledged.setdefault(session, {}).update(dict.fromkeys(call_slots))
 
     @property
     def _fits_one_record(self) -> bool:
-        return sum(map(len, self.unacknowledged.values()), len(self.unacknowledged)) <= TOGETHER_MAX
+        call_slots = sum(map(len, self.unacknowledged.values()))
+        return len(self.unacknowledged) + call_slots <= RECORD_ELEMENTS_MAX

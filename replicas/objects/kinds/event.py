@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Event: a flag and those who wait for it."""
+"""Event: a flag, and the calls that wait until it is set."""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
-from typing import Any
-
 from dthreading.wire.messages import Lifetime
-from replicas.objects.base import Caller, Replicated, Services, WaitQueue, operation
+from replicas.objects.base import Caller, Parked, Replicated, Services, WaitQueue
+from replicas.objects.operations import operation
 
 __all__ = ["Event"]
 
@@ -18,20 +17,24 @@ class Event(Replicated):
 
     kind = "Event"
 
-    def __init__(self, machine: Services, *arguments: Any) -> None:
+    def __init__(self, machine: Services, *arguments: object) -> None:
         super().__init__(machine, *arguments)
         # Invariant: nobody waits while the flag is set.
         self.flag = False
         self.setter = b""
-        """While an unnamed event is set, the nonce of the session that set it. It serves a warning only and changes no
-        answer, so it is not part of the state: snapshots leave it out, and stay readable for older versions.
+        """While an unnamed event is set, the nonce of the session that set it.
+
+        `daemon/stale_events.py` reads it, to warn of an event that an earlier program has left set. It changes no
+        answer, so snapshots omit it, which keeps them readable for older releases.
         """
         self.waiting = WaitQueue(self)
 
     @operation(takes=True)
-    def wait(self, call: Caller, thread: int = 0) -> Any:
+    def wait(self, call: Caller, thread: int = 0) -> bool | Parked:
         """Answers True; False if the caller times out first."""
-        return True if self.flag else call.park(self.waiting, None, thread)
+        if self.flag:
+            return True
+        return call.park(self.waiting, thread=thread)
 
     @operation
     def set(self, call: Caller) -> None:
@@ -53,11 +56,11 @@ class Event(Replicated):
     def is_initial(self) -> bool:
         return not self.flag
 
-    def summary(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, object]:
         return {"set": self.flag}
 
-    def dump(self) -> tuple[Any, ...]:
+    def dump(self) -> tuple[bool, ...]:
         return (self.flag,)
 
-    def load(self, state: tuple[Any, ...]) -> None:
+    def load(self, state: tuple[bool, ...]) -> None:
         (self.flag,) = state

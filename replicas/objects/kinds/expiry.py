@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When the entries of one container expire."""
+"""When the entries of a container expire, or the delayed items of a queue fall due.
+
+The group's clock is current only while a `Time` entry is applied. So `set` merely notes a time to live, and `start`
+turns it into a deadline at the next such entry.
+"""
 
 from __future__ import annotations
 
@@ -17,62 +21,76 @@ _SERIAL_BITS: Final = 64
 
 
 class Expiry:
-    """Entries are named by their serials, and times are those of the group's clock."""
+    """The deadlines of entries on the group's clock. An entry is identified by its serial number."""
 
     __slots__ = ("_by_time", "_due", "_starting")
 
     def __init__(self) -> None:
         self._starting: dict[int, int] = {}
-        """The times to live that begin at the next reading of the clock."""
-        self._due = Shards(BY_SERIAL)
-        self._by_time = Blocks(list)
-        """Each item of `_due` as one number: the time, and then the serial."""
+        """The times to live that wait for `start`, by serial."""
+        self._due: Shards[int, int] = Shards(BY_SERIAL)
+        """The deadlines, by serial."""
+        self._by_time: Blocks[int] = Blocks(list)
+        """The `_sort_key` of each deadline, in ascending order."""
 
     def set(self, serial: int, ttl_us: int | None) -> None:
         """Replaces the entry's time to live; None: it does not expire."""
         self._starting.pop(serial, None)
         if (due_us := self._due.pop(serial)) is not None:
-            self._by_time.remove(due_us << _SERIAL_BITS | serial)
+            self._by_time.remove(_sort_key(due_us, serial))
         if ttl_us is not None:
             self._starting[serial] = ttl_us
 
     def start(self, now_us: int, most: int) -> None:
-        """Lets at most `most` times to live begin."""
+        """Turns up to `most` times to live into deadlines, counted from `now_us`."""
         for serial in list(islice(self._starting, most)):
-            self.load_row(serial, None, now_us + self._starting.pop(serial))
+            self._schedule(serial, now_us + self._starting.pop(serial))
 
     def has_expired(self, serial: int, now_us: int) -> bool:
         """Whether that entry's time is over."""
-        return (due_us := self._due.get(serial)) is not None and due_us <= now_us
+        due_us = self._due.get(serial)
+        return due_us is not None and due_us <= now_us
 
     def earliest(self, most: int) -> list[tuple[int, int]]:
         """The time and the serial of the first `most` entries to expire."""
-        return [divmod(both, 1 << _SERIAL_BITS) for both in self._by_time.slice(0, min(most, self._by_time.size))]
+        sort_keys = self._by_time.slice(0, min(most, self._by_time.size))
+        return [divmod(sort_key, 1 << _SERIAL_BITS) for sort_key in sort_keys]
 
     def count_expired(self, now_us: int) -> int:
         """How many entries have expired and are not yet removed."""
-        return self._by_time.count_below((now_us + 1) << _SERIAL_BITS)
+        return self._by_time.count_below(_sort_key(now_us + 1, serial=0))
 
     def expired(self, now_us: int, most: int) -> list[int]:
-        """The first `most` of those."""
+        """Returns the serials of up to `most` expired entries, the earliest first."""
         return [serial for _, serial in self.earliest(min(most, self.count_expired(now_us)))]
 
     @property
     def alarm_us(self) -> int | None:
-        """When there is next something to do; None if no entry expires."""
+        """When the owner should next call `start` and `expired`; None if no entry has a time to live."""
         if self._starting:
             return SOON
-        return self._by_time.at(0) >> _SERIAL_BITS if self._by_time.size else None
+        if not self._by_time.size:
+            return None
+        return self._by_time.at(0) >> _SERIAL_BITS
 
     def dump_rows(self) -> Iterable[tuple[int, int | None, int | None]]:
-        """For each entry its serial, and either the time to live that has not begun, or its end."""
+        """Returns (serial, ttl_us, None) for an entry that waits for `start`, or else (serial, None, due_us)."""
         starting = ((serial, ttl_us, None) for serial, ttl_us in self._starting.copy().items())
-        return chain(starting, ((serial, None, due_us) for serial, due_us in self._due.copy().items()))
+        running = ((serial, None, due_us) for serial, due_us in self._due.copy().items())
+        return chain(starting, running)
 
     def load_row(self, serial: int, ttl_us: int | None, due_us: int | None) -> None:
-        """Adds one of `dump_rows`."""
+        """Restores an entry from a row of `dump_rows`."""
         if due_us is None:
             self.set(serial, ttl_us)
         else:
-            self._due.set(serial, due_us)
-            self._by_time.add(due_us << _SERIAL_BITS | serial)
+            self._schedule(serial, due_us)
+
+    def _schedule(self, serial: int, due_us: int) -> None:
+        self._due.set(serial, due_us)
+        self._by_time.add(_sort_key(due_us, serial))
+
+
+def _sort_key(due_us: int, serial: int) -> int:
+    """Returns an int that sorts like (due_us, serial), and takes less memory than that tuple."""
+    return due_us << _SERIAL_BITS | serial

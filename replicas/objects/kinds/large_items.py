@@ -1,29 +1,43 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The large items of one queue. Each is sent and fetched in parts, so that no log entry, answer or snapshot row is
-large; the queue itself holds only the item's *item reference*.
+"""The large items of one queue, or the large values that are being sent to one container.
+
+Each is sent and fetched in parts, so that no log entry, answer or snapshot row is large. A client first sends the parts
+under an *item reference*, a short unique byte string, and then puts that reference in place of the item.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Final
 
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, PART_BYTES
 from replicas.objects.base import Refused
+from replicas.objects.usage import NO_SESSION
 
-__all__ = ["LargeItem", "LargeItems"]
+__all__ = ["IN_QUEUE", "LargeItem", "LargeItems"]
+
+IN_QUEUE: Final = 0
+"""The holder of a large item while its reference waits in the queue."""
 
 
 @dataclass(slots=True)
 class LargeItem:
+    """The parts of one item."""
+
     holder: int
-    """The session that is sending it, or that got its item reference; 0 while the item reference is in the queue."""
+    """The session that is sending the item or has received its reference; IN_QUEUE in between."""
     putter: int
     """The session whose quota it counts against. Not in snapshots, as with other items."""
     is_put: bool = False
+    """Whether the reference has been put into the queue. No parts can be added afterwards."""
     parts: list[bytes] = field(default_factory=list)
+
+    @property
+    def size(self) -> int:
+        """The number of bytes in all parts."""
+        return sum(map(len, self.parts))
 
 
 class LargeItems(dict[bytes, LargeItem]):
@@ -39,9 +53,15 @@ class LargeItems(dict[bytes, LargeItem]):
         self._add_bytes = add_bytes
 
     def add(self, session: int, item_ref: bytes, index: int, part: bytes) -> None:
-        """Appends the next part of an item that is not put yet."""
-        large = self.get(item_ref) or LargeItem(session, session)
-        if (large.holder, large.is_put, len(large.parts)) != (session, False, index):
+        """Appends the next part of an item that is not put yet.
+
+        The parts of a session are dropped when it ends, so a part that is out of sequence is reported as a lost
+        session.
+        """
+        large = self.get(item_ref)
+        if large is None:
+            large = LargeItem(holder=session, putter=session)
+        if large.holder != session or large.is_put or len(large.parts) != index:
             raise Refused("outcome_unknown", "a large item was not put: its session ended while it was sent")
         if len(part) > PART_BYTES or index * PART_BYTES >= LARGE_ITEM_BYTES_MAX:
             raise Refused("limit", f"an item of more than {LARGE_ITEM_BYTES_MAX} bytes (LARGE_ITEM_BYTES_MAX)")
@@ -51,39 +71,46 @@ class LargeItems(dict[bytes, LargeItem]):
 
     def find(self, item: bytes) -> LargeItem | None:
         """The large item, if `item` is its item reference."""
-        return self.get(item) if self and is_item_ref(item) else None
+        if self and is_item_ref(item):  # most queues have no large items
+            return self.get(item)
+        return None
 
-    def handed(self, session: int, item_ref: bytes) -> LargeItem:
-        """The large item that this session is fetching; raises Refused if it is no longer the holder."""
+    def require_received(self, session: int, item_ref: bytes) -> LargeItem:
+        """Returns the large item that this session is fetching, or raises Refused if it is no longer the holder."""
         large = self.find(item_ref)
         if large is None or large.holder != session or not large.is_put:
             raise Refused("lock_lost", "a large item has gone back to its queue")
         return large
 
     def held_by(self, session: int) -> list[bytes]:
-        """The item references of that holder."""
+        """Returns the references of the items whose holder is `session`."""
         return [item_ref for item_ref, large in self.items() if large.holder == session]
 
     def drop(self, *items: bytes) -> None:
-        """Removes the large items of those `items` that are item references."""
+        """Frees the parts to which `items` refer. Ordinary items among them are ignored."""
         for item in items:
             if (large := self.find(item)) is not None:
                 del self[item]
-                self._add_bytes(large.putter, -sum(map(len, large.parts)))
+                self._add_bytes(large.putter, -large.size)
 
     def move(self, item: bytes, to: LargeItems) -> None:
         """If `item` is an item reference, gives its parts to another queue, into which it can then be put."""
         if (large := self.find(item)) is not None:
             self.drop(item)
             to.drop(item)
-            to[item] = LargeItem(0, large.putter, parts=large.parts)
-            to._add_bytes(large.putter, sum(map(len, large.parts)))
+            to[item] = LargeItem(holder=IN_QUEUE, putter=large.putter, parts=large.parts)
+            to._add_bytes(large.putter, large.size)
 
-    def dump_rows(self) -> list[tuple[Any, ...]]:
-        """A row for each part."""
-        return [(item_ref, one.holder, one.is_put, part) for item_ref, one in self.items() for part in one.parts]
+    def dump_rows(self) -> list[tuple[bytes, int, bool, bytes]]:
+        """Returns a snapshot row for each part."""
+        rows = []
+        for item_ref, large in self.items():
+            rows += [(item_ref, large.holder, large.is_put, part) for part in large.parts]
+        return rows
 
-    def load_row(self, row: tuple[Any, ...]) -> None:
+    def load_row(self, row: tuple[bytes, int, bool, bytes]) -> None:
+        """Restores a part from a row of `dump_rows`."""
         item_ref, holder, is_put, part = row
-        self.setdefault(item_ref, LargeItem(holder, 0, is_put)).parts.append(part)
-        self._add_bytes(0, len(part))
+        large = self.setdefault(item_ref, LargeItem(holder, putter=NO_SESSION, is_put=is_put))
+        large.parts.append(part)
+        self._add_bytes(NO_SESSION, len(part))

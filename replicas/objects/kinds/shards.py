@@ -5,61 +5,75 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import Any, Final
+from typing import Final, Generic, TypeVar
 
 __all__ = ["BY_HASH", "BY_SERIAL", "Shards"]
 
+K = TypeVar("K")
+V = TypeVar("V")
+
 BY_SERIAL: Final = 15
-"""For keys that are serials: a shard has a range of 32,768, so the order of `items` is the same in every process."""
+"""The shift for keys that are serial numbers. Such an int is its own hash, so a shard holds a range of 32,768 keys, and
+the order of `items` is the same in every process.
+"""
 
 BY_HASH: Final = 58
-"""For keys that are bytes: 64 shards."""
+"""The shift for keys that are bytes, which leaves six bits of the hash: 64 shards. The hashes of bytes differ between
+processes, so replicated behaviour must not depend on the order of `items`.
+"""
 
 
-class Shards:
-    """`shift` is how many bits of a key's hash do not choose its shard."""
+class Shards(Generic[K, V]):
+    """A mapping that is split by the high bits of each key's hash. `shift` is how many low bits are ignored."""
 
     __slots__ = ("_shared", "_shift", "dicts")
 
     def __init__(self, shift: int) -> None:
         self._shift = shift
-        self.dicts: dict[int, dict[Any, Any]] = {}
-        """The shards, none of which is empty."""
+        self.dicts: dict[int, dict[K, V]] = {}
+        """The shards, by the number `hash(key) >> shift`. None of them is empty."""
         self._shared: dict[int, None] = {}
-        """The numbers of those that a copy may have too."""
+        """The numbers of the shards that are shared with a copy, and must be copied before they are changed."""
 
-    def get(self, key: object) -> Any:
+    def __getitem__(self, key: K) -> V:
+        return self.dicts[hash(key) >> self._shift][key]
+
+    def get(self, key: K) -> V | None:
         """The value of that key, or None."""
         shard = self.dicts.get(hash(key) >> self._shift)
-        return None if shard is None else shard.get(key)
+        if shard is None:
+            return None
+        return shard.get(key)
 
-    def set(self, key: object, value: object) -> None:
+    def set(self, key: K, value: V) -> None:
         """Adds or replaces an item."""
         number = hash(key) >> self._shift
         if number in self._shared or number not in self.dicts:
-            self._own(number)
+            self._make_writable(number)
         self.dicts[number][key] = value
 
-    def pop(self, key: object) -> Any:
+    def pop(self, key: K) -> V | None:
         """Removes that key, and returns its value or None."""
         number = hash(key) >> self._shift
         if number in self._shared or number not in self.dicts:
-            self._own(number)
+            self._make_writable(number)
         value = self.dicts[number].pop(key, None)
         if not self.dicts[number]:
             del self.dicts[number]
         return value
 
-    def items(self) -> Iterator[tuple[Any, Any]]:
+    def items(self) -> Iterator[tuple[K, V]]:
         """All keys with their values."""
         return chain.from_iterable(map(dict.items, self.dicts.values()))
 
-    def copy(self) -> Shards:
-        """A copy to read from. A shard is only copied when it is next changed here."""
-        copy = Shards(self._shift)
-        copy.dicts, self._shared = self.dicts.copy(), dict.fromkeys(self.dicts)
+    def copy(self) -> Shards[K, V]:
+        """Returns a copy that must not be changed. It shares each shard until the original writes to that shard."""
+        copy: Shards[K, V] = Shards(self._shift)
+        copy.dicts = self.dicts.copy()
+        self._shared = dict.fromkeys(self.dicts)
         return copy
 
-    def _own(self, number: int) -> None:
+    def _make_writable(self, number: int) -> None:
+        """Makes sure that the shard exists, and that no copy shares it."""
         self.dicts[number] = self.dicts.get(number, {}).copy()
         self._shared.pop(number, None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from replicas.machine.reports.inspection import SHOWN_MAX
 from replicas.machine.sessions import Session
@@ -14,13 +14,13 @@ from replicas.objects.base import Replicated
 __all__ = ["Loss", "Losses"]
 
 LOSSES_MAX: Final = 100
-"""How many are kept for people to read: a rack that fails takes thousands of sessions with it."""
+"""The most losses whose descriptions are kept. A rack that fails takes thousands of sessions with it."""
 
 
 class Loss(NamedTuple):
-    """Something was taken from a program."""
+    """An expired session, or an operator's use of force."""
 
-    kind: str
+    kind: Literal["expired", "forced"]
     text: str
     namespace: str
     """The namespace that it concerns; "" if unknown."""
@@ -30,22 +30,34 @@ class Losses:
     """The losses since this replica started."""
 
     def __init__(self) -> None:
-        self.expired = self.forced = 0
+        self.expired = 0
+        self.forced = 0
         self.last_forced = ""
         self.latest: deque[Loss] = deque(maxlen=LOSSES_MAX)
-        """Kept until the shell takes them."""
+        """The newest losses that the daemon's health check has not taken yet."""
 
-    def note_expired(self, session: Session, had: Sequence[Replicated]) -> None:
-        """Objects that it held in other namespaces are counted, not named."""
-        named = [f"{known.kind} {known.name!r}" for known in had[:1] if known.namespace == session.namespace]
-        if len(had) > len(named):
-            named.append(f"{len(had) - len(named)} {'more' if named else 'of other namespaces'}")
-        text = f"{session.label[:SHOWN_MAX] or '?'} (session {session.id}) has died, or lost its lease"
-        held = f": it held {' and '.join(named)}" if named else ""
+    def note_expired(self, session: Session, held: Sequence[Replicated]) -> None:
+        """Records that a session has expired while it held these objects."""
+        label = session.label[:SHOWN_MAX] or "?"
+        text = f"{label} (session {session.id}) has died, or lost its lease"
+        if held:
+            text += f": it held {_summarize(held, session.namespace)}"
         self.expired += 1
-        self.latest.append(Loss("expired", text + held, session.namespace))
+        self.latest.append(Loss("expired", text, session.namespace))
 
     def note_forced(self, text: str, namespace: str) -> None:
+        """Records an operator's use of force."""
         self.forced += 1
         self.last_forced = text
         self.latest.append(Loss("forced", text, namespace))
+
+
+def _summarize(held: Sequence[Replicated], namespace: str) -> str:
+    """Names the first object and counts the rest. Readers may have no right to names in other namespaces."""
+    first, *others = held
+    if first.namespace != namespace:
+        return f"{len(held)} of other namespaces"
+    text = f"{first.kind} {first.name!r}"
+    if others:
+        text += f" and {len(others)} more"
+    return text

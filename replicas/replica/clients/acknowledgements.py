@@ -6,7 +6,8 @@ implies the acknowledgement by reusing the call slot. The rest goes into the log
 session's acknowledgements are logged at once when its connection ends (the client may have exited after its last item),
 and before its Close or keepalive. A `Withdraw` cancels the acknowledgement of its call slot.
 
-All of this may be lost at any time: until a keepalive has followed, a client repeats it on its next connection.
+Held acknowledgements may be lost at any time. A client repeats them on its next connection, unless a keepalive has
+followed them.
 """
 
 from __future__ import annotations
@@ -23,40 +24,47 @@ HOLD_MS: Final = 250
 """An acknowledgement is held for one to two times this long; many jobs are done by then."""
 
 _Held = dict[int, dict[int, int]]
+"""By session and then by call slot, the number of the call whose reply the client has received."""
 
 
 class Acknowledgements:
-    """By session and call slot, the number of the call whose reply has arrived."""
+    """The acknowledgements that one replica holds back, in two generations that `take_due` rotates every `HOLD_MS`."""
 
     def __init__(self, now_ms: int) -> None:
         self._newer: _Held = {}
         self._older: _Held = {}
-        """Those that had come before the last `due`."""
+        """The acknowledgements that arrived before the last rotation."""
         self._due_ms = now_ms + HOLD_MS
 
-    def said(self, message: Acknowledge) -> None:
+    def add(self, message: Acknowledge) -> None:
+        """Holds a client's acknowledgements back."""
         call_slots = self._newer.setdefault(message.session, {})
-        if len(call_slots) + len(message.answers) <= LANES_PER_SESSION_MAX:  # no client of ours has more
+        if len(call_slots) + len(message.answers) <= LANES_PER_SESSION_MAX:  # only a faulty client has more
             call_slots.update(message.answers)
 
-    def taken_back(self, message: Withdraw) -> None:
-        """The caller on that call slot was interrupted before it could use the reply."""
+    def cancel(self, message: Withdraw) -> None:
+        """Drops the acknowledgement of a withdrawn call: its caller was interrupted before it could use the reply."""
         for held in (self._newer, self._older):
             held.get(message.session, {}).pop(message.call_slot, None)
 
-    def of(self, session: int, machine: Machine) -> list[Acknowledge]:
+    def take(self, session: int, machine: Machine) -> list[Acknowledge]:
         """Removes that session's acknowledgements. Returns the command to log for them, if one is needed."""
         call_slots = self._older.pop(session, {}) | self._newer.pop(session, {})
-        answers = machine.unacknowledged(session, call_slots)
-        return [Acknowledge(session, answers)] if answers else []
+        answers = machine.sessions.unacknowledged(session, call_slots)
+        if not answers:
+            return []
+        return [Acknowledge(session, answers)]
 
-    def due(self, now_ms: int, machine: Machine) -> list[Acknowledge]:
-        """The commands for those that were held long enough."""
+    def take_due(self, now_ms: int, machine: Machine) -> list[Acknowledge]:
+        """Removes the acknowledgements that were held long enough, and returns the commands to log for them."""
         if now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + HOLD_MS
-        early, self._older, self._newer = self._older, self._newer, {}
-        commands = [
-            Acknowledge(session, machine.unacknowledged(session, call_slots)) for session, call_slots in early.items()
-        ]
-        return [message for message in commands if message.answers]
+        commands = []
+        for session, call_slots in self._older.items():
+            answers = machine.sessions.unacknowledged(session, call_slots)
+            if answers:
+                commands.append(Acknowledge(session, answers))
+        self._older = self._newer
+        self._newer = {}
+        return commands

@@ -17,20 +17,20 @@ from replicas.replica.peer_messages import Forward, Missed
 __all__ = ["Forwarding", "Streams"]
 
 RETRY_MS: Final = 1000
-"""With something pending and nothing of it applied for so long, a new stream begins. (Copies are harmless.)"""
+"""A new stream begins when commands are pending and none has been applied for this long. Duplicates are harmless."""
 
 FORWARD_BYTES_MAX: Final = 1024 * 1024
-"""The most of one Forward, so that a frame stays well below FRAME_BYTES_MAX whatever is pending."""
+"""The most bytes of commands in one `Forward`, so that its frame stays well below FRAME_BYTES_MAX."""
 
 FORWARD_BODIES_MAX: Final = 8192
-"""The most commands of one Forward: small ones by the hundred thousand would be more than an array may hold."""
+"""The most commands in one `Forward`. Very small ones could otherwise exceed the codec's limit on an array's length."""
 
 
 class Forwarding:
     """The follower's end. All that it holds is also pending in the `ClientTable`, so dropping it loses nothing.
 
-    Streams are numbered on from `life`, which is above those of the replica's earlier starts: what a leader remembers
-    of an old stream must not make it accept the middle of a new one.
+    Streams are numbered on from `life`, which must exceed all stream numbers of the replica's earlier processes.
+    Otherwise a leader that remembers an old stream could accept the middle of a new one.
     """
 
     def __init__(self, clients: ClientTable, now_ms: int, life: int) -> None:
@@ -46,15 +46,15 @@ class Forwarding:
         self._skipped_ms = 0
 
     def add(self, body: bytes) -> None:
-        """A client's command, just noted as pending."""
+        """Queues a client's command, which must be pending in the `ClientTable`."""
         self.unsent.append(body)
 
     def clear(self) -> None:
-        """The leader has changed: `begin` will resend what is pending."""
+        """Drops the unsent commands when the leader changes. `begin` resends all that are pending."""
         self.unsent.clear()
 
     def begin(self, now_ms: int) -> None:
-        """A new stream, with all that is pending: there is a new leader, a new link to it, or a gap."""
+        """Starts a new stream with all pending commands, for a new leader, a new link to the leader, or after a gap."""
         self.unsent = list(self._clients.pending)
         self._stream += 1
         self._number = 0
@@ -63,26 +63,32 @@ class Forwarding:
         self._skipped = ()
 
     def state_replaced(self, now_ms: int) -> None:
-        """A snapshot was installed. A pending command that it covers is never seen to be applied, and a client's copy
-        of it is not forwarded, so `retry` must not wait for the whole stream to stall.
+        """Records which commands were pending when a snapshot was installed, for `retry` to check.
+
+        A command that the snapshot covers is never applied here, so it would stay pending, and the client's copies
+        would be dropped as duplicates. Other commands may meanwhile keep the stream from looking stalled.
         """
-        self._skipped, self._skipped_ms = tuple(self._clients.pending), now_ms
+        self._skipped = tuple(self._clients.pending)
+        self._skipped_ms = now_ms
 
     def missed(self, stream: int) -> None:
-        """The leader has seen a gap in this stream. It is left to `retry`, so that a link too slow for all that is
-        pending is not flooded with a copy for each report.
-        """
-        self._broken = self._broken or stream == self._stream
+        """Records that the leader has seen a gap in this stream.
 
-    def applied(self, body: bytes, now_ms: int) -> Pending:
-        """A pending command is being applied, so the stream works. Returns what `ClientTable.applied` does."""
+        Resending is left to `retry`, so that a slow link is not flooded with all pending commands for each report.
+        """
+        if stream == self._stream:
+            self._broken = True
+
+    def pop_applied(self, body: bytes, now_ms: int) -> Pending:
+        """A pending command is being applied, so the stream works. Returns what `ClientTable.pop_applied` does."""
         self._quiet_since_ms = now_ms
-        return self._clients.applied(body)
+        return self._clients.pop_applied(body)
 
     def retry(self, now_ms: int) -> None:
         """Starts a new stream if this one has a gap, has stalled, or has commands that a snapshot has skipped."""
         if self._skipped and now_ms - self._skipped_ms >= RETRY_MS:
-            self._broken = self._broken or any(body in self._clients.pending for body in self._skipped)
+            if any(body in self._clients.pending for body in self._skipped):
+                self._broken = True
             self._skipped = ()
         if self._broken:
             self.begin(now_ms)
@@ -99,14 +105,15 @@ class Forwarding:
         for index, body in enumerate(bodies):
             full = size + len(body) > FORWARD_BYTES_MAX or index - start == FORWARD_BODIES_MAX
             if full and index > start:
-                forwards.append(self._next(bodies[start:index]))
-                start, size = index, 0
+                forwards.append(self._next_message(bodies[start:index]))
+                start = index
+                size = 0
             size += len(body)
         if bodies:
-            forwards.append(self._next(bodies[start:]))
+            forwards.append(self._next_message(bodies[start:]))
         return forwards
 
-    def _next(self, bodies: list[bytes]) -> Forward:
+    def _next_message(self, bodies: list[bytes]) -> Forward:
         self._number += 1
         return Forward(self._stream, self._number - 1, tuple(bodies))
 
@@ -115,19 +122,24 @@ class Streams:
     """The leader's end: the stream and number of the next message from each follower."""
 
     def __init__(self) -> None:
-        self._due: dict[int, tuple[int, int]] = {}
+        self._expected: dict[int, tuple[int, int]] = {}
 
     def clear(self) -> None:
-        """The leader or its ballot has changed: every follower starts a new stream when it notices."""
-        self._due.clear()
+        """Forgets all streams when the leader or its ballot changes. Each follower then starts a new one."""
+        self._expected.clear()
 
-    def takes(self, source: int, forward: Forward) -> bool:
-        """Whether this message may be taken: it begins a stream, or continues the one from there without a gap."""
-        if forward.number and self._due.get(source) != (forward.stream, forward.number):
+    def try_accept(self, source: int, forward: Forward) -> bool:
+        """Accepts the message if it begins a stream, or continues that of `source` without a gap. Returns whether it
+        did.
+        """
+        if forward.number and self._expected.get(source) != (forward.stream, forward.number):
             return False
-        self._due[source] = (forward.stream, forward.number + 1)
+        self._expected[source] = (forward.stream, forward.number + 1)
         return True
 
     def gap(self, source: int, forward: Forward) -> Missed | None:
         """The reply to a message that was not taken; None if it is only late or a duplicate."""
-        return Missed(forward.stream) if (forward.stream, forward.number) > self._due.get(source, (0, 0)) else None
+        expected = self._expected.get(source, (0, 0))
+        if (forward.stream, forward.number) > expected:
+            return Missed(forward.stream)
+        return None

@@ -16,7 +16,7 @@ from replicas.paxos.values import Configuration, decode_configuration, encode_co
 __all__ = ["Admission"]
 
 _MARK: Final = b"\x80"
-"""Distinguishes these bytes from those of a founding member, which begin with a `Phase`."""
+"""The first byte of an encoded admission. A founding member stores a `formation.Phase` in that byte instead."""
 
 
 class Admission(NamedTuple):
@@ -26,25 +26,26 @@ class Admission(NamedTuple):
     genesis: Configuration
     """The group as it was formed."""
     seeds: tuple[tuple[int, str], ...]
-    """(id, address) of those who were members when it was admitted."""
+    """The (id, address) of each replica that was a member when this one was admitted."""
 
     def encode(self) -> bytes:
-        """For the directory's identity, and for the wire."""
+        """Returns the admission as it is sent to the learner, and stored in its identity file."""
         return _MARK + pack((self.replica, encode_configuration(self.genesis), self.seeds))
 
     @classmethod
     def decode(cls, data: bytes) -> Admission | None:
-        """What `encode` gave; None when these bytes are something else."""
-        if data[:1] != _MARK:
+        """The inverse of `encode`. Returns None if `data` is not marked as an admission."""
+        if not data.startswith(_MARK):
             return None
-        replica, genesis, seeds = unpack(data[1:])
+        replica, genesis, seeds = unpack(data.removeprefix(_MARK))
         return cls(replica, decode_configuration(genesis), seeds)
 
     @classmethod
     def of(cls, formation: bytes, incarnation: bytes) -> Admission:
-        """From a directory's identity, whether its replica was admitted or is a founding member."""
+        """Derives the admission from the fields of an identity file. A founding member gets one without seeds."""
         admission = cls.decode(formation)
         if admission is not None:
             return admission
-        genesis = decode_configuration(formation[1:])
-        return cls(next(member.id for member in genesis.members if member.incarnation == incarnation), genesis, ())
+        genesis = decode_configuration(formation[1:])  # after the byte of its `Phase`
+        replica = next(member.id for member in genesis.members if member.incarnation == incarnation)
+        return cls(replica, genesis, seeds=())

@@ -3,6 +3,9 @@
 
 A replica that was away knows only old members, of which none may be left. So it accepts a peer whose id has not been
 assigned as far as it knows: that peer comes from a part of the log that this replica is about to learn.
+
+The *roster* is the state's list of members and learners. A peer *introduces* itself when it connects, with its id,
+address and incarnation (the random identity of its data directory).
 """
 
 from __future__ import annotations
@@ -16,18 +19,16 @@ from replicas.paxos.consensus import Consensus
 __all__ = ["GIVEN_UP", "LATER", "MET_MAX", "REMOVED", "KnownPeers", "PeerRefusal", "given_up", "removed"]
 
 REMOVED: Final = "removed"
-"""The code of a refusal after which a replica need not come again."""
+"""The code that refuses a replica for good, because it was removed from the group."""
 
 GIVEN_UP: Final = "given_up"
-"""The code of the refusal of a replica whose group was given up for another one, made of a survivor's directory."""
+"""The code that refuses a replica of an abandoned group, from whose data the present group was recovered."""
 
 LATER: Final = "later"
 """The code of a transient refusal, which is not worth a log line."""
 
 MET_MAX: Final = 64
-"""The most replicas known only from their introductions; each is a link to dial. All members and learners of a group
-are less than half as many.
-"""
+"""The most replicas that are known only from their introductions. Each costs a link, and no group has half as many."""
 
 
 class PeerRefusal(NamedTuple):
@@ -42,50 +43,58 @@ class KnownPeers:
 
     Args:
         paxos: knows the configuration, perhaps a moment before the machine does.
-        seeds: (id, address) of members that a learner was told of.
+        seeds: (id, address) of members from a learner's admission.
 
     """
 
     def __init__(self, paxos: Consensus, machine: Machine, seeds: tuple[tuple[int, str], ...]) -> None:
         self._paxos = paxos
-        self._met = dict(seeds)
-        self._seen = -1  # the roster's count of changes at the last `refresh`
-        self.ruling_since = machine.applied
-        """The slot of the present configuration, or a later one: an entry beyond it shows that the change is over, for
-        it was chosen by a majority of the new members, and each of these had learned all before it."""
-        self._find_guides(machine)
+        self._met = dict(seeds)  # the addresses that come from seeds and introductions, not from the log
+        self._roster_changes: int | None = None  # the roster's count at the last `refresh`; None forces the next
+        self.configuration_slot = machine.applied
+        """The slot of the present configuration, or a later one. `Membership` advances it.
+
+        Once an entry beyond it is chosen, a majority of the new members has the whole log, and a removed replica may
+        go.
+        """
+        self._update_guides(machine)
 
     def met(self, replica: int, address: str, machine: Machine) -> None:
-        """A replica that `refusal_reason` has let in has given its address."""
+        """Records the address of a peer that was let in, unless the roster has that peer."""
         roster = machine.roster
-        if replica not in roster.members and replica not in roster.learners and self._met.get(replica) != address:
-            self._met[replica] = address
-            if len(self._met) > MET_MAX:
-                del self._met[next(iter(self._met))]
-            self._seen = -1
+        if replica in roster.members or replica in roster.learners or self._met.get(replica) == address:
+            return
+        self._met[replica] = address
+        if len(self._met) > MET_MAX:
+            oldest = next(iter(self._met))
+            del self._met[oldest]
+        self._roster_changes = None
 
     def state_replaced(self, machine: Machine) -> None:
         """The state was replaced by a peer's snapshot."""
-        self.ruling_since = machine.applied
-        self._seen = -1
+        self.configuration_slot = machine.applied
+        self._roster_changes = None
 
     def is_outdated(self, machine: Machine) -> bool:
         """Whether the links may have changed since the last `refresh`."""
-        return self._seen != machine.roster.changes
+        return self._roster_changes != machine.roster.changes
 
     def refresh(self, machine: Machine) -> dict[int, str]:
-        """Returns the new `links`."""
-        self._seen = machine.roster.changes
-        self._find_guides(machine)
+        """Catches up with the roster, and returns the new `links`."""
+        self._roster_changes = machine.roster.changes
+        self._update_guides(machine)
         return self.links(machine)
 
-    def _find_guides(self, machine: Machine) -> None:
-        for replica in [replica for replica in self._met if self._is_past(replica, machine)]:
-            del self._met[replica]
-        own, roster = self._paxos.replica, machine.roster
-        # Learners last: one that was as new as this replica when it went away may be all that is left of the group.
-        known = (*self._met, *roster.members, *roster.learners)
-        self._paxos.guides = tuple(replica for replica in known if replica != own)
+    def _update_guides(self, machine: Machine) -> None:
+        """Forgets superseded addresses, and tells consensus which replicas a learner may fetch from (its guides)."""
+        for replica in list(self._met):
+            if self._is_superseded(replica, machine):
+                del self._met[replica]
+        own = self._paxos.replica
+        roster = machine.roster
+        # Learners are included: while this replica was away, they may have been promoted and replaced all the members.
+        guides = (*self._met, *roster.members, *roster.learners)
+        self._paxos.guides = tuple(replica for replica in guides if replica != own)
 
     def links(self, machine: Machine) -> dict[int, str]:
         """The addresses of all others that this replica is to be linked with."""
@@ -98,29 +107,29 @@ class KnownPeers:
         links.pop(self._paxos.replica, None)
         return links
 
-    def _is_past(self, replica: int, machine: Machine) -> bool:
-        """Whether the roster knows better than that replica's introduction or seed."""
+    def _is_superseded(self, replica: int, machine: Machine) -> bool:
+        """Whether the roster supersedes the address that came from the replica's introduction or seed."""
         roster = machine.roster
         if roster.has_left(replica):
             return True
-        # What a learner was told of a member is newer than what it has read so far.
-        learns = self._paxos.replica not in roster.members
-        return not learns and (replica in roster.members or replica in roster.learners)
+        # A learner's seeds are newer than the part of the log that it has read so far.
+        if self._paxos.replica not in roster.members:
+            return False
+        return replica in roster.members or replica in roster.learners
 
     def refusal_reason(self, replica: int, incarnation: bytes, machine: Machine) -> PeerRefusal | None:
-        """Why that replica is refused, if it is."""
-        roster, configuration = machine.roster, self._paxos.configuration
+        """Returns why a peer that introduces itself is refused, or None if it is let in."""
+        roster = machine.roster
+        configuration = self._paxos.configuration
         group = configuration.cluster
-        known = roster.learners.get(replica) or roster.members.get(replica)
-        for member in configuration.members:
-            if member.id == replica:
-                known = member
-        if known is not None:
-            if known.incarnation == incarnation:
+        members = {member.id: member for member in configuration.members}  # may be newer than the roster
+        peer = members.get(replica) or roster.learners.get(replica) or roster.members.get(replica)
+        if peer is not None:
+            if peer.incarnation == incarnation:
                 return None
             return PeerRefusal("wrong_group", f"replica {replica} is not who it was: its data directory was made anew")
         if roster.has_left(replica):
-            if self._paxos.chosen > self.ruling_since:
+            if self._paxos.chosen > self.configuration_slot:
                 return PeerRefusal(REMOVED, removed(replica, group))
             return PeerRefusal(LATER, f"replica {replica} is no member of the group {group} any more")
         return None

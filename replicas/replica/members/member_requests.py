@@ -2,61 +2,46 @@
 """A leader's answers to requests that list, add, replace or remove members, or transfer leadership.
 
 Each request is idempotent and is repeated until it is done; the answer reports its progress. So either side may be
-interrupted at any time. An answer is a dict: `say` is one sentence for people; `done` or `refused` ends the retries.
+interrupted at any time.
+
+A new replica is identified by its *incarnation*, the random identity of its data directory, until the log gives it an
+id. The *roster* is the state's list of members and learners.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
-from dthreading.errors import ProtocolError
-from dthreading.wire.limits import NAME_BYTES_MAX, OP_BYTES_MAX
+from dthreading.wire.admin.requests import RequestAnswer, ShownMember
+from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
 from replicas.paxos.values import Configuration
 from replicas.replica.members.admission import Admission
+from replicas.replica.members.answers import done, refuse, unknown_query, wait
 from replicas.replica.members.known_peers import removed
 from replicas.replica.members.reconfiguration import MEMBERS_MAX, Reconfiguration
 
-__all__ = ["PREFIX", "Answer", "MemberRequests", "done", "refuse", "unknown_query", "wait"]
+__all__ = ["BEGUN", "PREFIX", "MemberRequests"]
 
 PREFIX: Final = "members."
-"""What the queries begin with that only a leader can answer."""
+"""The names of all queries about members begin with this."""
+
+NO_REPLICA: Final = 0
+"""Stands for no replica in requests, in the log and in the roster. Ids start at 1."""
 
 DIGITS_MAX: Final = 20
-"""No id has more digits, and `int` raises ValueError for some thousands."""
+"""The most digits of an id that an operator gives. No id is as long, and `int` refuses thousands of digits."""
 
-Answer = dict[str, Any]
-
-
-def done(say: str) -> Answer:
-    """The request is fulfilled."""
-    return {"done": True, "say": say}
-
-
-def wait(say: str) -> Answer:
-    """It is under way: ask again."""
-    return {"done": False, "say": say}
-
-
-BEGUN: Final[Answer] = {**wait("this replica is being admitted"), "begun": True}
+BEGUN: Final[RequestAnswer] = {**wait("this replica is being admitted"), "begun": True}
 """The answer to a learner whose admission needs no operator."""
 
 
-def refuse(say: str) -> Answer:
-    """It will not be done, and nothing was changed."""
-    return {"done": False, "refused": True, "say": say}
-
-
-def unknown_query(query_name: str, arguments: tuple[Any, ...]) -> ProtocolError:
-    return ProtocolError(f"no question {query_name[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")
-
-
-def _longest(words: tuple[Any, ...]) -> int:
-    """These arguments go into the log, and stay in the roster of every replica."""
-    return max((len(word) for word in words if isinstance(word, str | bytes)), default=0)
+def _longest(arguments: tuple[object, ...]) -> int:
+    """The length of the longest string argument. It is limited because every replica keeps these in its roster."""
+    return max((len(argument) for argument in arguments if isinstance(argument, str | bytes)), default=0)
 
 
 class MemberRequests:
@@ -72,17 +57,17 @@ class MemberRequests:
         self,
         paxos: Consensus,
         machine: Machine,
-        changing: Reconfiguration,
+        reconfiguration: Reconfiguration,
         genesis: Configuration,
         submit: Callable[[log_commands.Logged], None],
     ) -> None:
         self._paxos = paxos
         self._roster = machine.roster
-        self._reconfiguration = changing
+        self._reconfiguration = reconfiguration
         self._genesis = genesis
         self._submit = submit
 
-    def answer(self, query_name: str, arguments: tuple[Any, ...], now_ms: int) -> Answer:
+    def answer(self, query_name: str, arguments: tuple[object, ...], now_ms: int) -> RequestAnswer:
         """The answer to `members.<something>`.
 
         Raises:
@@ -95,8 +80,9 @@ class MemberRequests:
                     "a database keeps this group's log, and its members are the servers that run: start one with the"
                     " same --database, or stop one"
                 )
-            case "add" | "replace" | "join", words if (longest := _longest(words)) > NAME_BYTES_MAX:
-                answer = refuse(f"a word of {longest} characters: NAME_BYTES_MAX = {NAME_BYTES_MAX} are the most")
+            case "add" | "replace" | "join", _ if _longest(arguments) > NAME_BYTES_MAX:
+                longest = _longest(arguments)
+                answer = refuse(f"an argument of {longest} characters exceeds NAME_BYTES_MAX = {NAME_BYTES_MAX}")
             case "list", ():
                 answer = self._list(now_ms)
             case "add", (str(address), bytes(incarnation)) if incarnation:
@@ -115,18 +101,20 @@ class MemberRequests:
 
     # --- listing and finding
 
-    def _list(self, now_ms: int) -> Answer:
-        chosen, present = self._paxos.chosen, self._paxos.present()
+    def _list(self, now_ms: int) -> RequestAnswer:
+        chosen = self._paxos.chosen
+        present = self._paxos.present()
         leader = self._paxos.replica
-        rows: list[Answer] = []
+        rows: list[ShownMember] = []
         for member in self._paxos.configuration.members:
             role = "leader" if member.id == leader else "member"
             state = "up" if member.id in present else "not reached, or far behind"
             rows.append({"replica": member.id, "address": member.address, "role": role, "state": state})
         for learner in self._roster.learners.values():
             state = self._state_of(learner.id, now_ms)
-            replaces = {"replaces": learner.replaces} if learner.replaces else {}
-            row = {"replica": learner.id, "address": learner.address, "role": "newcomer", "state": state, **replaces}
+            row: ShownMember = {"replica": learner.id, "address": learner.address, "role": "newcomer", "state": state}
+            if learner.replaces:
+                row["replaces"] = learner.replaces
             rows.append(row)
         return {
             **done(f"{len(present)} of {len(self._paxos.configuration.members)} members are up"),
@@ -137,178 +125,210 @@ class MemberRequests:
         }
 
     def _state_of(self, learner: int, now_ms: int) -> str:
-        if not self._reconfiguration.is_here(learner, now_ms):
+        if not self._reconfiguration.is_reachable(learner, now_ms):
             return "not reached"
         return self._reconfiguration.learners[learner].describe(self._paxos.chosen)
 
-    def _members(self) -> str:
+    def _describe_members(self) -> str:
         return ", ".join(f"{member.id} at {member.address}" for member in self._paxos.configuration.members)
 
     def _find(self, target: str) -> int | None:
-        """The id of the replica that an operator means, by number or by address; former ones, too."""
+        """The id of the replica that an operator has named by id or address; None if there never was one.
+
+        If several replicas have had the address, a member is preferred to a learner, and a learner to a former member.
+        """
         if target.isascii() and target.isdecimal():
-            number = int(target[:DIGITS_MAX])
-            return number if 0 < number <= self._roster.top else None
-        known = {replica: address for replica, address in self._roster.gone.items() if address == target}
-        known |= {learner.id: learner.address for learner in self._roster.learners.values()}
-        known |= self._paxos.configuration.addresses
-        return next((replica for replica, address in reversed(known.items()) if address == target), None)
+            if len(target) <= DIGITS_MAX and 0 < int(target) <= self._roster.top:
+                return int(target)
+            return None
+        learners = {learner.id: learner.address for learner in self._roster.learners.values()}
+        former = {replica: address for replica, address in self._roster.gone.items() if address == target}
+        by_rising_preference = former | learners | self._paxos.configuration.addresses
+        for replica, address in reversed(by_rising_preference.items()):
+            if address == target:
+                return replica
+        return None
 
     def _address_of(self, replica: int) -> str:
         learners = {learner.id: learner.address for learner in self._roster.learners.values()}
         return (learners | self._paxos.configuration.addresses).get(replica, "")
 
-    def _unknown(self, target: str) -> Answer:
-        return refuse(f"there is no replica {target} in this group: its members are {self._members()}")
+    def _no_such_replica(self, target: str) -> str:
+        return f"there is no replica {target} in this group: its members are {self._describe_members()}"
 
     # --- adding
 
-    def _add(self, address: str, incarnation: bytes, now_ms: int, replaces: int = 0) -> Answer:
-        """Makes the replica with this incarnation a member."""
-        known = self._roster.find(incarnation)
-        if known in self._roster.members:
-            if known in self._roster.unasked:
-                self._submit(log_commands.Admit(address, incarnation, 0, True))
-            return done(f"{address} is a member: replica {known}")
-        learner = self._roster.learners.get(known)
-        refusal = self._refusal_of_address(address, replaces) if learner is None else None
-        refusal = refusal or self._refusal_of_replacement(replaces, known)
-        if refusal is not None:
-            return refusal
+    def _add(self, address: str, incarnation: bytes, now_ms: int, replaces: int = NO_REPLICA) -> RequestAnswer:
+        """Takes the next step in making a replica a member, in the place of the member `replaces` if one is given.
+
+        An `Admit` is also logged for a replica that has joined by itself, to record that an operator has asked for it.
+        """
+        new_id = self._roster.find(incarnation)
+        if new_id in self._roster.members:
+            if new_id in self._roster.unasked:
+                self._submit(log_commands.Admit(address, incarnation, replaces=NO_REPLICA, asked=True))
+            return done(f"{address} is a member: replica {new_id}")
+        learner = self._roster.learners.get(new_id)
+        why = self._why_no_room(address, replaces) if learner is None else None
+        if why is None:
+            why = self._why_not_replaceable(replaces, new_id)
+        if why is not None:
+            return refuse(why)
         if learner is None or not learner.asked or (replaces and learner.replaces != replaces):
-            self._submit(log_commands.Admit(address, incarnation, replaces, True))
+            self._submit(log_commands.Admit(address, incarnation, replaces, asked=True))
             return wait(f"{address} is being admitted")
         return self._progress(learner.id, address, now_ms)
 
-    def _progress(self, replica: int, address: str, now_ms: int) -> Answer:
+    def _progress(self, replica: int, address: str, now_ms: int) -> RequestAnswer:
         if self._reconfiguration.is_near(replica, now_ms) and self._reconfiguration.hindrance:
             return wait(f"replica {replica} at {address} waits: {self._reconfiguration.hindrance}")
-        state = self._state_of(replica, now_ms)
-        if state == "not reached":
+        if not self._reconfiguration.is_reachable(replica, now_ms):
             return wait(f"replica {replica} at {address} is not reached: is its process running?")
-        return wait(f"replica {replica} at {address} {state}")
+        return wait(f"replica {replica} at {address} {self._state_of(replica, now_ms)}")
 
-    def _refusal_of_address(self, address: str, replaces: int) -> Answer | None:
+    def _why_no_room(self, address: str, replaces: int) -> str | None:
+        """The reason against a new replica if a member that stays has its address, or the group is full; else None."""
         members = self._paxos.configuration.addresses
         for member, other in members.items():
             if other == address and member != replaces:
-                return refuse(
+                return (
                     f"{address} is the address of replica {member}, which is a member, but not the one that answers"
                     f" there: if its data is gone, run `dthreading members replace {member} {address}`"
                 )
         coming = [learner for learner in self._roster.learners.values() if learner.replaces not in members]
         if replaces not in members and len(members) + len(coming) >= MEMBERS_MAX:
-            return refuse(
+            return (
                 f"the group has {len(members)} members and {len(coming)} learners, and {MEMBERS_MAX} are the most:"
                 " remove one first, or replace one"
             )
         return None
 
-    def _refusal_of_replacement(self, place: int, known: int) -> Answer | None:
-        """Two operators may replace the same member at once. `known` is the id of this replacement, or 0."""
+    def _why_not_replaceable(self, old_id: int, new_id: int) -> str | None:
+        """The reason against replacing the member `old_id` if an earlier learner is to replace it; else None.
+
+        `new_id` is the id of the requested replacement, or NO_REPLICA if it has not been admitted yet.
+        """
+        if old_id == NO_REPLICA:
+            return None
         for other in self._roster.learners.values():
-            if place and other.replaces == place and other.id != known and (not known or other.id < known):
-                return refuse(
-                    f"replica {other.id} at {other.address} is about to take the place of replica {place}: wait for it,"
-                    f" or run `dthreading members remove {other.id}` first"
+            is_earlier = new_id == NO_REPLICA or other.id < new_id
+            if other.replaces == old_id and is_earlier:
+                return (
+                    f"replica {other.id} at {other.address} is about to take the place of replica {old_id}: wait for"
+                    f" it, or run `dthreading members remove {other.id}` first"
                 )
         return None
 
-    def _join(self, address: str, incarnation: bytes, replaces: str, replica: int) -> Answer:
-        """A learner asks to join; or a replica that already has an id asks for the members' addresses."""
+    def _join(self, address: str, incarnation: bytes, replaces: str, replica: int) -> RequestAnswer:
+        """Answers a starting replica, which asks to be admitted or, if it has an id, where the members are."""
         if self._roster.has_left(replica):
             return {**refuse(removed(replica, self._paxos.configuration.cluster)), "removed": True}
-        known = self._roster.find(incarnation)
-        place_known = self._address_of(known)
-        if place_known not in {"", address}:
+        new_id = self._roster.find(incarnation)
+        recorded_address = self._address_of(new_id)
+        if recorded_address not in {"", address}:
             return refuse(
-                f"this is replica {known}, which the others look for at {place_known}, and it was started at {address}:"
-                " to move it, let a learner on an empty data directory take its place"
+                f"this is replica {new_id}, which the others look for at {recorded_address}, and it was started at"
+                f" {address}: to move it, let a learner on an empty data directory take its place"
             )
-        if not known:
-            place = self._find(replaces) if replaces else 0
-            if place is None:
-                return wait(self._unknown(replaces)["say"] + " (--replace)")
-            refusal = self._refusal_of_address(address, place)
-            if refusal is not None:
-                return wait(refusal["say"])
-            self._submit(log_commands.Admit(address, incarnation, place, bool(place)))
-            return {**BEGUN}
+        if new_id == NO_REPLICA:
+            return self._admit_joiner(address, incarnation, replaces)
         seeds = tuple(self._paxos.configuration.addresses.items())
-        admission = Admission(known, self._genesis, seeds).encode()
-        return {**done(f"this is replica {known}"), "admission": admission, "epoch": self._paxos.configuration.epoch}
+        admission = Admission(new_id, self._genesis, seeds).encode()
+        return {**done(f"this is replica {new_id}"), "admission": admission, "epoch": self._paxos.configuration.epoch}
+
+    def _admit_joiner(self, address: str, incarnation: bytes, replaces: str) -> RequestAnswer:
+        """Admits a replica at its own request. If that is not possible, it waits for an operator to clear the way."""
+        old_id = self._find(replaces) if replaces else NO_REPLICA
+        if old_id is None:
+            return wait(self._no_such_replica(replaces) + " (--replace)")
+        why = self._why_no_room(address, old_id)
+        if why is not None:
+            return wait(why)
+        self._submit(log_commands.Admit(address, incarnation, old_id, asked=old_id != NO_REPLICA))
+        return {**BEGUN}
 
     # --- removing and replacing
 
-    def _remove(self, target: str, now_ms: int) -> Answer:
+    def _remove(self, target: str, now_ms: int) -> RequestAnswer:
         replica = self._find(target)
         if replica is None:
-            return self._unknown(target)
+            return refuse(self._no_such_replica(target))
         if replica in self._roster.learners:
             self._submit(log_commands.Dismiss(replica))
             return wait(f"replica {replica}, which is not a member yet, is being dismissed")
-        return self._take_out(replica, now_ms)
+        return self._remove_member(replica, now_ms)
 
-    def _take_out(self, replica: int, now_ms: int) -> Answer:
+    def _remove_member(self, replica: int, now_ms: int) -> RequestAnswer:
+        """Takes the next step in removing a voting member. A leader hands over, and its successor removes it."""
         if replica not in self._paxos.configuration.ids:
-            return done(f"replica {replica} is no member any more: the members are {self._members()}")
+            return done(f"replica {replica} is no member any more: the members are {self._describe_members()}")
         if self._paxos.changing:
             return wait("another change of the members is being decided")
         new = self._reconfiguration.without(replica)
         refusal = self._reconfiguration.refusal_reason(new, now_ms)
         if refusal:
             if self._reconfiguration.is_new_leader(now_ms) and new:
-                return wait("a new leader looks who is there")
+                return wait("a new leader is checking which members are up")
             return refuse(f"replica {replica} is not removed: {refusal}")
         if replica == self._paxos.replica:
-            self._paxos.hand_over(next(iter(self._reconfiguration.successors(new)), None))
+            self._reconfiguration.hand_over(new)
             return wait(f"replica {replica} leads, and hands over first")
         self._reconfiguration.propose(new)
         return wait(f"the group is deciding to go on without replica {replica}")
 
-    def _replace(self, old: str, address: str, incarnation: bytes, now_ms: int) -> Answer:
-        place = self._find(old)
-        if place is None:
-            return self._unknown(old)
-        known = self._roster.find(incarnation)
-        if place in self._roster.learners:
-            return refuse(f"replica {place} is not a member yet: run `dthreading members remove {place}`")
-        if place not in self._paxos.configuration.ids:
-            if known in self._roster.members or known in self._roster.learners:
+    def _replace(self, old: str, address: str, incarnation: bytes, now_ms: int) -> RequestAnswer:
+        """Takes the next step in replacing the member that `old` names with the replica at `address`."""
+        old_id = self._find(old)
+        if old_id is None:
+            return refuse(self._no_such_replica(old))
+        new_id = self._roster.find(incarnation)
+        if old_id in self._roster.learners:
+            return refuse(f"replica {old_id} is not a member yet: run `dthreading members remove {old_id}`")
+        if old_id not in self._paxos.configuration.ids:
+            if new_id in self._roster.members or new_id in self._roster.learners:
                 return self._add(address, incarnation, now_ms)
             return refuse(
-                f"replica {place} is no member any more, so nobody can take its place:"
+                f"replica {old_id} is no member any more, so nobody can take its place:"
                 f" run `dthreading members add {address}`"
             )
-        if known == place:
-            return refuse(f"replica {place} cannot replace itself: {address} is where it listens")
-        if known in self._roster.members and known not in self._roster.unasked:
+        if new_id == old_id:
+            return refuse(f"replica {old_id} cannot replace itself: {address} is where it listens")
+        if new_id in self._roster.members and new_id not in self._roster.unasked:
             return refuse(
-                f"{address} is a member already, replica {known}: to take replica {place} out, run"
-                f" `dthreading members remove {place}`"
+                f"{address} is a member already, replica {new_id}: to take replica {old_id} out, run"
+                f" `dthreading members remove {old_id}`"
             )
-        if known in self._roster.members:
+        if new_id in self._roster.members:
             # It has just joined on its own, and became a member beside the one that it was meant to replace.
-            return self._take_out(place, now_ms)
-        return self._add(address, incarnation, now_ms, place)
+            return self._remove_member(old_id, now_ms)
+        return self._add(address, incarnation, now_ms, replaces=old_id)
 
     # --- transferring leadership
 
-    def _transfer(self, target: str, former: int, now_ms: int) -> Answer:
-        """Hands over to `target`, or with "" to anybody but `former` (0 in the first request)."""
+    def _transfer(self, target: str, former: int, now_ms: int) -> RequestAnswer:
+        """Hands the leadership over to `target`, or to any other member if `target` is empty.
+
+        `former` is the leader that answered the first request, and is NO_REPLICA in that request. It lets the new
+        leader see that the transfer is done.
+        """
         leader = self._paxos.replica
-        wanted = self._find(target) if target else 0
-        if wanted is None or (wanted and wanted not in self._paxos.configuration.ids):
-            return self._unknown(target)
-        if leader == wanted or (not wanted and former not in {0, leader}):
+        wanted = None
+        if target:
+            wanted = self._find(target)
+            if wanted not in self._paxos.configuration.ids:
+                return refuse(self._no_such_replica(target))
+            is_done = wanted == leader
+        else:
+            is_done = former not in {NO_REPLICA, leader}
+        if is_done:
             return done(f"replica {leader} leads")
         if len(self._paxos.configuration.members) == 1:
             return refuse(f"replica {leader} is the only member, so nobody else can lead")
         successors = self._reconfiguration.successors(self._paxos.configuration.ids)
-        if not successors or (wanted and wanted not in successors):
+        if not successors or (wanted is not None and wanted not in successors):
             if self._reconfiguration.is_new_leader(now_ms):
-                return wait("a new leader looks who is there")
-            who = f"replica {wanted}" if wanted else "any other member"
+                return wait("a new leader is checking which members are up")
+            who = "any other member" if wanted is None else f"replica {wanted}"
             return refuse(f"replica {leader} goes on leading: {who} cannot be reached or lags behind")
-        self._paxos.hand_over(wanted or None)
+        self._paxos.hand_over(wanted)
         return wait(f"replica {leader} hands over")

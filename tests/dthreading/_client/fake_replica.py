@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import socket
 import threading
 from collections import deque
@@ -17,6 +16,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from dthreading._system import os_calls
+from dthreading._system.platforms import POLLIN
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.handshake import UNIX, Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Keys
@@ -133,7 +134,7 @@ class Fake:
             self.address = f"unix:{path}"
         self.secret = None if path else SECRET
         self._peers: dict[int, _Peer] = {}
-        self._reading, self._writing = os.pipe()
+        self._reading, self._writing = socket.socketpair()
         self._orders: deque[Callable[[], None]] = deque()
         self._stopping = False
         self.thread = threading.Thread(target=self._run, name="fake", daemon=True)
@@ -151,7 +152,7 @@ class Fake:
             done.set()
 
         self._orders.append(act)
-        os.write(self._writing, b"!")
+        self._writing.send(b"!")
         assert done.wait(10)
         return result[0]
 
@@ -169,26 +170,26 @@ class Fake:
 
     def stop(self) -> None:
         self._stopping = True
-        os.write(self._writing, b"!")
+        self._writing.send(b"!")
         self.thread.join(10)
         assert not self.thread.is_alive()
-        os.close(self._reading)
-        os.close(self._writing)
+        self._reading.close()
+        self._writing.close()
 
     # --- the loop
 
     def _run(self) -> None:
-        poll = select.poll()
+        poll = os_calls.poll()
         while not self._stopping:
-            poll = select.poll()
-            poll.register(self._reading, select.POLLIN)
-            poll.register(self.listener, select.POLLIN)
+            poll = os_calls.poll()
+            poll.register(self._reading, POLLIN)
+            poll.register(self.listener, POLLIN)
             if not self.deaf:
                 for peer in self._peers.values():
-                    poll.register(peer.socket, select.POLLIN)
+                    poll.register(peer.socket, POLLIN)
             for descriptor, _ in poll.poll():
-                if descriptor == self._reading:
-                    os.read(self._reading, 4096)
+                if descriptor == self._reading.fileno():
+                    self._reading.recv(4096)
                 elif descriptor == self.listener.fileno():
                     accepted, _address = self.listener.accept()
                     self._peers[accepted.fileno()] = _Peer(self, accepted)

@@ -27,7 +27,7 @@ def test_macos_uses_monotonic_clock_and_socket_option_against_sigpipe(monkeypatc
         patch.delattr(time, "CLOCK_BOOTTIME", raising=False)
         found = runpy.run_path(platforms.__file__)
     assert (found["IS_POSIX"], found["IS_LINUX"], found["SO_COOKIE"]) == (True, False, 0)
-    assert found["SLEEPLESS_CLOCK"] == time.CLOCK_MONOTONIC
+    assert found["BOOTTIME_CLOCK"] == time.CLOCK_MONOTONIC
     assert found["SO_NOSIGPIPE"]
 
 

@@ -10,7 +10,7 @@ import gc
 import pytest
 
 from dthreading import LockLost, asyncio
-from dthreading.asyncio import _blocks
+from dthreading.asyncio import _cancellation
 
 KINDS = {
     "Lock": lambda: asyncio.Lock(name="guard"),
@@ -198,7 +198,7 @@ async def test_destroyed_task_releases(lock):
 
 @pytest.mark.parametrize("swallowed", [1, 4])
 async def test_lost_block_that_swallows_its_cancellation_is_cancelled_again(group, lock, monkeypatch, swallowed):
-    monkeypatch.setattr(_blocks, "CANCEL_AGAIN_S", 0)
+    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 0)
     with pytest.raises(LockLost):
         async with lock:
             group.lose(group.own)
@@ -211,7 +211,7 @@ async def test_lost_block_that_swallows_its_cancellation_is_cancelled_again(grou
 
 
 async def test_lost_block_may_await_its_clean_up(group, lock, monkeypatch):
-    monkeypatch.setattr(_blocks, "CANCEL_AGAIN_S", 3600)
+    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 3600)
     cleaned = []
     with pytest.raises(LockLost):
         async with lock:
@@ -220,3 +220,54 @@ async def test_lost_block_may_await_its_clean_up(group, lock, monkeypatch):
             finally:
                 cleaned.append(await run_loop())
     assert cleaned
+
+
+async def swallow_first_cancellation(group, monkeypatch):
+    """Loses the session. The next cancellation is due at once, and the one after it only in an hour."""
+    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 0)
+    with contextlib.suppress(plain.CancelledError):
+        await lose_and_wait(group)
+    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 3600)
+
+
+@pytest.mark.parametrize("side_tasks", [1, 3])
+async def test_lost_block_that_swallows_a_repeat_is_cancelled_at_its_next_await(group, lock, monkeypatch, side_tasks):
+    steps = []
+    with pytest.raises(LockLost):
+        async with lock:
+            await swallow_first_cancellation(group, monkeypatch)
+            try:
+                for _ in range(side_tasks):
+                    with contextlib.suppress(plain.CancelledError):
+                        await plain.gather(plain.sleep(5))
+                await plain.sleep(0)
+                steps.append("went on")
+            finally:
+                await run_loop()
+                steps.append("cleaned up")
+    assert steps == ["cleaned up"]
+    assert plain.current_task().cancelling() == 0
+
+
+async def test_lost_block_that_swallows_every_cancellation_is_not_made_to_spin(group, monkeypatch):
+    with pytest.raises(LockLost):
+        async with asyncio.Lock(name="guard"):
+            await swallow_first_cancellation(group, monkeypatch)
+            for _ in range(100):
+                with contextlib.suppress(plain.CancelledError):
+                    await plain.sleep(0)
+            cancellations = plain.current_task().cancelling()
+    assert cancellations < 20
+
+
+async def test_lost_block_that_swallows_every_cancellation_is_logged_once(group, monkeypatch, caplog):
+    monkeypatch.setattr(_cancellation, "CANCEL_AGAIN_S", 0)
+    with pytest.raises(LockLost):
+        async with asyncio.Lock(name="guard"):
+            group.lose(group.own)
+            for _ in range(30):
+                with contextlib.suppress(plain.CancelledError):
+                    await plain.Future()
+    (record,) = [record for record in caplog.records if "ignores its cancellation" in record.message]
+    assert record.levelname == "ERROR"
+    assert __file__ in record.message

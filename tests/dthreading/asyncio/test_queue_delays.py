@@ -10,7 +10,7 @@ import pytest
 
 from dthreading import asyncio
 from dthreading.errors import ShutDown
-from tests.dthreading._client.primitives.queue_jobs import KINDS, ORDERS, JobFailed
+from tests.dthreading._client.queues.jobs import KINDS, ORDERS, JobFailed
 
 HOUR = 3600
 BRIEF_S = 0.03

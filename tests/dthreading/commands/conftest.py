@@ -11,7 +11,7 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Query
 from replicas.machine.log_commands import Delete, codec
 from replicas.replica.admin.ages import Ages
-from replicas.replica.admin.queries import Observer
+from replicas.replica.admin.observer import Observer
 from tests.client_files import host_in
 from tests.dthreading.commands.harness import FakeGroup, Result
 

@@ -119,7 +119,7 @@ def test_authentication_failure_is_not_reported_as_unreachable(command: str, bus
         ("delete wo", "did you mean 'work'?"),
         ("locks oders", "no objects whose name contains 'oders'; did you mean 'orders'?"),
         ("why orders --namespace tset", "in 'tset', but in: test"),
-        ("why xyz", "`dthreading locks` shows those that there are"),
+        ("why xyz", "`dthreading locks` lists all objects"),
         ("docs erors", "did you mean 'errors'?"),
     ],
 )

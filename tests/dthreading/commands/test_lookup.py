@@ -1,20 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finding the object that a command names, and sending an order about it."""
+"""Finding the object that a command names."""
 
-import getpass
-import os
-import socket
 from argparse import Namespace
-from unittest import mock
 
 import pytest
 
 from dthreading._client.settings import config
-from dthreading.commands.failures import CommandFailed, CommandRefused
-from dthreading.commands.lookup import described, find_one, send_order, signature
-from dthreading.errors import NotAllowed
+from dthreading.commands.failures import CommandRefused
+from dthreading.commands.lookup import find_one
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-from tests.dthreading.commands.harness import LEADER, entry
+from tests.dthreading.commands.harness import entry
 
 
 @pytest.fixture
@@ -41,7 +36,7 @@ def test_find_one_prefers_given_namespace_to_own(find):
         ("orders", None, "2 objects of the name 'orders'.*: shop; mill"),
         ("stock", "mill", "in 'mill', but in: shop"),
         ("ordres", None, "did you mean 'orders'"),
-        ("xyz", None, "`dthreading locks` shows"),
+        ("xyz", None, "`dthreading locks` lists"),
     ],
 )
 def test_find_one_says_why_no_single_object_matches(find, name, namespace, message):
@@ -53,23 +48,3 @@ def test_find_one_does_not_deny_object_that_full_listing_may_lack(find, fake_gro
     fake_group.objects = [entry(f"job {number}") for number in range(OBJECTS_LISTED_MAX)]
     with pytest.raises(CommandRefused, match="too many names contain 'job'"):
         find("job")
-
-
-@pytest.mark.parametrize(
-    ("error", "message"),
-    [(TimeoutError("timed out"), "did not say whether it is deleted"), (NotAllowed("no"), "no access")],
-)
-def test_send_order_tells_unknown_outcome_from_denial(fake_group, error, message):
-    fake_group.answer("delete", error)
-    with pytest.raises(CommandFailed, match=message):
-        send_order(config.current(), LEADER, "deleted", "delete", "shop", "orders")
-
-
-def test_signature_of_user_without_name_has_user_id():
-    with mock.patch.object(getpass, "getuser", side_effect=KeyError):
-        assert signature() == f"user {os.getuid()} on {socket.gethostname()}"
-
-
-def test_described_names_project_rather_than_namespace():
-    assert described(entry("orders", project="~/shop")) == "Lock 'orders' of ~/shop"
-    assert described(entry("orders", namespace="")) == "Lock 'orders'"

@@ -3,15 +3,9 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
-from dthreading.commands.printing import moment_of, print_table
-
-
-def test_moment_names_its_zone() -> None:
-    assert moment_of(1e9).endswith(f":40 {time.localtime(1e9).tm_zone}")
+from dthreading.commands.printing import print_table
 
 
 def test_one_long_cell_does_not_widen_column(capsys: pytest.CaptureFixture[str]) -> None:

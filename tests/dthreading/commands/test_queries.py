@@ -5,7 +5,7 @@ import pytest
 
 from dthreading._client.settings import config
 from dthreading.commands.failures import CommandFailed
-from dthreading.commands.queries import NoAnswer, ask_all, ask_one, best_answer, is_same, replicas_with_overview
+from dthreading.commands.queries import NoAnswer, ask_all, ask_one, best_answer, is_same_address, replicas_with_overview
 from dthreading.errors import NotAuthenticated
 from tests.dthreading.commands.harness import FIRST, FOURTH, LEADER, THIRD, status
 
@@ -71,6 +71,6 @@ def test_replicas_with_overview_leaves_out_those_in_no_group(fake_group):
 
 
 def test_is_same_compares_resolved_addresses():
-    assert is_same("localhost:1", "127.0.0.1:1")
-    assert not is_same("localhost:1", "127.0.0.1:2")
-    assert not is_same("localhost:x", "127.0.0.1:1")
+    assert is_same_address("localhost:1", "127.0.0.1:1")
+    assert not is_same_address("localhost:1", "127.0.0.1:2")
+    assert not is_same_address("localhost:x", "127.0.0.1:1")

@@ -2,6 +2,7 @@
 """Running and stopping the child of `dthreading lock`. Signals and terminals are tested in test_lock.py."""
 
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -15,16 +16,17 @@ from tests.cluster import ROOT
 
 # A supervisor forks and replaces signal handlers, so it gets a process of its own.
 PROGRAM = """
-import ast, os, select, sys
+import ast, os, select, signal, sys
 from dthreading.commands.supervisor import Supervisor
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
 with Supervisor(ast.literal_eval(sys.argv[1])) as supervisor:
     print(supervisor.run(["sh", "-c", sys.argv[2]], os.environ, lambda: not select.select([0], [], [], 0)[0]))
 """
 
 
-def supervised(script, grace_s):
+def supervised(script, grace_s, prelude=""):
     """Runs a shell script, which may continue until the supervisor's input is closed."""
-    words = [sys.executable, "-c", PROGRAM, repr(grace_s), script]
+    words = [sys.executable, "-uc", prelude + PROGRAM, repr(grace_s), script]
     return subprocess.Popen(words, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
@@ -56,5 +58,73 @@ def test_shell_is_signalled_before_its_children(monkeypatch):
         patch.setattr(os, "listdir", lambda _: list(map(str, parents)))
         patch.setattr(os, "kill", lambda pid, number: sent.append((number, pid - 10**8)))
         patch.setattr(processes, "find", lambda pid: SimpleNamespace(pid=pid, parent=parents[pid]))
-        Supervisor(0)._stop(10**8 + 3)
+        Supervisor(0)._stop([10**8 + 3])
     assert sent == [(number, pid) for number in (signal.SIGTERM, signal.SIGCONT, signal.SIGKILL) for pid in (3, 2, 1)]
+
+
+STEP = "sh -c 'echo $$; exec sleep 3600 >&-'"
+
+
+def step_outlives(script, act, grace_s=3600, prelude=""):
+    """Whether the script's STEP still runs when the supervisor returns. `act` is called once the step has begun."""
+    with supervised(script, grace_s, prelude) as process:
+        step = processes.find(int(process.stdout.readline()))
+        act(process, step)
+        assert process.stdout.readline()
+    if is_alive := processes.is_alive(str(step)):
+        os.kill(step.pid, signal.SIGKILL)
+    return is_alive
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGTERM, signal.SIGUSR1])
+@pytest.mark.parametrize(
+    "script",
+    [f"{STEP}; :", f"trap 'exit 0' HUP TERM USR1; {STEP} & wait", f"({STEP} &); read line", f"setsid {STEP}; :"],
+    ids=["killed", "trapped", "orphan", "own session"],
+)
+def test_signalled_command_leaves_no_descendant(script, number):
+    assert not step_outlives(script, lambda process, _: process.send_signal(number))
+
+
+def test_command_that_another_process_kills_leaves_no_descendant():
+    assert not step_outlives(f"{STEP}; :", lambda _, step: os.kill(step.parent, signal.SIGKILL))
+
+
+def test_descendant_that_may_not_be_stopped_is_awaited_and_gets_later_signals():
+    def signal_until_done(process, _):
+        while not select.select([process.stdout], [], [], 0.1)[0]:
+            process.terminate()
+
+    assert not step_outlives(f"{STEP}; :", signal_until_done, grace_s=None)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"echo $({STEP} &)",
+        f"echo $(setsid {STEP} &); kill $$",
+        f"trap 'got=1' USR1; kill -USR1 $PPID; until [ $got ]; do sleep 0.05; done; echo $({STEP} &)",
+    ],
+    ids=["no signal", "daemon", "started after a handled signal"],
+)
+def test_background_process_runs_on(script):
+    assert step_outlives(script, lambda *_: None)
+
+
+def test_orphan_that_exits_leaves_no_zombie():
+    with supervised("pid=$(sleep 0.1 & echo $!); while [ -e /proc/$pid ]; do sleep 0.05; done", 0) as process:
+        assert int(process.stdout.read()) == 0
+
+
+def test_signal_that_comes_while_the_command_starts_leaves_no_descendant():
+    slow_start = """
+import os, signal, subprocess
+class Popen(subprocess.Popen):
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        os.read(0, 1)
+        signal.raise_signal(signal.SIGHUP)
+subprocess.Popen = Popen
+"""
+    script = f"trap 'exit 0' HUP; {STEP} & wait"
+    assert not step_outlives(script, lambda process, _: print(file=process.stdin, flush=True), prelude=slow_start)

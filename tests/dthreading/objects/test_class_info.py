@@ -34,28 +34,28 @@ def module(tmp_path):
 
 def test_described_gives_name_arguments_version_and_digest(module):
     info = ClassInfo(module.Cart, 3)
-    name, arguments, version, digest = info.described((1,), {"tax": 7})
+    name, arguments, version, digest = info.attach_arguments((1,), {"tax": 7})
     assert (name, version, digest) == (f"{module.__name__}.Cart", 3, info.packed.program.digest)
-    assert info.data.loads(arguments) == [[1], {"tax": 7}]
+    assert info.codec.loads(arguments) == [[1], {"tax": 7}]
 
 
 def test_described_refuses_large_arguments(module):
     with pytest.raises(LimitExceeded, match=r"arguments of Cart\(\).*BEGINNING_BYTES_MAX"):
-        ClassInfo(module.Cart, 1).described((bytes(BEGINNING_BYTES_MAX),), {})
+        ClassInfo(module.Cart, 1).attach_arguments((bytes(BEGINNING_BYTES_MAX),), {})
 
 
 def test_packing_is_tried_again_once_name_is_defined(module):
     info = ClassInfo(module.Early, 1)
     with pytest.raises(TypeError, match="later"):
-        info.described((), {})
+        info.attach_arguments((), {})
     module.later = 5
     assert info.packed is info.packed
 
 
 @pytest.mark.parametrize(("name", "expected"), [("Cart", float), ("Matrix", np.float32)])
 def test_numpy_scalar_keeps_type_only_if_class_uses_numpy(module, name, expected):
-    data = ClassInfo(getattr(module, name), 1).data
-    assert type(data.loads(data.dumps(np.float32(1)))) is expected
+    codec = ClassInfo(getattr(module, name), 1).codec
+    assert type(codec.loads(codec.dumps(np.float32(1)))) is expected
 
 
 def test_released_digest_differs_only_for_subclass_of_changed_ready_class(module):

@@ -7,11 +7,11 @@ import pytest
 
 from dthreading.errors import LimitExceeded
 from dthreading.objects.items import MARK, unwrapped, wrapped
-from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.limits import ITEM_BYTES_MAX
-from replicas.classes.instance import ANSWER_BYTES_MAX
+from replicas.classes.answers import ANSWER_BYTES_MAX
 
-DATA = Data({})
+DATA = DataCodec({})
 
 
 @dataclass

@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dthreading.errors import ObjectMismatch
-from dthreading.objects import items, named, reset, within
+from dthreading.errors import LimitExceeded, ObjectMismatch
+from dthreading.objects import items, named, replicated, reset, within
 from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
 from dthreading.testing import local
 from dthreading.testing.local.local_group import LocalGroup
@@ -78,6 +78,29 @@ def test_container_refuses_what_a_queue_refuses() -> None:
 def test_counter_takes_numpy_integer_as_int() -> None:
     amount: Any = np.int64(3)
     assert type(Counter().add(amount)) is int
+
+
+# --- Log
+
+
+@replicated
+class Journal(Log):
+    def everything(self) -> list[Any]:
+        return list(self._entries)
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize("cls", [Log, Journal])
+def test_log_read_returns_the_entries_that_fit(cls: type[Log]) -> None:
+    log, entries = cls(), [bytes([number]) * 3_000_000 for number in range(3)]
+    for entry in entries:
+        log.append(entry)
+    first = log.read()
+    assert len(first) == 2
+    assert first + log.read(2) == list(enumerate(entries))
+    if isinstance(log, Journal):
+        with pytest.raises(LimitExceeded):
+            log.everything()
 
 
 # --- JobManager

@@ -79,7 +79,7 @@ class Group:
 
 @pytest.fixture(autouse=True)
 def _no_wait_for_stale_centre(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dthreading.testing.nemesis.STALE_S", 0.0)
+    monkeypatch.setattr("dthreading.testing.faults.STALE_S", 0.0)
 
 
 @pytest.mark.parametrize(
@@ -161,3 +161,24 @@ def test_unknown_or_unsupported_nemesis_is_refused() -> None:
         Nemesis(group, "replace-member")
     with pytest.raises(ValueError, match="more than 0"):
         Nemesis(group, "pause", every=0)
+
+
+def test_wait_for_strike_that_cannot_come_raises(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Nemesis, "_timeout_s", lambda _: 30.0)  # else a failure would hang
+    with Nemesis(Group(), "pause", every=3600) as nemesis:
+        pass
+    nemesis.wait()
+    with pytest.raises(RuntimeError, match="the nemesis has ended"):
+        nemesis.wait()
+
+
+def test_one_way_cuts_are_healed_if_one_fails() -> None:
+    class Broken(Group):
+        def cut(self, source: Written, target: Written) -> None:
+            super().cut(source, target)
+            raise OSError("no answer")
+
+    group = Broken()
+    with pytest.raises(OSError, match="no answer"), NEMESES["one-way-cuts"](group, random.Random(0)):
+        pass
+    assert not group.harm

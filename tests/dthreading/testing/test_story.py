@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The timeline of a test's events."""
 
-from dthreading.testing.story import Event, tell
+from dthreading.testing.story import Event, format_timeline
 
 
 def routine(who, times):
@@ -9,13 +9,13 @@ def routine(who, times):
 
 
 def descriptions(events):
-    return [" ".join(line.split()[2:]) for line in tell(events, 0).splitlines()]
+    return [" ".join(line.split()[2:]) for line in format_timeline(events, 0).splitlines()]
 
 
 def test_events_are_sorted_aligned_and_timed_from_start():
     events = [Event(112.5, "nemesis", "ends"), Event(100.25, "web", "starts")]
-    assert tell(events, 100) == "   0.25 s  web      starts\n  12.50 s  nemesis  ends"
-    assert tell([], 100) == ""
+    assert format_timeline(events, 100) == "   0.25 s  web      starts\n  12.50 s  nemesis  ends"
+    assert format_timeline([], 100) == ""
 
 
 def test_long_run_of_routine_events_is_shortened_for_each_party():

@@ -6,7 +6,7 @@ from dthreading.wire.notes import Note, note_in
 
 
 def test_note_survives_the_wire() -> None:
-    note = Note("process", "program", 5, is_outlived=True, ended="a b", owner="crawl", is_told=True)
+    note = Note("process", "program", 5, is_outlived=True, ended="a b", owner="crawl", has_raised=True)
     assert note_in(decode(encode(note.about(7, "n", "crawl.pages")))) == note
 
 

@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Hashable
 from typing import Any
 
-from replicas.objects.base import Operation
+from replicas.objects.operations import Operation
 from replicas.paxos.consensus import Timing
 from replicas.paxos.values import Configuration
 

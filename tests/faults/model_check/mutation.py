@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mutants for the model checker: temporarily replaces one method of the product, to test that a search finds it."""
+"""Mutants for the model checker: temporarily replaces one function of the product, to test that a search finds it."""
 
 from __future__ import annotations
 import __future__
@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
-from unittest import mock
+
+import pytest
 
 from tests.faults.mutants.catalogue import ROOT, spoil
 
@@ -31,10 +32,15 @@ class Mutant:
         trees: dict[Path, ast.Module] = {}
         for fault, given in self.faults.items():
             path, method = spoil(self.name, trees, self.function, fault, given)
-        [owner] = [one.name for one in trees[path].body if isinstance(one, ast.ClassDef) and method in one.body]
         module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
         names: dict[str, Any] = {}
         code = compile(ast.Module([method], []), f"<{self.name}>", "exec", __future__.annotations.compiler_flag)
         exec(code, vars(module), names)
-        with mock.patch.object(getattr(module, owner), method.name, names[method.name]):
+        mutated = names[method.name]
+        classes = [node for node in trees[path].body if isinstance(node, ast.ClassDef) and method in node.body]
+        with pytest.MonkeyPatch.context() as patch:
+            if classes:
+                patch.setattr(getattr(module, classes[0].name), method.name, mutated)
+            else:  # other modules may have imported the function by name
+                patch.setattr(getattr(module, method.name), "__code__", mutated.__code__)
             yield

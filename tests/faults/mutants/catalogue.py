@@ -43,6 +43,8 @@ SIMULATIONS: Final = {
     "deadlocks": ("deadlocks",),
     "database": ("database",),
     "changed_limits": ("limits",),
+    "retry_options": ("retry-options",),
+    "many_keys": ("many-keys",),
     "lifetimes": ("runs",),
     "keeping": ("keeping",),
     "partitions": ("partitions",),
@@ -51,6 +53,8 @@ SIMULATIONS: Final = {
     "naming": (),  # no simulation has name servers
     "private": (),  # simulated clients have only shared objects
     "page": (),  # no simulation has browsers
+    "reused_reads": (),  # no simulation has an embedded group
+    "journal": (),  # no simulation has an embedded group
     "long_queues": (),  # no simulation has priorities of several shapes, or an embedded group
 }
 """The simulations to search for each area's mutants, cheapest first. The default is "group"."""

@@ -163,6 +163,18 @@ def _limits() -> Callable[[int], Any]:
     return lambda seed: scenario.LimitsSimulation(scenario.plan_of(seed)).run()
 
 
+def _retry_options() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which the retry options of queues are changed and restored."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.retry_options")
+    return lambda seed: scenario.RetryOptionsSimulation(scenario.plan_of(seed)).run()
+
+
+def _many_keys() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which many keys of a Dict are read at once."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.many_keys")
+    return lambda seed: scenario.ManyKeysSimulation(scenario.plan_of(seed)).run()
+
+
 def _runs() -> Callable[[int], Any]:
     """Return a runner for the simulations in which the processes of runs begin, pause and end."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.runs")
@@ -192,6 +204,8 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "deadlocks": _deadlocks,
     "keeping": _keeping,
     "limits": _limits,
+    "retry-options": _retry_options,
+    "many-keys": _many_keys,
     "runs": _runs,
     "partitions": _partitions,
 }

@@ -74,7 +74,7 @@ def check_histories(folder: Path) -> CheckResult:
                 result.faults.append(f"no document promises that {kind}.{call.operation} raises {call.value}: {call}")
         history.calls = [call for call in history.calls if not _has_not_happened(call)]
     merged = History.merged(histories)
-    for name in merged._roots():  # separately, so that one violation does not hide another
+    for name in merged._searched_objects():  # separately, so that one violation does not hide another
         calls, finding = merged.judge(name, settled=True)
         if finding.verdict is Verdict.VIOLATION:
             result.faults.append(describe(name, merged.objects[name], calls, finding))

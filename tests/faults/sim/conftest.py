@@ -7,8 +7,11 @@ Use `pytest tests/faults/sim --sim-seeds 2000`; `--sim-first` starts at a seed o
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
+from dthreading._client.process.thread_ids import rename, thread_token
 from tests.scale import SCALE
 
 CONSENSUS_SEEDS = 150
@@ -46,3 +49,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
             )
             deep = [pytest.param(seed, marks=pytest.mark.deep) for seed in seeds[quick:]]
             metafunc.parametrize(fixture, [*seeds[:quick], *deep])
+
+
+@pytest.fixture(autouse=True)
+def _restore_thread_token() -> Iterator[None]:
+    """Register the test's thread again, since a simulated thread may have taken its token, and has ended."""
+    yield
+    rename(thread_token())

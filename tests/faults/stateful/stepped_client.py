@@ -23,8 +23,9 @@ from dthreading.errors import GroupUnreachable, from_wire
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Status
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.faults.stateful.scheduler import Scheduler, Worker, current
 

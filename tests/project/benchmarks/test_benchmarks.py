@@ -18,7 +18,7 @@ from benchmarks.__main__ import NAMES
 from benchmarks.harness import cpu_placement, svg, targets
 from benchmarks.harness.core import Figure, Plot, Section
 from benchmarks.harness.cpu_placement import Placement
-from benchmarks.load import throughput
+from benchmarks.load import one_machine, throughput
 from tests.cluster import ROOT
 from tests.system.released.revisions import PREVIOUS
 
@@ -59,6 +59,16 @@ def test_speed_benchmarks_produce_figures_tables_and_plots(tmp_path: Path) -> No
     assert drawn == ["performance-pair.svg", "performance-rates.svg"]
     for path in (tmp_path / "plots").iterdir():
         ET.parse(path)
+
+
+@pytest.mark.deep
+def test_one_machine_measures_every_row_on_both_disks(tmp_path: Path) -> None:
+    result = bench("one_machine", "--slow-disk", "20", "--json", str(tmp_path / "found.json"))
+    assert result.returncode == 0, result.stdout + result.stderr
+    (table,) = json.loads((tmp_path / "found.json").read_text())["one_machine"]["tables"]
+    slow_rates = {title: slow for title, *_, slow in table["rows"]}
+    assert list(slow_rates) == [row.title for row in one_machine.ROWS]
+    assert 0 < slow_rates["writes to a named `Dict`, each synced"] <= 1000 / 20  # load can only lower it
 
 
 @in_git

@@ -55,6 +55,7 @@ def use() -> None:
     assert_type(barrier.wait(), int)
     numbers.put(1, block=False)
     assert_type(numbers.get(), int)
+    assert_type(numbers.peek_failed()[0].item, int)
     assert_type(pairs.get_nowait(), tuple[int, str])
     assert_type(simple.get(), bytes)
     assert_type(numbers.maxsize, int)

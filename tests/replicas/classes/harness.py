@@ -13,13 +13,14 @@ from typing import Any
 from dthreading.objects.bundling.bundler import pack
 from dthreading.testing.local.class_workers import LocalWorkers
 from dthreading.wire.classes import marks
-from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.marks import parameters_of
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.methods import GuardedMethod
 from replicas.classes.worker_messages import CallOutcome, Key, Stored, Tag
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, EntryKind, Member
 from tests.replicas.machine.harness import Bench, Handle
 
@@ -49,7 +50,7 @@ class Led(Bench):
         settings = Limits(machine_version=MACHINE_VERSION).to_settings()
         super().__init__(Machine(Configuration("test", 1, (Member(1, "r1", b"1"),), settings)))
         self.now_s, self.holds, self.name = NOW_S, False, ""
-        self.data = Data({})
+        self.data = DataCodec({})
         self._ballots = itertools.count(1)
         self._lead()
 
@@ -92,7 +93,7 @@ class Led(Bench):
             part._replace(module=module) if part.module == cls.__module__ else part for part in packed.program.parts
         ]
         program = packed.program._replace(name=self.name, parts=tuple(parts))
-        self.data = Data(packed.classes)
+        self.data = DataCodec(packed.classes)
         self.do(log_commands.Define("n", version, program.encode(), replaces=True))
 
     def attach(self, *arguments: Any, name: str = "it") -> Handle:
@@ -157,16 +158,16 @@ def stored_object(source: str, folder: Path, *arguments: Any, **fields: Any) -> 
     """A new object "it" of the class `A` in that source, as a leader sends it to a worker."""
     program = pack(module_of(source, folder).A).program._replace(name="app.A")
     program = program._replace(parts=tuple(part._replace(module="app") for part in program.parts))
-    made_of = Data({}).dumps([[*arguments], {}])
+    made_of = DataCodec({}).dumps([[*arguments], {}])
     return Stored("it", program.encode(), 1, made_of, (0, ""), b"", {}, (), (), ())._replace(**fields)
 
 
 def call_message(run: int, number: int, method: str, *values: Any, is_read: bool = False) -> tuple[Any, ...]:
     """A leader's message with a call whose key is `(1, 0, number)`."""
-    return Tag.CALL, run, 0, ((1, 0, number), method, Data({}).dumps([*values]), True, is_read)
+    return Tag.CALL, run, 0, ((1, 0, number), method, DataCodec({}).dumps([*values]), True, is_read)
 
 
 def answers(steps: Iterable[tuple[int, Key, Any]]) -> dict[int, Any]:
     """The results of the calls that have returned, by their numbers."""
     results = {key[2]: value for step, key, value in steps if step == CallOutcome.ANSWERED}
-    return {number: Data({}).loads(value) if type(value) is bytes else value for number, value in results.items()}
+    return {number: DataCodec({}).loads(value) if type(value) is bytes else value for number, value in results.items()}

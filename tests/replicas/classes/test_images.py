@@ -3,17 +3,13 @@
 
 from __future__ import annotations
 
-import random
 from pathlib import Path
 from textwrap import indent
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from dthreading.errors import LimitExceeded
-from replicas.classes import images
 from replicas.replica import executor
 from tests.replicas.classes.harness import Plain, Replica, module_of
 
@@ -33,6 +29,11 @@ class Row:
 
 class Tagged(dict):
     __slots__ = ("tag",)
+
+class Registry(type):
+    def __len__(cls): return 0
+
+class Plugin(metaclass=Registry): pass
 
 class Failure(Exception):
     def __init__(self, why, code): super().__init__(why); self.code = code
@@ -77,6 +78,7 @@ def box(folder: Path, keep: str, use: str = "return str(self.kept)") -> Any:
         ("self.kept = Failure('full', 7)", "return self.kept.args, self.kept.code"),
         ("self.kept = Tagged(a=1); self.kept.tag = 2", "return self.kept, self.kept.tag"),
         ("self.kept = datetime(2020, 1, 1, fold=1, tzinfo=timezone(timedelta(0), 'X'))", "return self.kept.tzname()"),
+        ("self.kept = Plugin()", "return type(self.kept).__name__"),
         (CHAIN, "return self.kept.next.next.n, self.kept.next.back is self.kept"),
     ],
 )
@@ -108,7 +110,7 @@ def test_oversized_change_is_rejected_and_large_change_is_split(tmp_path: Path) 
         replica.call("keep")
     assert replica.call("use") is None
     assert max(len(entry.value) for entry in replica.log) < executor.PART_BYTES + 1_000
-    assert len(replica.object("it").image) > 15_000_000
+    assert len(replica.object("it").pickled.image) > 15_000_000
 
 
 def test_generator_is_consumed_within_call(tmp_path: Path) -> None:
@@ -116,16 +118,3 @@ def test_generator_is_consumed_within_call(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="7"):
         replica.call("keep")
     assert replica.call("use") == "None"
-
-
-@settings(max_examples=200, derandomize=True, deadline=None, database=None)
-@given(st.lists(st.tuples(st.integers(0, 3_000), st.integers(0, 400), st.binary(max_size=400)), max_size=6))
-def test_difference_reconstructs_new_image(edits: list[tuple[int, int, bytes]]) -> None:
-    new = old = random.Random(1).randbytes(1_500) * 2
-    for at, cut, put in edits:
-        new = new[:at] + put + new[at + cut :]
-    made, at = b"", 0
-    for start, end, put in images.difference(old, new):
-        assert at <= start <= end
-        made, at = made + old[at:start] + put, end
-    assert made + old[at:] == new

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ClassMismatch
-from replicas.classes.instance import BATCH_STEPS
+from replicas.classes.batch import BATCH_STEPS
 from replicas.classes.worker_messages import LEFT, CallOutcome
 from replicas.machine import log_commands
 from tests.replicas.classes.harness import NOW_S, Led, module_of
@@ -200,6 +200,16 @@ def test_guard_error_fails_only_its_own_call(tables: Tables) -> None:
     assert tables.say(tables.attach(), "fill", 1) is None
     with pytest.raises(ZeroDivisionError):
         tables.result(waits.outcome())
+
+
+def test_result_of_scheduled_method_is_ignored(tables: Tables) -> None:
+    """The result may have no truth value, like a NumPy array."""
+    text = TABLE.replace('self.due = self.rows.pop("missing")', "self.due = None; self.fill(1); return self")
+    tables.edit("def __bool__(self): raise ValueError", version=2, text=text)
+    table = tables.attach()
+    tables.say(table, "plan", NOW_S + 1)
+    tables.go_on(1)
+    assert tables.say(table, "size") == (1, 0)
 
 
 def test_failing_scheduled_method_is_logged_once_and_retried(

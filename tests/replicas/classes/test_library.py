@@ -25,22 +25,22 @@ def test_clock_never_goes_back() -> None:
 def test_clock_runs_on_from_leaders_later_time() -> None:
     own = [10.0]
     clock = Clock(lambda: own[0])
-    clock.told(50_000)
-    clock.told(20_000)
+    clock.advance_to(50_000)
+    clock.advance_to(20_000)
     own[0] += 1
     assert clock.time() == 51
 
 
 def test_clock_ignores_lead_within_slack() -> None:
     clock = Clock(lambda: 10.0, slack_s=0.5)
-    clock.told(10_400)
+    clock.advance_to(10_400)
     assert clock.time() == 10
 
 
 def test_time_ms_returns_told_time_without_rounding_error() -> None:
     clock = Clock(lambda: 0.0)
     for now_ms in range(1_700_000_000_000, 1_700_000_001_000):
-        clock.told(now_ms)
+        clock.advance_to(now_ms)
         assert clock.time_ms() == now_ms
 
 

@@ -66,7 +66,7 @@ def test_call_with_bound_values_matches_plain_call(arguments: tuple[Any, ...], n
 
 def test_guard_takes_arguments_by_name() -> None:
     method = Methods(Shop).find("take")
-    assert method.looks_at == [1]
+    assert method.guard_positions == [1]
     assert [method.guard.call(Shop(), [count]) for count in (3, 4)] == [True, False]
 
 

@@ -62,6 +62,6 @@ def test_record_without_dict_gains_plain_default(head: str, tmp_path: Path) -> N
 def test_defaults_in_large_dict_are_stored(upgrade: str, tmp_path: Path) -> None:
     replica = edited(*RECORDS["dataclass"], tmp_path, count=1000, upgrade=upgrade)
     replica.call("tag")
-    assert replica.object("it").tables
+    assert replica.object("it").pickled.tables
     replica.again()
     assert replica.call("tags") == [["a"], *[[]] * 999]

@@ -104,20 +104,20 @@ import sys
 from pathlib import Path
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
-from replicas.classes.class_loader import Loaded
+from replicas.classes.class_loader import LoadedProgram
 
 program, kept = map(Path, sys.argv[1:])
-image = Image(Loaded(program.read_bytes(), Clock(lambda: 1.0), dates=False))
+image = Image(LoadedProgram(program.read_bytes(), Clock(lambda: 1.0), dates=False))
 if kept.exists():
     image.load(kept.read_bytes(), {})
 else:
-    image.me = image.loaded.cls()
-for method in image.me.add, image.me.drop, image.me.weigh:
+    image.user_object = image.loaded.cls()
+for method in image.user_object.add, image.user_object.drop, image.user_object.weigh:
     method(7)
 image.capture()
-print(image.me.mix(3)[2], len(image.me.last))
+print(image.user_object.mix(3)[2], len(image.user_object.last))
 image.capture()
-kept.write_bytes(image.whole()[0])
+kept.write_bytes(image.last_capture()[0])
 """
 
 

@@ -77,7 +77,7 @@ def test_large_dicts_match_plain_dicts(tmp_path: Path, seed: int) -> None:
             assert replica.call("all") == plain.call("all"), iteration
     replica.again()
     assert replica.call("all") == plain.call("all")
-    assert len(replica.object("it").tables) >= 4
+    assert len(replica.object("it").pickled.tables) >= 4
 
 
 def test_call_cost_is_proportional_to_change(tmp_path: Path) -> None:
@@ -87,7 +87,7 @@ def test_call_cost_is_proportional_to_change(tmp_path: Path) -> None:
     before = len(replica.log)
     replica.call("do", [("note", 7), ("append", 9), ("put", 6_000), ("use", 3), ("through", 0)], False)
     assert replica.logged_since(before) < 1_500
-    assert len(replica.object("it").image) < 1_000
+    assert len(replica.object("it").pickled.image) < 1_000
 
 
 LINKED = """

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
-from replicas.daemon.admin_queries import validate_address
+from replicas.daemon.admin_queries import address_error
 from tests.replicas.daemon.harness import Running
 
 
@@ -82,5 +82,5 @@ def test_where_for_unknown_session_is_answered_with_none(running: Running, sessi
         ("members.remove", ("3",), False),
     ],
 )
-def test_validate_address_checks_only_address_argument(name: str, arguments: tuple[Any, ...], is_invalid: bool) -> None:
-    assert bool(validate_address(Query(1, name, arguments))) == is_invalid
+def test_address_error_checks_only_address_argument(name: str, arguments: tuple[Any, ...], is_invalid: bool) -> None:
+    assert bool(address_error(Query(1, name, arguments))) == is_invalid

@@ -27,7 +27,7 @@ ECHO = "import sys\nfor line in sys.stdin: print('ERROR', line, end='', flush=Tr
 def test_each_view_is_sent_once_and_output_is_logged(
     start_daemon: Callable[..., Running], logged: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dns_process, "MAIN", ECHO)
+    monkeypatch.setattr(dns_process, "CHILD_SOURCE", ECHO)
     running = start_daemon("--listen", "127.0.0.1:7001")
     loop, core = running.loop, running.daemon.core
     first = View(core.paxos.configuration.cluster, 1, (ReachableMember(1, "127.0.0.1", 7001),), leads=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,7 +23,7 @@ SOURCE = """
 import os, signal
 class A:
     def probe(self, data): return len(data), os.getenv("DTHREADING_SECRET_FILE")
-    def crash(self): os.kill(os.getpid(), signal.SIGTERM)
+    def crash(self, number): os.kill(os.getpid(), number)
     def hang(self):
         print(os.getpid())
         signal.pause()
@@ -43,7 +44,7 @@ class FakeReplica:
     def call(self, method: str, *values: Any) -> None:
         """Starts a worker with one object, and sends it the call `KEY`."""
         load = Tag.LOAD, RUN, 0, stored_object(SOURCE, self.folder)
-        self.workers.tell([(WORKER, (None, ())), (WORKER, load), (WORKER, call_message(RUN, 8, method, *values))])
+        self.workers.carry_out([(WORKER, (None, ())), (WORKER, load), (WORKER, call_message(RUN, 8, method, *values))])
 
     def failure(self) -> WorkerFailed:
         (failed,) = self.loop.until(lambda: [message for message in self.messages if isinstance(message, WorkerFailed)])
@@ -53,7 +54,7 @@ class FakeReplica:
         assert number == WORKER
         self.messages.append(message)
 
-    def worker_is_slow(self, number: int, run: int, key: tuple[int, ...], for_ms: int) -> None:
+    def on_slow_worker(self, number: int, run: int, key: tuple[int, ...], for_ms: int) -> None:
         assert (number, run, key) == (WORKER, RUN, KEY)
         self.slow_ms.append(for_ms)
 
@@ -76,10 +77,15 @@ def test_call_larger_than_pipe_is_answered_without_replicas_settings(
 
 
 def test_crash_is_blamed_on_running_call(replica: FakeReplica) -> None:
-    replica.call("crash")
+    replica.call("crash", int(signal.SIGTERM))
     assert replica.failure() == WorkerFailed(
         RUN, KEY, "runtime", "has ended its worker by SIGTERM, and changed nothing"
     )
+
+
+def test_crash_by_signal_without_name_is_reported(replica: FakeReplica) -> None:
+    replica.call("crash", signal.SIGRTMIN + 1)
+    assert replica.failure()[:3] == (RUN, KEY, "runtime")
 
 
 def test_hanging_call_is_reported_as_slow_and_then_killed(replica: FakeReplica, logged: list[str]) -> None:

@@ -57,11 +57,11 @@ class Server:
         request, self.log.request = self.log.request, None
         if request is not None and self.is_cut:
             self.is_cut = False
-            self.log.heard(ConnectionLost("cut"))
+            self.log.on_answer(ConnectionLost("cut"))
         elif request is not None:
             self.database.connected[self.id] = f"r{self.id}"
             answer = self.database.answer(self.id, request)
-            self.log.heard(answer if hears else ConnectionLost("cut"))
+            self.log.on_answer(answer if hears else ConnectionLost("cut"))
         return request is not None
 
     def run_once(self, now_ms: int) -> None:
@@ -81,7 +81,7 @@ class Server:
             header, state = self.snapshot = self.database.rows.header, self.database.rows.contents
             self.state = [*state] if header.slot > log.chosen else self.state
             log.installed(header.slot, header.configuration, header.chain, header.promised)
-        log.finished()
+        log.on_task_finished()
 
     def cut(self) -> None:
         log, log.wants_snapshot = self.log, False
@@ -394,7 +394,7 @@ def test_diverged_log_ends_all_sessions(bench: Bench, more: int) -> None:
         bench.commit(b"other")
     bench.follower.stands_still = False
     bench.wait(6000)
-    assert "has lost or changed entries" in bench.follower.log.outcome
+    assert "has lost or changed entries" in bench.follower.log.exit_reason
     bench.kill(bench.follower)
     assert bench.leading().state == [b"first", *[b"other"] * more, RENEWAL]
 
@@ -411,7 +411,7 @@ def test_corrupt_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
     assert type(request) is Append
     bench.leader.log.request = request._replace(batch=request.batch._replace(entries=entries))
     bench.wait(200)
-    assert bench.follower.log.outcome
+    assert bench.follower.log.exit_reason
     assert bench.follower.state == [b"first"]
 
 
@@ -437,7 +437,7 @@ def test_lone_server_reports_position_of_corruption(bench: Bench, damage: dict[s
     bench.database.rows = replace(bench.database.rows, log=(*sound, *damaged, third))
     log = bench.start().log
     bench.wait(2000)
-    assert (bool(log.outcome), log.is_damaged, log.chosen) == (True, True, sound[-1].last)
+    assert (bool(log.exit_reason), log.is_damaged, log.chosen) == (True, True, sound[-1].last)
 
 
 def test_diverged_log_after_reconnect_is_not_reported_corrupt(bench: Bench) -> None:
@@ -451,14 +451,14 @@ def test_diverged_log_after_reconnect_is_not_reported_corrupt(bench: Bench) -> N
     bench.kill(bench.commit(b"other"))
     bench.follower.stands_still = False
     bench.wait(2000)
-    assert (bool(bench.follower.log.outcome), bench.follower.log.is_damaged) == (True, False)
+    assert (bool(bench.follower.log.exit_reason), bench.follower.log.is_damaged) == (True, False)
 
 
 def test_server_of_other_group_leaves_tables_unchanged(bench: Bench) -> None:
     rows = bench.database.rows = Rows(SnapshotHeader(1, Configuration("other", 1, (), b""), 0, b""), [])
     bench.wait(10_000)
     assert bench.database.rows == rows
-    assert all("another group" in server.log.outcome for server in bench.servers)
+    assert all("another group" in server.log.exit_reason for server in bench.servers)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -488,7 +488,7 @@ def test_random_faults_keep_answered_entries_or_end_all_sessions(seed: int) -> N
         bench.wait(rng.choice((50, 50, 200, 3000)))
         # A standby that lacks a whole change of leader is what docs/postgres.md says nobody can see.
         past = [rows for rows in (*past, bench.database.rows) if rows.term == bench.database.rows.term]
-        assert not any(server.log.outcome for server in bench.servers) or RENEWAL in bench.leading().state
+        assert not any(server.log.exit_reason for server in bench.servers) or RENEWAL in bench.leading().state
         for server in bench.servers:
             if server.log.ready and not server.is_cut and server.log.ballot.round == bench.database.rows.term:
                 kept = 0

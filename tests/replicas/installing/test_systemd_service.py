@@ -18,7 +18,7 @@ from replicas.installing.systemd_service import (
     SystemdService,
     install,
     options_text,
-    parsed,
+    parse_options,
     uninstall,
     user_unit,
 )
@@ -54,10 +54,10 @@ def test_options_text_is_toml_with_hyphenated_keys() -> None:
 
 
 def test_parsed_handles_flags_and_values_that_look_like_options() -> None:
-    options = parsed({"data_dir": DATA, "log_json": True, "memory": False, "zone": "--north"})
+    options = parse_options({"data_dir": DATA, "log_json": True, "memory": False, "zone": "--north"})
     assert (options.log_json, options.memory, options.zone) == (True, False, "--north")
     with pytest.raises(BadOptions, match="out of range"):
-        parsed({"data_dir": DATA, "lease": 0})
+        parse_options({"data_dir": DATA, "lease": 0})
 
 
 def test_install_writes_only_given_files_and_never_shows_secret() -> None:

@@ -9,11 +9,14 @@ from typing import Any
 
 import pytest
 
+from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.containers import pack_strings
 from replicas.machine import log_commands
 from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester, digests
 from replicas.machine.core import Machine
-from tests.replicas.machine.harness import Bench, client_of
+from tests.replicas.machine.harness import Bench, bench_of, client_of
 from tests.replicas.machine.random_log import Chaos
+from tests.replicas.machine.test_lifetimes import Process, finish, wait
 from tests.tracing import step_ratio
 
 
@@ -59,8 +62,8 @@ def corruptions(bench: Bench) -> dict[str, Any]:
     held, items = bench.object("lock"), bench.object("queue")
 
     def item() -> None:
-        entries = items.store._blocks[0]
-        entries[4] = (*entries[4][:2], b"5", ann.id)
+        entries = items.contents.ready.store._blocks[0]
+        entries[4] = entries[4]._replace(item=b"5")
 
     return {
         "a holder": lambda: setattr(held, "owner", bob.id),
@@ -127,8 +130,8 @@ def test_digest_covers_last_item_waiter_and_handle() -> None:
     assert {key for key in before if before[key] != after[key]} == {line.number}
     line.waiting.park(last)
     assert whole(machine) == before
-    entries = items.store._blocks[-1]
-    entries[-1] = (*entries[-1][:2], b"x", ann.id)
+    entries = items.contents.ready.store._blocks[-1]
+    entries[-1] = entries[-1]._replace(item=b"x")
     session.handles[max(session.handles)] = items
     after = whole(machine)
     assert {key for key in before if before[key] != after[key]} == {items.number, -ann.id}
@@ -224,10 +227,13 @@ def test_digest_format_is_pinned() -> None:
     [
         ("Queue", 3, "8507d762dd9b99c9"),
         ("Queue", 4, "3533714207e830c1"),
+        ("Queue", 5, "3533714207e830c1"),
         ("LifoQueue", 3, "1146083c1ae29f8e"),
         ("LifoQueue", 4, "754a953648661ca4"),
+        ("LifoQueue", 5, "754a953648661ca4"),
         ("PriorityQueue", 3, "7a940fae6d9412a7"),
         ("PriorityQueue", 4, "d9febbb84a8373ce"),
+        ("PriorityQueue", 5, "d9febbb84a8373ce"),
     ],
 )
 def test_digest_format_of_long_queue_is_pinned(kind: str, version: int, digest: str) -> None:
@@ -237,3 +243,39 @@ def test_digest_format_of_long_queue_is_pinned(kind: str, version: int, digest: 
     for number in range(3000):
         queue.put(True, b"%d" % number, number * 7 % 100, call_slot=0)
     assert whole(client.bench.machine)[client.bench.object("queue").number].hex() == digest
+
+
+def test_digest_format_of_version_5_is_pinned() -> None:
+    """These are the digests that 0.4.0 computes, for a state with what that version has added."""
+    bench, thread, hour_us = bench_of(5), 1, 3600 * 10**6
+    corruptions(bench)
+    gone = Process(bench, "gone")
+    gone.temporary().put(False, b"item")
+    bench.expire(gone.client)
+    finish(bench)
+    process = Process(bench, "running")
+    process.unnamed().put(False, b"item")
+    process.private(create=True, owner="manager").put(False, b"item")
+    client = process.client
+    for name, options in {"fails": (1,), "retries": (5, 100.0, 500.0)}.items():
+        jobs = bench.open(name).attach("Queue", name, 0, False, *options)
+        jobs.put_many(False, *joined([b"a", b"b"]), None, thread)
+        jobs.put_later(False, b"later", None, thread, hour_us)
+        jobs.get_in_block(False, thread, 1, -1)
+        jobs.fail_block(-1, 0, "why")
+        jobs.get_in_block(False, thread, 1, -2)
+        jobs.shutdown(False)
+        jobs.parked("get_in_block", True, thread + 1, 1, -3)
+    cache = client.attach("Dict", "cache")
+    cache.store_for(b"key", hour_us, b"value", None)
+    client.attach("Set", "seen").update(pack_strings([b"member", b""]), False)
+    wait(bench, 1)
+    cache.key_turn(b"key", thread)
+    found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
+    assert found == {
+        0: "adc5084519a02bd2", -2: "b6792c10bae5e575", -3: "743fa8db1a479ee9", -29: "d6a1975cb2b2198c",
+        -36: "38c63f79b9946d6f", -45: "d0701221c3921eed", 1: "f22ed7b67dbdc2e4", 2: "3c32c6b750b88be3",
+        3: "c48e3505c68b7144", 4: "2715b31ee230bccb", 5: "85cfcb192efc7b8d", 6: "34b991caedd69245",
+        7: "be9c2e6323cd13c2", 8: "3e43c0d1e2bab786", 9: "1711421432656d25", 10: "2ec84288df18e64f",
+        11: "786d4f86324d24e9",
+    }  # fmt: skip

@@ -15,10 +15,11 @@ import pytest
 from dthreading.errors import InternalError
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
-from replicas.machine import log_commands
+from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
-from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
+from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue
+from replicas.objects.operations import operation
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.replicas.machine.harness import Bench, Client, Handle
 
@@ -209,7 +210,7 @@ def test_fault_in_read_returns_error_without_quarantine(bench: LoudBench, ann: C
     """Only a log entry may quarantine an object, because a read runs on one replica only."""
     glass = ann.attach("Glass", "g")
     glass.call("look", False)
-    reply = bench.machine.read(wire.Call(ann.id, 9, 1, glass.number, "look", (), False))
+    reply = reads.read(bench.machine, wire.Call(ann.id, 9, 1, glass.number, "look", (), False))
     assert reply.status == Status.ERROR
     assert reply.value[0] == "internal"
     assert bench.object("g").fault is None

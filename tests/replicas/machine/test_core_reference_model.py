@@ -19,11 +19,12 @@ import pytest
 
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.machine.snapshot import SnapshotWriter
 from replicas.objects import KINDS
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Entry, EntryKind
 from tests.faults.sim.checkers.compare_entry import judged
 from tests.faults.sim.checkers.models.base import Model

@@ -12,9 +12,10 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode
 from dthreading.wire.limits import SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
 from dthreading.wire.messages import Ended, Reply, Status
-from replicas.machine import log_commands
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_configuration
 from tests.replicas.machine.harness import PARKED, Bench, Client
 
@@ -133,7 +134,7 @@ def test_reply_to_parked_call_survives_reconnect(bench: Bench, ann: Client, bob:
     bench.do(wire.Resume(bob.id, bob.nonce))
     (reply,) = bob.again(other.number, "acquire", True, 1, call=waiting.call)
     assert reply.value == waiting.outcome()
-    assert reply in bench.machine.answers(bob.id)
+    assert reply in bench.machine.sessions.answers(bob.id)
 
 
 def test_duplicate_call_returns_stored_error(ann: Client) -> None:
@@ -227,9 +228,9 @@ def test_acknowledged_reply_is_discarded(bench: Bench, ann: Client) -> None:
     queue.put(True, b"x" * 1000)
     queue.get(True, call_slot=0)
     get = ann.last
-    assert [len(reply.value or b"") for reply in bench.machine.answers(ann.id)][-1] == 1000
+    assert [len(reply.value or b"") for reply in bench.machine.sessions.answers(ann.id)][-1] == 1000
     ann.acknowledge((0, 99), (55, 1), get)
-    assert not [reply for reply in bench.machine.answers(ann.id) if reply.value]
+    assert not [reply for reply in bench.machine.sessions.answers(ann.id) if reply.value]
     assert ann.again(queue.number, "get", True, call=get) == []
     assert queue.qsize() == 0
 
@@ -245,14 +246,14 @@ def test_read_does_not_change_state(bench: Bench, ann: Client) -> None:
     def call(operation: str, *arguments: object, handle: int = lock.number, session: int = ann.id) -> wire.Call:
         return wire.Call(session, 9, 1, handle, operation, arguments, False)
 
-    assert bench.machine.is_read(call("locked"))
-    assert not bench.machine.is_read(call("acquire", True, 1))
-    assert not bench.machine.is_read(call("locked", handle=99))
-    assert not bench.machine.is_read(call("locked", session=99))
-    assert bench.machine.read(call("locked")) == Reply(9, 1, Status.OK, False)
-    assert bench.machine.read(call("locked", 1)).value[0] == "type"
-    assert bench.machine.read(call("locked", handle=99)).value[0] == "protocol"
-    assert bench.machine.read(call("locked", session=99)) == Ended(99)
+    assert reads.is_read(bench.machine, call("locked"))
+    assert not reads.is_read(bench.machine, call("acquire", True, 1))
+    assert not reads.is_read(bench.machine, call("locked", handle=99))
+    assert not reads.is_read(bench.machine, call("locked", session=99))
+    assert reads.read(bench.machine, call("locked")) == Reply(9, 1, Status.OK, False)
+    assert reads.read(bench.machine, call("locked", 1)).value[0] == "type"
+    assert reads.read(bench.machine, call("locked", handle=99)).value[0] == "protocol"
+    assert reads.read(bench.machine, call("locked", session=99)) == Ended(99)
     assert bench.machine.dump() == before
 
 

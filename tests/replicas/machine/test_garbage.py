@@ -28,9 +28,11 @@ def test_shards_are_dropped_one_by_one_and_stay_whole_for_a_snapshot() -> None:
     assert (len(shard), len(garbage._batches[0])) == (1 << BY_SERIAL, 1)
 
 
-def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(
+    served_version: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("replicas.machine.garbage.FREED_AT_ONCE", 2)
-    bench = bench_of(5)
+    bench = bench_of(served_version)
     shared = bench.open().attach("List", "x")
     shared.update(pack_strings([b"a", b"b", b"c"]), False)
     snapshot = bench.machine.snapshot()

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Attach
+from dthreading.wire.versions import RESIZE_SINCE
 from replicas.machine.refused_handles import ARGUMENTS_KEPT_MAX, attach_to_retry, stored_refusal
 from replicas.objects.base import Refused
 

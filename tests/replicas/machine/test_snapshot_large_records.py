@@ -36,7 +36,7 @@ def test_snapshot_restores_priority_of_maximum_size(bench: Bench, ann: Client) -
 def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lowers the limit on a record's array length to a thousandth."""
     monkeypatch.setattr("dthreading.wire.codec.ELEMENTS_MAX", 65)
-    monkeypatch.setattr("replicas.objects.kinds.condition.TOGETHER_MAX", 64, raising=False)
+    monkeypatch.setattr("replicas.objects.kinds.condition.RECORD_ELEMENTS_MAX", 64)
 
 
 @pytest.mark.parametrize("size", [3, 63, 64, 600])

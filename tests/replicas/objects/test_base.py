@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from replicas.machine.core import Machine
-from replicas.objects.base import Caller, Refused, Replicated, operation
+from replicas.objects.base import Caller, Refused, Replicated
+from replicas.objects.operations import operation
 from tests.replicas.machine.harness import client_of
 
 

@@ -8,13 +8,13 @@ import ast
 import pytest
 
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, RATE_LIMITER, Part, Program
-from dthreading.wire.classes.syntax_trees import plain
+from dthreading.wire.classes.syntax_trees import encode_tree
 from replicas.objects import class_catalogue
 from replicas.objects.class_catalogue import REFUSALS_MAX, Catalogue, Definition, other_constants
 
 
 def program(source: str, name: str = "shop.Cart") -> bytes:
-    return Program(name, tuple(Part("shop", plain(statement)) for statement in ast.parse(source).body)).encode()
+    return Program(name, tuple(Part("shop", encode_tree(statement)) for statement in ast.parse(source).body)).encode()
 
 
 OLD, NEW = program("class Cart: pass"), program("class Cart: size = 0")

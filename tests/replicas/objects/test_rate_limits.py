@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ObjectMismatch
-from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import RATE_LIMITER
 from replicas.objects.rate_limits import ACCEPTED_MAX, rate_in_arguments
 from tests.replicas.classes.harness import Led
@@ -67,4 +67,4 @@ def test_rate_is_fixed_below_machine_version_4() -> None:
 
 @pytest.mark.parametrize("given", [None, [[], {}], [["2"], {}], [[2], {1: 2}], [[float("nan")], {}], [[2, 1, 1], {}]])
 def test_invalid_arguments_are_no_rate(given: Any) -> None:
-    assert rate_in_arguments(Data({}).dumps(given)) is None
+    assert rate_in_arguments(DataCodec({}).dumps(given)) is None

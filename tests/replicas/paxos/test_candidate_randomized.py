@@ -58,10 +58,10 @@ class Group:
         for one in voters:
             log = self.acceptors[one].log
             doubts = tuple(sorted(self.acceptors[one].doubtful))
-            assert candidacy.promised(one, Promise(ballot, 1, tuple(log.span(1, log.last)), 0, doubts, 0)) == 0
-        if not candidacy.complete(self.acceptors[own]):
+            assert candidacy.add_promise(one, Promise(ballot, 1, tuple(log.span(1, log.last)), 0, doubts, 0)) is None
+        if not candidacy.is_complete(self.acceptors[own]):
             return
-        found = candidacy.recovered(self.acceptors[own], NO_BALLOT)
+        found = candidacy.recover_entries(self.acceptors[own], NO_BALLOT)
         assert [entry.slot for entry in found] == [*range(1, len(found) + 1)]
         begin = len(found) + 1
         found.append(Entry(begin, ballot, int(EntryKind.LEADS), encode_ballot(ballot)))

@@ -30,26 +30,26 @@ def test_other_source_is_asked_at_once_and_target_never_falls(catch_up: CatchUp)
     assert (catch_up.source, catch_up.target) == (3, 50)
 
 
-def test_again_returns_source_once_per_retry_interval(catch_up: CatchUp) -> None:
-    assert [catch_up.again(now_ms) for now_ms in (1099, 1100, 1199, 1200)] == [None, 2, None, 2]
+def test_retry_returns_source_once_per_retry_interval(catch_up: CatchUp) -> None:
+    assert [catch_up.retry(now_ms) for now_ms in (1099, 1100, 1199, 1200)] == [None, 2, None, 2]
 
 
 def test_page_below_target_continues_and_postpones_retry(catch_up: CatchUp) -> None:
     assert catch_up.retry_ms == 1100
-    assert catch_up.reached(49, 1050) == 2
+    assert catch_up.advance(49, 1050) == 2
     assert catch_up.retry_ms == 1150
 
 
 def test_page_at_target_ends_catch_up(catch_up: CatchUp) -> None:
-    assert catch_up.reached(50, 1050) is None
-    assert (catch_up.retry_ms, catch_up.again(9999)) == (None, None)
+    assert catch_up.advance(50, 1050) is None
+    assert (catch_up.retry_ms, catch_up.retry(9999)) == (None, None)
 
 
 def test_stop_forgets_source_and_target(catch_up: CatchUp) -> None:
     catch_up.stop()
-    assert catch_up.again(9999) is None
+    assert catch_up.retry(9999) is None
     assert catch_up.want(2, 10, 1001)
-    assert catch_up.reached(10, 1002) is None
+    assert catch_up.advance(10, 1002) is None
 
 
 def test_follower_behind_truncated_log_fetches_snapshot() -> None:

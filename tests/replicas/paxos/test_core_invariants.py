@@ -26,9 +26,9 @@ def test_two_values_for_slot_and_ballot_in_promises_asserts() -> None:
     candidacy = Candidacy(
         replica=1, ballot=Ballot(5, 1), configuration=configuration((1, 2, 3)), from_slot=1, preparing=True
     )
-    candidacy.promised(2, Promise(Ballot(5, 1), 1, (entry(1, (1, 2), b"a"),), 0, (), 0))
+    candidacy.add_promise(2, Promise(Ballot(5, 1), 1, (entry(1, (1, 2), b"a"),), 0, (), 0))
     with pytest.raises(AssertionError, match="two values"):
-        candidacy.promised(3, Promise(Ballot(5, 1), 1, (entry(1, (1, 2), b"b"),), 0, (), 0))
+        candidacy.add_promise(3, Promise(Ballot(5, 1), 1, (entry(1, (1, 2), b"b"),), 0, (), 0))
 
 
 def test_two_values_for_slot_and_ballot_from_leader_asserts() -> None:

@@ -112,7 +112,7 @@ def test_new_leader_stops_reproposing_at_configuration_entry() -> None:
     assert not bench[1].ready, "its LEADS is not even proposed"
     assert not bench[1].confirm("a read")
     assert bench[1].propose(b"x") is None
-    assert bench[1]._leadership.barrier == 2
+    assert bench[1]._leadership.configuration_slot == 2
     assert bench[1]._leadership.last == 2
     assert bench[1]._log.get(3).ballot == Ballot(1, 1), "not proposed again by the old quorum's leader"
     bench.run(1000)

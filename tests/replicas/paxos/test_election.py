@@ -263,7 +263,7 @@ def test_hand_over_without_live_follower_only_steps_down() -> None:
     paxos.hand_over()
     assert paxos.role is Role.LEADER
     paxos._now_ms += 600
-    paxos._transfer()
+    paxos._continue_transfer()
     assert paxos.role is Role.FOLLOWER
     assert not only(paxos.take().send_now, TakeOver)
 
@@ -366,7 +366,7 @@ def test_election_timeout_is_randomized_for_each_attempt() -> None:
     election = ElectionTimer(TIMING, lambda: next(draws), 0)
     deadlines = []
     for _ in range(3):
-        election.wait(0)
+        election.forget_leader(0)
         deadlines.append(election.deadline_ms)
     assert len(set(deadlines)) == 3
     election.heard(2, 0)

@@ -198,8 +198,8 @@ def test_heartbeats_in_one_iteration_are_coalesced() -> None:
     """A round for reads and a periodic heartbeat share one message."""
     bench = Bench(3)
     paxos = bench.elect(1)
-    paxos._leadership.beat()
-    beat = paxos._leadership.beat()
+    paxos._leadership.start_heartbeat()
+    beat = paxos._leadership.start_heartbeat()
     assert {accept.heartbeat for accept in only(paxos.take().send_now, Accept)} == {beat}
 
 

@@ -24,23 +24,23 @@ def confirmations() -> Confirmations:
     for heartbeat, tokens in ((3, "ab"), (4, ""), (5, "c")):
         for token in tokens:
             confirmations.ask(token)
-        confirmations.begin(heartbeat)
+        confirmations.begin_round(heartbeat)
     confirmations.ask("d")
     return confirmations
 
 
 def test_round_confirms_its_tokens_once(confirmations: Confirmations) -> None:
-    assert [confirmations.reached(heartbeat) for heartbeat in (2, 3, 3, 4, 5)] == [[], ["a", "b"], [], [], ["c"]]
+    assert [confirmations.take_confirmed(heartbeat) for heartbeat in (2, 3, 3, 4, 5)] == [[], ["a", "b"], [], [], ["c"]]
 
 
 def test_later_round_confirms_earlier_rounds_but_no_later_request(confirmations: Confirmations) -> None:
-    assert confirmations.reached(9) == ["a", "b", "c"]
+    assert confirmations.take_confirmed(9) == ["a", "b", "c"]
 
 
 def test_drop_returns_all_tokens_in_order(confirmations: Confirmations) -> None:
-    assert confirmations.drop() == ["a", "b", "c", "d"]
-    confirmations.begin(6)
-    assert (confirmations.reached(6), confirmations.drop()) == ([], [])
+    assert confirmations.take_all() == ["a", "b", "c", "d"]
+    confirmations.begin_round(6)
+    assert (confirmations.take_confirmed(6), confirmations.take_all()) == ([], [])
 
 
 def test_read_is_not_confirmed_by_earlier_heartbeat_round() -> None:

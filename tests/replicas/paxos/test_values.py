@@ -37,8 +37,8 @@ def test_configuration_encoding_is_stable() -> None:
 
 
 @pytest.mark.parametrize("missing", [1, 5])
-def test_truncated_configuration_asserts(missing: int) -> None:
-    with pytest.raises(AssertionError, match="cut short"):
+def test_truncated_configuration_raises(missing: int) -> None:
+    with pytest.raises(ValueError, match="cut short"):
         decode_configuration(encode_configuration(configuration([1]))[:-missing])
 
 
@@ -55,5 +55,5 @@ def test_ids_and_addresses_keep_order_of_members() -> None:
 def test_configuration_encoding_round_trips() -> None:
     members = configuration((1, 2, 5), epoch=7)._replace(settings=b"limits", cluster="clüster")
     assert decode_configuration(encode_configuration(members)) == members
-    with pytest.raises(AssertionError):
+    with pytest.raises(ValueError, match="cut short"):
         decode_configuration(encode_configuration(members)[:-1])

@@ -305,7 +305,7 @@ def test_expire_from_deposed_leader_is_ignored() -> None:
     replica = group.replicas[leader]
     expire = replica._leadership
     assert expire is not None
-    proposals = expire.expired(group.now_ms + TTL_MS, 0)
+    proposals = expire.expire_due(group.now_ms + TTL_MS, 0)
     assert proposals
     for other in group.replicas:
         group.cut |= {(leader, other), (other, leader)}

@@ -173,13 +173,13 @@ def test_new_leadership_rejects_forward_in_mid_stream() -> None:
     session = group.open(other, 5)
     taken: list[Forward] = []
     streams = group.replicas[leader]._streams
-    takes = streams.takes
+    takes = streams.try_accept
 
     def overheard(source: int, forward: Forward) -> bool:
         taken.append(forward)
         return takes(source, forward)
 
-    streams.takes = overheard  # type: ignore[method-assign]
+    streams.try_accept = overheard  # type: ignore[method-assign]
     group.attach(other, 5, session)
     (last,) = taken[-1:]
     group.held = {Forward}

@@ -64,7 +64,7 @@ def test_negative_number_relayed_from_client_is_accepted(message: PeerMessage) -
 
 
 def test_decode_applies_peer_checks() -> None:
-    with pytest.raises(ProtocolError, match="2 kinds of 1 values"):
+    with pytest.raises(ProtocolError, match="2 kinds for 1 values"):
         codec.decode(codec.encode(Chosen(1, b"\x01\x01", (b"value",), 1, Ballot(1, 1))))
 
 

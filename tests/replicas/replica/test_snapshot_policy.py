@@ -12,6 +12,9 @@ import random
 import pytest
 
 from dthreading.wire import messages as wire
+from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot
 from replicas.replica import snapshot_policy
@@ -27,9 +30,9 @@ from tests.replicas.replica.harness import Group
 def test_snapshot_is_due_by_entry_count_or_bytes(size: int, count: int) -> None:
     cutting = SnapshotTaker(0)
     for _ in range(count - 1):
-        cutting.applied(size)
+        cutting.count_applied(size)
     assert not cutting.busy
-    cutting.applied(size)
+    cutting.count_applied(size)
     assert cutting.busy
 
 
@@ -83,7 +86,7 @@ def test_snapshot_records_promised_ballot(monkeypatch: pytest.MonkeyPatch) -> No
     promised = Ballot(core.paxos.promised.round + 5, core.paxos.promised.replica)
     core.paxos._promise_at_least(promised)
     cutting = SnapshotTaker(0)
-    cutting.applied(LOG_BYTES)
+    cutting.count_applied(LOG_BYTES)
     (begun,) = cutting.work(core.machine, core.paxos)
     assert isinstance(begun, BeginSnapshot)
     assert begun.promised == promised
@@ -95,10 +98,10 @@ def test_entries_applied_during_snapshot_count_toward_next(monkeypatch: pytest.M
     group.deliver_all()
     cutting = SnapshotTaker(0)
     for _ in range(20):
-        cutting.applied(1)
+        cutting.count_applied(1)
     assert [type(work) for work in cutting.work(core.machine, core.paxos)] == [BeginSnapshot]
     for _ in range(20):
-        cutting.applied(1)
+        cutting.count_applied(1)
     kinds = [type(work) for _ in range(10_000) for work in cutting.work(core.machine, core.paxos)][:-1]
     finished = kinds.index(FinishSnapshot)
     assert set(kinds[:finished]) == {SnapshotChunk}
@@ -123,14 +126,14 @@ def test_restart_cancels_snapshot_in_progress(monkeypatch: pytest.MonkeyPatch) -
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
     cutting = SnapshotTaker(0)
-    cutting.applied(LOG_BYTES)
+    cutting.count_applied(LOG_BYTES)
     cutting.work(core.machine, core.paxos)
-    cutting.applied(LOG_BYTES - 1)
+    cutting.count_applied(LOG_BYTES - 1)
     cutting.restart(99)
     assert cutting.slot == 99
     assert not cutting.busy
     assert cutting.work(core.machine, core.paxos) == []
-    cutting.applied(1)
+    cutting.count_applied(1)
     assert not cutting.busy, "what is in the other snapshot does not count"
 
 
@@ -233,3 +236,34 @@ def test_snapshot_fetch_reports_bytes_received() -> None:
     assert fetching.received == (20, 25)
     fetching.done()
     assert fetching.received == (0, 0)
+
+
+# --- entries that change many elements --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("kind", "strings"), [("Dict", 200), ("Set", 200), ("List", 100)])
+def test_elements_of_updates_make_a_snapshot_due(monkeypatch: pytest.MonkeyPatch, kind: str, strings: int) -> None:
+    batch = pack_strings([b"m%d" % number for number in range(strings)])
+    _check_snapshot_every_third_call(monkeypatch, (kind,), "update", (batch, False))
+
+
+def test_items_of_priority_batches_make_a_snapshot_due(monkeypatch: pytest.MonkeyPatch) -> None:
+    arguments = (True, *joined([b"item"] * 100), tuple(range(100)), 1)
+    _check_snapshot_every_third_call(monkeypatch, ("PriorityQueue", 0, False), "put_many", arguments)
+
+
+def _check_snapshot_every_third_call(
+    monkeypatch: pytest.MonkeyPatch, attachment: tuple[object, ...], operation: str, arguments: tuple[object, ...]
+) -> None:
+    """Each call changes 100 elements."""
+    monkeypatch.setattr(snapshot_policy, "ELEMENTS", 300)
+    group = Group(version=MACHINE_VERSION)
+    leader = group.leader()
+    session = group.open(leader, 7)
+    group.attach(leader, 7, session, *attachment)
+    for number in range(1, 7):
+        group.send(leader, 7, wire.Call(session, 0, number, 1, operation, arguments, False))
+        group.pass_ms(400)
+        for outputs in group.outputs.values():
+            begun = [work for output in outputs for work in output.snapshot if isinstance(work, BeginSnapshot)]
+            assert len(begun) == number // 3

@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 
 from dthreading.wire import messages as wire
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Time, codec
 from replicas.objects import KINDS, OPERATION_NAMES
-from replicas.objects.base import Caller, Replicated, Services, operation
+from replicas.objects.base import Caller, Replicated, Services
 from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
-from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.objects.operations import operation
 from replicas.paxos.messages import Accepted
 from replicas.replica.timekeeper import Timekeeper
 from tests.replicas.machine.harness import Bench, bench_of
@@ -82,7 +83,7 @@ class Delayed(Group):
         return 0 if found is None else int(found.left)
 
 
-def test_idle_group_writes_nothing_until_an_alarm_is_due() -> None:
+def test_idle_group_logs_the_time_once_for_a_short_delay() -> None:
     group = Delayed(2000)
     group.pass_ms(500)
     leader = group.replicas[group.at]
@@ -92,6 +93,16 @@ def test_idle_group_writes_nothing_until_an_alarm_is_due() -> None:
     assert leader.wake_ms <= group.due_ms + 2
     group.pass_ms(3, step_ms=1)
     assert (leader.machine.applied, group.left()) == (applied + 1, 0)
+
+
+def test_idle_group_logs_the_time_every_five_seconds_while_an_alarm_is_pending() -> None:
+    group = Delayed(60_000)
+    clock = group.replicas[group.at].machine.clock
+    began_us, logged_s = clock.now_us, set()
+    for _ in range(12):
+        group.pass_ms(1000)
+        logged_s.add((clock.now_us - began_us) // SECOND)
+    assert (logged_s, group.left()) == ({0, 5, 10}, 1)
 
 
 def test_group_without_alarms_never_logs_the_time() -> None:
@@ -173,8 +184,10 @@ def delayed(bench: Bench, name: str, delay_us: int, items: int) -> Any:
         pytest.param(HostClocks(2, 9 * HOUR, -2, 9 * HOUR), 1, id="another host"),
     ],
 )
-def test_restarted_leader_adds_only_time_that_is_known_to_have_passed(host: HostClocks, passed_us: int) -> None:
-    bench = bench_of(5)
+def test_restarted_leader_adds_only_time_that_is_known_to_have_passed(
+    served_version: int, host: HostClocks, passed_us: int
+) -> None:
+    bench = bench_of(served_version)
     delayed(bench, "x", HOUR, 1)
     at(bench, 0)
     restarted = Bench(Machine.restore([bench.machine.dump()]))
@@ -184,8 +197,8 @@ def test_restarted_leader_adds_only_time_that_is_known_to_have_passed(host: Host
     assert set(restarted.machine.clock.offsets) == {host.boot, host.host}, "time that was lost is never made up"
 
 
-def test_items_due_together_are_handled_in_parts_and_in_turn() -> None:
-    bench = bench_of(5)
+def test_items_due_together_are_handled_in_parts_and_in_turn(served_version: int) -> None:
+    bench = bench_of(served_version)
     large, small = delayed(bench, "large", 10, 3 * WORK_AT_ONCE), delayed(bench, "small", 20, 1)
     at(bench, 0)
     at(bench, 10)
@@ -202,8 +215,8 @@ def test_time_is_ignored_from_a_former_leader_and_below_version_5(version: int, 
     assert bench.machine.clock.now_us == 0
 
 
-def test_followers_reading_rings_no_alarm() -> None:
-    bench = bench_of(5)
+def test_followers_reading_rings_no_alarm(served_version: int) -> None:
+    bench = bench_of(served_version)
     waiting = delayed(bench, "x", 0, 1)
     bench.apply(codec.encode(Time(SECOND, 2, 0, -2, 0, 1, 1, is_leaders=False)))
     assert (waiting.left, bench.machine.clock.now_us) == (1, 0)

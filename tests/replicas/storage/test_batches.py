@@ -59,7 +59,7 @@ def test_unreadable_batch_is_classified_by_its_sectors(sectors: str, outcome: Ou
     for index, state in enumerate(sectors.split()):
         if state != "good":
             data[index * SECTOR : (index + 1) * SECTOR] = (b"\0" if state == "blank" else b"\xff") * SECTOR
-    assert batches.judge(bytes(data + bytes(SECTOR)), 0, 7) == (outcome, header if has_header else None)
+    assert batches.classify(bytes(data + bytes(SECTOR)), 0, 7) == (outcome, header if has_header else None)
 
 
 def test_salvage_stops_at_sector_of_another_batch() -> None:
@@ -73,8 +73,8 @@ def test_reached_lists_written_sectors_between_long_blank_ranges() -> None:
     data, written = bytearray(400 * SECTOR), [0, 127 * SECTOR, 128 * SECTOR, 399 * SECTOR]
     for at in written:
         data[at + SECTOR - 1] = 1
-    assert batches.reached(bytes(data)) == written
-    assert batches.reached(bytes(data), SECTOR) == written[1:]
+    assert batches.written_sectors(bytes(data)) == written
+    assert batches.written_sectors(bytes(data), SECTOR) == written[1:]
 
 
 @pytest.mark.parametrize("length", [0, 1, 100, batches.ROOM, 2 * batches.ROOM, 5000])

@@ -97,9 +97,9 @@ def test_unrelated_files_in_data_directory_are_ignored(disk: SimulatedDisk) -> N
 
 def test_unknown_format_version_is_refused(disk: SimulatedDisk) -> None:
     formatted(disk)
-    disk.open("identity").write(8, struct.pack(">I", 2))
+    disk.open("identity").write(8, struct.pack(">I", 3))
     disk.kill()
-    with pytest.raises(StorageRefused, match="has format version 2; this server knows version 1 only"):
+    with pytest.raises(StorageRefused, match="has format version 3; this server knows up to version 2"):
         open_storage(disk)
 
 

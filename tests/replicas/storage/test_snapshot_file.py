@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import random
 
+import msgpack
 import pytest
 
 from replicas.paxos.values import Ballot, Configuration, Member, Promised
@@ -28,6 +29,18 @@ def storage(request: pytest.FixtureRequest, disk: SimulatedDisk) -> Storage | Me
     memory = MemoryStorage()
     memory.format(b"i" * 16)
     return memory
+
+
+def test_snapshot_is_replaced_during_backup_on_disk_that_replaces_no_open_file(disk: SimulatedDisk) -> None:
+    disk.replaces_open_files = False
+    storage = formatted(disk)
+    first = random.Random(1).randbytes(SYNC_SLICE_BYTES + 1)
+    take_snapshot(storage, 5, first)
+    backup = storage.whole_snapshot()
+    beginning = next(backup)
+    take_snapshot(storage, 6, b"second")
+    assert beginning + b"".join(backup) == first
+    assert storage.read_snapshot(0, 100) == b"second"
 
 
 def test_snapshot_is_written_and_read_in_parts(storage: Storage | MemoryStorage) -> None:
@@ -108,6 +121,13 @@ def test_older_snapshot_does_not_replace_newer(storage: Storage | MemoryStorage)
 def test_malformed_header_raises_snapshot_damaged(damage: bytes) -> None:
     with pytest.raises(SnapshotDamaged):
         SnapshotHeader.decode(damage)
+
+
+@pytest.mark.parametrize("configuration", [b"cut short", [0] * 24, dict.fromkeys("abcdefgh"), None])
+def test_header_with_malformed_configuration_raises_snapshot_damaged(configuration: object) -> None:
+    slot, _, *rest = msgpack.unpackb(header(5)._replace(checksum=b"c" * 16).encode())
+    with pytest.raises(SnapshotDamaged):
+        SnapshotHeader.decode(msgpack.packb([slot, configuration, *rest]))
 
 
 def test_header_decode_raises_only_snapshot_damaged() -> None:

@@ -287,6 +287,34 @@ def test_unsent_request_is_abandoned_after_lease(tmp_path: Path, nobody: str) ->
         program.ends(says=("unreachable",), complains="set of Event 'left'")
 
 
+def test_fork_keeps_private_object_in_program_that_uses_only_asyncio(start: Programs) -> None:
+    """No class of the threads is imported here, so the shared objects of asyncio must install the fork hooks."""
+    lines = """if True:
+        import gc, os
+        import dthreading.asyncio as asyncio
+
+        async def use(lock):
+            async with lock.writer:
+                pass
+
+        lock = asyncio.ReadWriteLock(private=True)
+        asyncio.run(use(lock))
+        reading, writing = os.pipe()
+        if os.fork() == 0:
+            os.read(reading, 1)
+            asyncio.run(use(lock))
+            print("the child has used it", flush=True)
+            os._exit(0)
+        del lock
+        gc.collect()
+        for name in "first", "second":  # these calls follow the one that would drop the lock
+            asyncio.run(use(asyncio.ReadWriteLock(name=name)))
+        os.write(writing, b".")
+        os.wait()
+    """
+    start.run(["-W", "ignore::DeprecationWarning", "-c", lines], **PATIENT).ends(says=("the child has used it",))
+
+
 def test_import_loads_few_modules(start: Programs) -> None:
     """Private objects load none of the modules that a call needs."""
     lines = """if True:

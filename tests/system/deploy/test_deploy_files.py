@@ -56,10 +56,9 @@ def test_promtool_accepts_alert_rules() -> None:
     )
 
 
-def test_alerts_fire_for_missing_replicas() -> None:
-    assert "SUCCESS" in run_validator(
-        "promtool", "test", "rules", str(Path(__file__).with_name("missing_replica_alerts.yaml"))
-    )
+@pytest.mark.parametrize("cases", ["missing_replica_alerts.yaml", "service_alerts.yaml"])
+def test_alerts_pass_promtool_cases(cases: str) -> None:
+    assert "SUCCESS" in run_validator("promtool", "test", "rules", str(Path(__file__).with_name(cases)))
 
 
 def test_replica_sends_systemd_ready_and_watchdog(tmp_path: Path) -> None:
@@ -113,15 +112,20 @@ def test_documented_pod_can_load_its_secret(tmp_path: Path) -> None:
     assert load_keys(tmp_path / "secret").all
 
 
-def test_deployment_manifest_and_server_arguments_are_valid(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("pod_ip", "wildcard"), [("10.0.0.1", "0.0.0.0:7450"), ("fd77::1", "[::]:7450")])
+def test_deployment_manifest_and_server_arguments_are_valid(pod_ip: str, wildcard: str, tmp_path: Path) -> None:
     *_, deployment = documents = list(yaml.safe_load_all((ROOT / "deploy" / "deployment.yaml").read_text()))
     for document in documents:
         kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
     (tmp_path / "server.toml").write_text('database = "postgresql://locks:word@db/locks"')
     (container,) = deployment["spec"]["template"]["spec"]["containers"]
-    words = [
-        word.replace("/etc/dthreading", str(tmp_path)).replace("$(POD_IP)", "10.0.0.1") for word in container["args"]
-    ]
+    words = [word.replace("/etc/dthreading", str(tmp_path)).replace("$(POD_IP)", pod_ip) for word in container["args"]]
     chosen = options.parse(words, {})
-    assert (str(chosen.address), str(chosen.listen)) == ("10.0.0.1:7450", "0.0.0.0:7450")
+    assert (chosen.address.host, str(chosen.listen)) == (pod_ip, wildcard)
     assert chosen.database
+
+
+def test_compose_file_advertises_the_address_that_programs_use() -> None:
+    service = yaml.safe_load((ROOT / "deploy" / "compose.yaml").read_text())["services"]["locks"]
+    chosen = options.parse(service["command"], service["environment"])
+    assert str(chosen.address) == service["environment"]["DTHREADING_SERVERS"]

@@ -89,7 +89,7 @@ def test_tampered_grant_is_rejected(group: OperatedGroup, client: Machine) -> No
     def refused() -> bool:
         """Retry, since a replica logs at most ten such lines in ten seconds and other tests have caused some."""
         assert result_of(client).startswith("NotAuthenticated ")
-        return logged(group, "its secret is another than this server's")
+        return logged(group, "its secret differs from this server's")
 
     until(refused)
 

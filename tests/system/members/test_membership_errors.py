@@ -14,7 +14,7 @@ import pytest
 
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.settings.options import parse
-from replicas.daemon.startup.start_mode import placed
+from replicas.daemon.startup.start_mode import apply_stored_placement
 from tests.cluster import ROOT, Cluster, Node
 
 
@@ -389,5 +389,5 @@ def test_stored_members_override_command_line_options(came: str, other: Cluster,
         ):
             options = parse(["--data-dir", str(node.data), *words], {})
             with open_storage(options) as storage:
-                options = placed(options, storage)
+                options = apply_stored_placement(options, storage)
             assert (str(options.address), str(options.listen)) == (node.address, listens)

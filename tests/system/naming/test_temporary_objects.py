@@ -74,3 +74,31 @@ def test_overridden_limit_is_logged_once_and_a_left_out_one_never(here: Layout) 
     using = here.run("use.py")
     using.ends(says=("0",) * 3, complains=None)
     assert using.complaints() == "the Semaphore 'api' was resized to 0, which overrides this program's value=2\n"
+
+
+def test_temporary_opener_leaves_permanent_items_and_is_warned_of_a_container(here: Layout) -> None:
+    here.write({
+        "fill.py": "queue.Queue(name='night').put(1)\nthreading.List(name='log').append(1)",
+        "look.py": "say(queue.Queue(name='night', temporary=True).qsize())\n"
+                   "say(len(threading.List(name='log', temporary=True)))",
+    })  # fmt: skip
+    here.run("fill.py").ends()
+    first = here.run("look.py")
+    first.ends(says=("1", "1"), complains=None)
+    assert first.complaints().startswith("the permanent List 'log' has data")
+    here.run("look.py").ends(says=("1", "0"))
+
+
+def test_only_a_process_of_the_former_run_is_warned_of_a_reset(here: Layout) -> None:
+    here.write({
+        "state.py": "seen = threading.List()",
+        "submit.py": "import state\nstate.seen.append(1)",
+        "service.py": "import state\nsay('begun')\ntold()\nsay(len(state.seen), len(state.seen))",
+    })  # fmt: skip
+    service = here.run("service.py")
+    service.hears("begun")
+    for _ in range(2):
+        here.run("submit.py").ends()
+    service.tell()
+    service.ends(says=("1 1",), complains=None)
+    assert service.complaints().count("name=") == 1

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -521,7 +522,8 @@ def test_daemonized_child_keeps_objects_after_parent_exits(group: Group, start: 
         DTHREADING_NAMING="auto",
     )
     program.ends()
-    group.until(lambda: not group.rows())
+    if sys.platform == "linux":  # elsewhere the fork has moved the queue to the group
+        group.until(lambda: not group.rows())
     program.tell()
     program.hears("works")
 

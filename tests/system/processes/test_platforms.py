@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients on macOS and Windows, as far as `fake_platform/` can imitate those systems on Linux."""
+"""Clients on macOS and Windows, as far as `fake_platform/` can imitate those systems on Linux.
+
+Replicas and the embedded group on those systems are tested in tests/system/laptops.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,8 @@ import pytest
 from tests.system.programs import Group, Programs
 
 PLAYED = Path(__file__).with_name("fake_platform")
-NOTHING = {"DTHREADING_SERVERS": None, "DTHREADING_NAMESPACE": None}
+NOTHING = {"DTHREADING_SERVERS": None, "DTHREADING_NAMESPACE": None, "WITHOUT_PSUTIL": "1"}
+"""No servers, and no embedded group either."""
 ADVICE = "set DTHREADING_SERVERS"
 
 
@@ -26,7 +30,7 @@ def system(request: pytest.FixtureRequest, start: Programs, tmp_path: Path) -> s
 on_a_mac = pytest.mark.parametrize("system", ["macOS"], indirect=True)
 
 
-def test_unconfigured_private_objects_work_and_shared_ones_raise(system: str, start: Programs) -> None:
+def test_private_objects_work_and_shared_ones_raise_without_psutil(system: str, start: Programs) -> None:
     program = start(
         """
         import pickle
@@ -54,7 +58,7 @@ def test_unconfigured_private_objects_work_and_shared_ones_raise(system: str, st
 
 
 @on_a_mac
-def test_unconfigured_fork_gives_each_process_own_locks(system: str, start: Programs) -> None:
+def test_fork_without_psutil_gives_each_process_own_locks(system: str, start: Programs) -> None:
     program = start(
         """
         def main():

@@ -3,9 +3,26 @@
 
 from __future__ import annotations
 
+import functools
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
 import pytest
 
-from tests.system.programs import Group, Programs
+from tests.system.programs import Group, Program, Programs, end_embedded
+
+Start = Callable[..., Program]
+
+
+@pytest.fixture
+def start_lender(start: Programs, tmp_path: Path) -> Iterator[Start]:
+    """Starts a program whose forks leave its queues private. Outside Linux, that is one with nothing configured."""
+    if sys.platform == "linux":
+        yield start
+        return
+    yield functools.partial(start, DTHREADING_SERVERS=None, XDG_STATE_HOME=str(tmp_path / "state"))
+    end_embedded(tmp_path)
 
 
 def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -> None:
@@ -39,9 +56,9 @@ def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -
     program.ends(says=("1 {}", "False False True", "True True"))
 
 
-def test_unpicklable_queue_stays_with_parent_after_fork(group: Group, start: Programs) -> None:
+def test_unpicklable_queue_stays_with_parent_after_fork(start_lender: Start) -> None:
     """The fork succeeds. Queues that can be sent are shared with all their items."""
-    program = start(
+    program = start_lender(
         """
         def main():
             kept, shared = queue.Queue(), queue.Queue()
@@ -67,9 +84,9 @@ def test_unpicklable_queue_stays_with_parent_after_fork(group: Group, start: Pro
     program.ends(says=("kept second by the child 3",))
 
 
-def test_fork_alone_leaves_queues_private(start: Programs) -> None:
+def test_fork_alone_leaves_queues_private(start_lender: Start) -> None:
     """They still return the identical objects, and the process has no session."""
-    program = start(
+    program = start_lender(
         """
         import multiprocessing
         from dthreading._client.calls import runtime
@@ -89,9 +106,9 @@ def test_fork_alone_leaves_queues_private(start: Programs) -> None:
     program.ends(says=("True False",))
 
 
-def test_descendants_share_queue_that_parent_changed_and_dropped(start: Programs) -> None:
+def test_descendants_share_queue_that_parent_changed_and_dropped(start_lender: Start) -> None:
     """The first user is a grandchild."""
-    program = start(
+    program = start_lender(
         """
         import gc
         def main():
@@ -122,8 +139,8 @@ def test_descendants_share_queue_that_parent_changed_and_dropped(start: Programs
     program.ends(says=("1 (2, 5)",))
 
 
-def test_parent_frees_queue_when_child_has_ended(start: Programs) -> None:
-    program = start(
+def test_parent_frees_queue_when_child_has_ended(start_lender: Start) -> None:
+    program = start_lender(
         """
         import weakref, threading as plain
         def main():
@@ -167,8 +184,8 @@ def test_forked_child_can_reinitialize_lock(group: Group, start: Programs) -> No
     program.ends(says=("7 True True True",))
 
 
-def test_child_that_closed_its_descriptors_shares_queue(start: Programs) -> None:
-    program = start(
+def test_child_that_closed_its_descriptors_shares_queue(start_lender: Start) -> None:
+    program = start_lender(
         """
         def main():
             results = queue.Queue()
@@ -185,9 +202,9 @@ def test_child_that_closed_its_descriptors_shares_queue(start: Programs) -> None
     program.ends(says=("by the child",))
 
 
-def test_child_gets_private_queue_while_parent_joins_it_at_exit(group: Group, start: Programs) -> None:
+def test_child_gets_private_queue_while_parent_joins_it_at_exit(start_lender: Start) -> None:
     """`multiprocessing` joins its children in an exit handler, which runs after those that were registered later."""
-    program = start(
+    program = start_lender(
         """
         import multiprocessing.util
         def work(jobs, is_exiting):
@@ -216,13 +233,13 @@ ORPHAN = """
 """
 
 
-def _run_orphans(start: Programs, main: str, *says: str, complains: str = "") -> None:
+def _run_orphans(start: Start, main: str, *says: str, complains: str = "") -> None:
     program = start(ORPHAN + main, options=("-W", "ignore::DeprecationWarning"), DTHREADING_NAMING="auto")
     program.ends(says=says, complains=complains)
 
 
 @pytest.mark.parametrize("end", ["os._exit", "sys.exit"])
-def test_daemon_keeps_the_items_of_private_queues(group: Group, start: Programs, end: str) -> None:
+def test_daemon_keeps_the_items_of_private_queues(start_lender: Start, end: str) -> None:
     """One of the queues has an item that cannot be sent."""
     main = f"""
         def main():
@@ -239,10 +256,10 @@ def test_daemon_keeps_the_items_of_private_queues(group: Group, start: Programs,
         main()
     """
     says = "[(2, 1, 0), (1, 2, 0), (1, 2, 0), (2, 1, 0)] 2", "called True"
-    _run_orphans(start, main, *says, complains="stays with this one alone")
+    _run_orphans(start_lender, main, *says, complains="stays with this one alone")
 
 
-def test_workers_of_a_daemon_share_one_copy_of_the_items(group: Group, start: Programs) -> None:
+def test_workers_of_a_daemon_share_one_copy_of_the_items(start_lender: Start) -> None:
     """The block that was open at the fork ended with its process, so its item is requeued."""
     main = """
         def main():
@@ -259,10 +276,10 @@ def test_workers_of_a_daemon_share_one_copy_of_the_items(group: Group, start: Pr
             say(sorted(os.read(reader, 1)[0] for _ in range(4)), jobs.qsize())
         main()
     """
-    _run_orphans(start, main, "[0, 1, 2, 3] 0")
+    _run_orphans(start_lender, main, "[0, 1, 2, 3] 0")
 
 
-def test_daemon_keeps_the_items_that_its_parent_moved_before_it_ended(group: Group, start: Programs) -> None:
+def test_daemon_keeps_the_items_that_its_parent_moved_before_it_ended(start_lender: Start) -> None:
     main = """
         def main():
             jobs = queue.Queue()
@@ -272,4 +289,40 @@ def test_daemon_keeps_the_items_that_its_parent_moved_before_it_ended(group: Gro
             say(jobs.get_many(5))
         main()
     """
-    _run_orphans(start, main, "[1, 2]")
+    _run_orphans(start_lender, main, "[1, 2]")
+
+
+@pytest.mark.skipif(sys.platform == "linux", reason="Linux lends private queues with servers too")
+def test_daemon_with_servers_gets_items_put_after_the_fork(start: Programs) -> None:
+    """The fork moves the queue at once, as it did in 0.4.0."""
+    main = """
+        def main():
+            jobs = queue.Queue()
+            outlive_parent(lambda code: (jobs.put("late"), sys.exit(code)))
+            say(jobs.get_nowait())
+        main()
+    """
+    _run_orphans(start, main, "late")
+
+
+def test_wait_returns_child_whose_put_starts_embedded_group(start: Programs, tmp_path: Path) -> None:
+    """If the parent started the group, `os.wait` could return that subprocess instead."""
+    main = """
+        def main():
+            jobs = queue.Queue()
+            jobs.put("first")
+            events = set()
+            sys.addaudithook(lambda event, _: events.add(event))
+            child = os.fork()
+            if not child:
+                jobs.put("second")
+                os._exit(0)
+            say(os.wait() == (child, 0), jobs.qsize(), events & {"os.posix_spawn", "subprocess.Popen"})
+        main()
+    """
+    state = str(tmp_path / "state")
+    try:
+        program = start(main, DTHREADING_NAMING="auto", DTHREADING_SERVERS=None, XDG_STATE_HOME=state)
+        program.ends(says=("True 2 set()",))
+    finally:
+        end_embedded(tmp_path)

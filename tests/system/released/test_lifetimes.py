@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Unnamed and private objects beside clients and replicas of the previous release, which know no notes."""
+"""Unnamed and private objects beside clients and replicas of the previous release."""
 
 from __future__ import annotations
 
@@ -51,8 +51,9 @@ def test_both_releases_share_objects(previous_release: Path, tmp_path: Path, is_
         new.ends()
 
 
-def test_log_of_version_4_leads_to_the_same_state(previous_release: Path, tmp_path: Path) -> None:
-    bench = bench_of(4)
+@pytest.mark.parametrize(("release", "version"), [("fourth", 4), ("fifth", 5)])
+def test_log_of_released_version_leads_to_the_same_state(unpacked, release: str, version: int, tmp_path: Path) -> None:
+    bench = bench_of(version)
     start, first = bench.machine.dump(), len(bench.log)
     for _ in range(2):
         finish(bench)
@@ -61,7 +62,8 @@ def test_log_of_version_4_leads_to_the_same_state(previous_release: Path, tmp_pa
         process.private(create=True, owner="manager", is_outlived=True).put(False, b"item")
         died(process.client)
         bench.expire(took_a_task(bench, Lifetime.AUTOMATIC))
-        bench.expire(process.client)
+        if process.client.id in bench.machine.sessions:  # version 4 ignores its death
+            bench.expire(process.client)
     (tmp_path / "log").write_bytes(pickle.dumps((start, bench.log[first:])))
-    with Programs(revisions.environment(previous_release), tmp_path) as programs:
+    with Programs(revisions.environment(unpacked(revisions.RELEASES[release])), tmp_path) as programs:
         programs(REPLAY).ends(says=(bench.machine.dump().hex(),))

@@ -61,3 +61,23 @@ def test_new_queue_items_are_ordered_and_read_by_old_version(previous_release: P
         reader = programs(RELEASED, script="program", **revisions.environment(previous_release))
         reader.hears("0.1 first", "1 2026-05-01 a", "1 2026-05-02 b", "1 2026-05-03 before", "2 x")
         reader.ends(says=("True no 404 KeyError('key')", "True True"))
+
+
+def test_new_max_deliveries_is_in_force_beside_a_released_worker(previous_release: Path, tmp_path: Path) -> None:
+    worker = """
+        import contextlib, dthreading.queue
+        jobs, deliveries = dthreading.queue.Queue(name="jobs", max_deliveries=3), 0
+        say(jobs.qsize())
+        while jobs.failed.empty():
+            with contextlib.suppress(KeyError), jobs.task():
+                deliveries += 1
+                raise KeyError
+        say(deliveries)
+    """
+    producer = "import dthreading.queue; dthreading.queue.Queue(name='jobs', max_deliveries=5).put('bad')"
+    cluster = Cluster(1, memory=True)
+    with cluster, Programs(cluster.client_environment(DTHREADING_NAMESPACE="deploy"), tmp_path) as programs:
+        old = programs(worker, script="worker", **revisions.environment(previous_release))
+        old.hears("0")
+        programs(producer, script="producer", **revisions.environment(ROOT)).ends()
+        old.ends(says=("5",))

@@ -50,7 +50,7 @@ class Cancellation:
                 error = raised
 
 
-async def _pass_turns() -> None:
+async def pass_turns() -> None:
     for _ in range(TURNS):
         await asyncio.sleep(0)
 
@@ -66,7 +66,7 @@ async def _is_cancelled(trial: Trial, cancellation: Cancellation, then: Callable
         except asyncio.CancelledError:
             asyncio.current_task().uncancel()
             is_cancelled = True
-    await _pass_turns()
+    await pass_turns()
     await trial.expect(*([trial.after] if has_returned else trial.if_stopped))
     return is_cancelled
 
@@ -93,7 +93,7 @@ async def check_cancelled(subject: Subject, use: Use) -> None:
     """The task is cancelled, and the use has either returned or left a state that it allows."""
 
     async def check(cancellation: Cancellation) -> None:
-        is_cancelled = await _is_cancelled(await _prepared(subject, use), cancellation, _pass_turns)
+        is_cancelled = await _is_cancelled(await _prepared(subject, use), cancellation, pass_turns)
         assert is_cancelled == cancellation.is_requested, "the cancellation was lost"
 
     await _at_each_await(check)
@@ -124,11 +124,11 @@ async def check_cancellation_swallowed(subject: Subject, use: Use) -> None:
         async with trials[0].accompanied():
             try:
                 await cancellation.during(trials[0].call())
-                await _pass_turns()
+                await pass_turns()
             except asyncio.CancelledError:
                 pass
         await trials[1].complete()
         again = Cancellation(cancellation.step, is_late=cancellation.is_late)
-        assert await _is_cancelled(trials[2], again, _pass_turns) == again.is_requested, "the second one was lost"
+        assert await _is_cancelled(trials[2], again, pass_turns) == again.is_requested, "the second one was lost"
 
     await _at_each_await(check)

@@ -17,6 +17,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 import dthreading
+from tests.system.situations import interrupts, kept_locks
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run
@@ -62,6 +63,12 @@ async def complete(trial: Trial, _: int) -> None:
 def plain(subjects: list[Subject]) -> None:
     for subject in subjects:
         report(subject, for_each_use(subject, check_plain))
+
+
+def kept(subjects: list[Subject]) -> None:
+    """Make each use of a kept object, and interrupt it everywhere but in the client, which has its own such tests."""
+    for subject in subjects:
+        report(subject, interrupts.check_interrupted(kept_locks.kept(subject), {"acquire", "release", "resize"}))
 
 
 def _use_for_parent(objects: Objects, parent: Connection) -> None:

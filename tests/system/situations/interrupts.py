@@ -21,7 +21,7 @@ import dis
 import signal
 import sys
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
@@ -164,9 +164,12 @@ async def _check_outcome(trial: Trial, interrupt: Interrupt) -> None:
         await trial.complete()
 
 
-def check_interrupted(subject: Subject) -> list[str]:
-    """The exception reaches the caller, the state is one that the use allows, and the object can still be used."""
-    explored: set[str] = set()
+def check_interrupted(subject: Subject, skipped: Iterable[str] = ()) -> list[str]:
+    """The exception reaches the caller, the state is one that the use allows, and the object can still be used.
+
+    No interrupt is raised below `BaseClient.call` for the operations in `skipped`.
+    """
+    explored = set(skipped)
 
     async def check(subject: Subject, use: Use) -> None:
         await check_plain(subject, use)  # fills the caches, so that the steps do not depend on earlier tests

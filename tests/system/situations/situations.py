@@ -10,10 +10,11 @@ from dataclasses import dataclass
 from unittest import mock
 
 from dthreading._client.containers.base import Container
+from dthreading._client.primitives.kept_locks import Keepable
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing import local
-from tests.system.situations import cancellations, interrupts, processes, trials, variations
-from tests.system.situations.table import Subject, Use
+from tests.system.situations import cancellations, in_flight, interrupts, processes, trials, variations
+from tests.system.situations.table import Subject, Use, construct
 
 
 @dataclass(frozen=True)
@@ -82,18 +83,44 @@ def holders_only(subject: Subject) -> str:
     return "a private object needs no session for its holds" if subject.is_private else ""
 
 
+def keepable_only(subject: Subject) -> str:
+    if subject.is_private or not issubclass(subject.row.cls, Keepable) or subject.row.make is not construct:
+        return "only the shared locks and semaphores of threads are kept"
+    return ""
+
+
+def why_not_unnamed(subject: Subject) -> str:
+    if subject.row.make is not construct and not issubclass(subject.row.cls, Shared):
+        return "its row decides how it is named"
+    return shared_only(subject)
+
+
+def why_not_in_flight(subject: Subject) -> str:
+    if subject.is_private and "shared" not in subject.row.exempt:
+        return "a private object makes no calls, or the same as a shared one"
+    return ""
+
+
+def stopped(place: in_flight.Place) -> Situation:
+    check = functools.partial(in_flight.check_stopped, place)
+    return Situation(f"stopped_{place.name.lower()}", in_process(check), why_not_in_flight)
+
+
 SITUATIONS = [
     Situation("plain", each_use(trials.check_plain)),
     Situation("interrupt", in_process(lambda subject, _: interrupts.check_interrupted(subject)), why_no_interrupt),
     Situation("cancel", each_use(cancellations.check_cancelled), tasks_only),
     Situation("cancel_in_loop", each_use(cancellations.check_cancelled_in_loop), tasks_only),
     Situation("cancel_swallowed", each_use(cancellations.check_cancellation_swallowed), tasks_only),
+    *map(stopped, in_flight.Place),
     Situation("lost_hold", in_process(variations.check_hold_lost), holders_only),
     Situation("subclass", each_use(variations.check_subclass)),
     Situation("pickle", each_use(variations.check_pickled)),
     Situation("temporary", each_use(variations.check_temporary), shared_only),
+    Situation("unnamed", each_use(variations.check_unnamed), why_not_unnamed),
     Situation("longest_name", in_process(variations.check_longest_name), shared_only),
     *map(in_child, ["gevent", "eventlet", "fork", "spawn", "parent_exited", "main_thread_ended"]),
+    Situation("kept", functools.partial(processes.in_child, "kept"), keepable_only, is_batch=True),
     Situation("pause", processes.pause, is_batch=True),
     Situation("failover", processes.failover, is_batch=True),
 ]

@@ -65,6 +65,16 @@ def construct(cls: type, name: str | None, *arguments: Any, **keywords: Any) -> 
     return cls(*arguments, **keywords, **({"private": True} if name is None else {"name": name}))
 
 
+def unnamed(cls: type, name: str, *arguments: Any, **keywords: Any) -> Any:
+    """Make an object at the top level of a module, in a variable that no other has."""
+    variable = f"unnamed_{name.replace('-', '_')}"
+    module = {**globals(), "cls": cls, "arguments": arguments, "keywords": keywords}
+    exec(compile(f"{variable} = cls(*arguments, **keywords)", __file__, "exec"), module)
+    made = module[variable]
+    assert variable in (getattr(made, "name", None) or repr(made))
+    return made
+
+
 @dataclass(frozen=True)
 class Row:
     """A public class, and how it is used.

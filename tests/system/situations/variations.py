@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The situations that vary the object: a copy from a pickle, a subclass, a temporary or long name, and a lost hold."""
+"""The situations that vary the object: a copy from a pickle, a subclass, another kind of name, and a lost hold."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import functools
 import inspect
 import pickle
@@ -13,11 +14,12 @@ from typing import Any
 import pytest
 
 import dthreading
+from dthreading.objects import awaited
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing.local import LocalGroup
 from dthreading.wire.limits import NAME_BYTES_MAX
 from tests.system.situations import subclasses
-from tests.system.situations.table import Row, Subject, Use
+from tests.system.situations.table import Row, Subject, Use, unnamed
 from tests.system.situations.trials import Trial, for_each_use, resolved, run, try_use
 
 
@@ -36,6 +38,14 @@ async def check_pickled(subject: Subject, use: Use) -> None:
 
 async def check_temporary(subject: Subject, use: Use) -> None:
     await try_use(subject.row, use, subject.make(name_type=dthreading.TemporaryName))
+
+
+async def check_unnamed(subject: Subject, use: Use) -> None:
+    row = dataclasses.replace(subject.row, make=unnamed)
+    used = Subject(row, is_private=False).make()
+    if row.is_async and isinstance(used, Shared):
+        used = awaited(used)
+    await try_use(row, use, used)
 
 
 def _overriding(cls: type, name: str) -> Any:
@@ -81,7 +91,7 @@ def check_longest_name(subject: Subject, _: LocalGroup) -> list[str]:
         return False
 
     assert run(row, is_refused(NAME_BYTES_MAX + 1))
-    lengths = [NAME_BYTES_MAX - len(suffix) for suffix in ("", ".lock", ".failed")]
+    lengths = [NAME_BYTES_MAX - len(added) for added in ("", ".lock", ".failed", "futures..failed")]
     longest = next(length for length in lengths if not run(row, is_refused(length)))
     return for_each_use(subject, lambda _, use: try_use(row, use, subject.make(name_bytes=longest)))
 

@@ -3,8 +3,8 @@
 
 The record lets a release name the exact hold that it ends. It belongs to the lock, not to a proxy: a second
 `Lock(name="orders")` in the process releases what the first acquired. A lost hold stays on record until its thread
-acquires again, so that every late release raises `LockLost`. Otherwise the second one would look like a release by a
-non-holder, and free the new holder's lock.
+acquires again, so that every late release raises `LockLost`. Otherwise a repeated release would look like one by a
+non-holder, which a Lock allows, and would free the new holder's lock.
 """
 
 import _thread
@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
 
-__all__ = ["ConditionWait", "Hold", "Holds", "KeptWaiter", "generation", "is_in_fork", "is_inherited"]
+__all__ = ["ConditionWait", "Hold", "Holds", "KeptHandover", "KeptWaiter", "generation", "is_in_fork", "is_inherited"]
 
 
 class Hold(NamedTuple):
@@ -27,14 +27,15 @@ class Hold(NamedTuple):
     fence: int
     session: int
     depth: int
+    """How many nested acquires, or *levels*, the group has counted. Always 1 for a Lock."""
     left: int = 0
-    """Levels whose release failed or got no answer. The thread has left them, unless it retries."""
+    """How many levels the thread has tried to release without success. They no longer fence its changes."""
     inner: int = 0
     """RLock levels beyond `depth`, of which only this process knows."""
 
 
 class KeptWaiter(NamedTuple):
-    """An entry in the line of a kept lock or semaphore: see `kept_locks`."""
+    """A thread that holds or waits for a lock or semaphore which this process keeps: see `kept_locks`."""
 
     thread: int
     wake: _thread.LockType
@@ -43,14 +44,24 @@ class KeptWaiter(NamedTuple):
     """How many outer levels of an RLock the thread holds."""
 
 
+class KeptHandover(NamedTuple):
+    """The holds that pass to the group when this process stops keeping a lock or semaphore."""
+
+    holders: list[KeptWaiter]
+    held: int
+    """The argument for `give_back`: the thread that holds a lock, or the number of permits that are held."""
+    holds: Iterator[object]
+    """The holds for the record's `note_once`."""
+
+
 class ConditionWait:
-    """A thread's `Condition.wait`, as a signal handler or finalizer that interrupts it needs to know it."""
+    """A `Condition.wait` in progress, recorded for a signal handler or finalizer that interrupts it."""
 
     __slots__ = ("fence", "is_taken_over")
 
     def __init__(self, fence: int | None) -> None:
         self.fence = fence
-        """That of the hold which the wait releases."""
+        """The fence of the hold that the wait releases."""
         self.is_taken_over = False
         """Whether the handler has used the grant that ended the wait, so that the waiter has to acquire again."""
 
@@ -67,41 +78,51 @@ class Holds(KeepableRecord):
         self.forker_held = False
         """Whether the forking thread held it, so that this process may reach the parent's `finally: release()`."""
         self.anybody = 0
-        """The token under which the unknown holder of a private Lock was recorded when it moved."""
+        """The token that stands for the unknown holder of a private Lock that was shared while held; otherwise 0."""
         self.condition_waits: dict[int, ConditionWait] = {}
         """By thread, the `Condition.wait` that it is in."""
-        # One dictionary and nothing else, each operation of which is atomic: a signal handler or a sibling thread may
-        # come in between any two lines.
+        # A signal handler or another thread may run between any two lines. So all holds are in one dictionary, whose
+        # operations are atomic, and loops run over copies.
         self._by_thread: dict[int, Hold] = {}
         self.has_thread = self._by_thread.__contains__
-        """Whether a thread has a hold in the group, lost or not, which it must release before it uses a kept lock. A C
-        function, for the cost of a pair in `benchmarks/latency/kept_locks.py`.
+        """Whether a thread has a hold on record, lost or not. It must release that before it uses a kept lock.
+
+        This is the dictionary's own method, since a Python method would slow down every acquire of a kept lock.
         """
         self._pin: object = None
+        """See `stay_attached`."""
 
     def of(self, thread: int) -> Hold | None:
         """What `thread` holds, by our record. A hold of a kept lock is first handed over to the group."""
-        if (kept := self.kept) is not None and kept.fence and thread not in self._by_thread:
+        kept = self.kept
+        if kept is not None and kept.is_agreed and thread not in self._by_thread:
             kept.close()
         return self._by_thread.get(thread)
 
     def of_anybody(self, thread: int) -> Hold | None:
         """What `thread` holds, else the latest hold of any thread: any of them may release a Lock."""
-        if own := self._by_thread.get(thread) or self.of(thread):
+        own = self._by_thread.get(thread)  # saves a call in the common case
+        if own is None:
+            own = self.of(thread)
+        if own is not None:
             return own
-        return max([hold for hold in list(self._by_thread.values()) if is_own(hold.session)], default=None)
+        holds = [hold for hold in list(self._by_thread.values()) if is_own(hold.session)]
+        return max(holds, default=None)  # the largest fence
 
     def has(self, session: int) -> bool:
         return any(hold.session == session for hold in list(self._by_thread.values()))
 
     def fences(self, thread: int, session: int) -> bool:
-        """See `fencing`."""
+        """Whether the thread has a hold in that session, and has not left all its levels."""
         hold = self._by_thread.get(thread)
         return hold is not None and hold.session == session and hold.left < hold.depth + hold.inner
 
     def inner(self, fence: int) -> int:
         """The inner levels of the hold with that fence, whatever thread of this process has it."""
-        return next((hold.inner for hold in list(self._by_thread.values()) if hold.fence == fence), 0)
+        for hold in list(self._by_thread.values()):
+            if hold.fence == fence:
+                return hold.inner
+        return 0
 
     def note(self, thread: int, hold: Hold) -> None:
         """Records a grant to `thread`."""
@@ -123,10 +144,12 @@ class Holds(KeepableRecord):
             outliving.add(self)
 
     def stay_attached(self, pin: object) -> None:
-        """Keeps the keeper's attachment until nothing is held. A forced release needs one, and a proxy that joined the
-        line just as it closed has none.
+        """Keeps the lock attached until nothing is held, by referring to the `Pin` of the proxy that has kept it.
+
+        An operator's forced release needs the holder to be attached. A thread that acquired through another proxy just
+        as keeping ended has made no call, so its own proxy is not attached.
         """
-        self._pin = pin
+        self._pin = pin  # set first, so that a concurrent `forget` either clears it or is seen below
         if not self._by_thread:
             self._pin = None
 
@@ -138,13 +161,15 @@ class Holds(KeepableRecord):
         if not self._by_thread:
             self._pin = None
             outliving.discard(self)
-            if self._by_thread and self._outlives_proxies:
+            if self._by_thread and self._outlives_proxies:  # another thread has noted a hold meanwhile
                 outliving.add(self)
 
     def leave_to_parent(self, forker: int) -> None:
         self.stop_keeping()
-        self.inherited = self.inherited or bool(self._by_thread)
-        self.forker_held = self.forker_held or forker in self._by_thread or self.anybody in self._by_thread
+        if self._by_thread:
+            self.inherited = True
+        if forker in self._by_thread or self.anybody in self._by_thread:
+            self.forker_held = True
         self.forget_all()
 
     def forget_all(self) -> None:
@@ -163,15 +188,16 @@ def generation() -> int:
     return len(_forks)
 
 
-def is_inherited(born: int) -> bool:
-    """Whether an object made in that generation was inherited through a fork. Other fork hooks, such as those of
-    `logging`, may ask before ours has run.
+def is_inherited(object_generation: int) -> bool:
+    """Whether an object that was made in that `generation` was inherited through a fork.
+
+    The pid is compared too, because other fork hooks, such as those of `logging`, may ask before ours has run.
     """
-    return born != generation() or os.getpid() != _forks[-1]
+    return object_generation != generation() or os.getpid() != _forks[-1]
 
 
 _forking: Final = threading.local()
-"""`call`: the frame and offset of this thread's latest call of `fork`."""
+"""Its attribute `call` is the `_place` at which this thread last called `fork`."""
 
 
 def _note_fork() -> None:
@@ -181,12 +207,14 @@ def _note_fork() -> None:
 
 
 def _place(frame: FrameType) -> tuple[int, CodeType, int]:
+    """Identifies a call in progress, without keeping its frame alive."""
     return id(frame), frame.f_code, frame.f_lasti  # the id alone may be reused by a later frame
 
 
 def is_in_fork() -> bool:
     """Whether this thread runs a fork hook: its call of `fork` has not returned yet."""
-    frame, call = sys._getframe().f_back, getattr(_forking, "call", None)  # noqa: SLF001 - as above
+    frame = sys._getframe().f_back  # noqa: SLF001 - as above
+    call = getattr(_forking, "call", None)
     while frame is not None and _place(frame) != call:
         frame = frame.f_back
     return frame is not None

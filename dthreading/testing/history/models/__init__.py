@@ -12,7 +12,13 @@ from dthreading.testing.history.models.replicated import Replicated
 
 __all__ = ["MODELS", "Model"]
 
-MODELS: Final[dict[str, type[Model]]] = {
-    **{name: getattr(import_module(f"{__name__}.{kind.model}"), name) for name, kind in KINDS.items() if kind.model},
-    "Object": Replicated,
-}
+
+def _import_model(module: str, name: str) -> type[Model]:
+    """Returns the model class `name` from a module of this package, which the table of kinds names."""
+    model: type[Model] = getattr(import_module(f"{__name__}.{module}"), name)
+    return model
+
+
+MODELS: Final = {name: _import_model(kind.model, name) for name, kind in KINDS.items() if kind.model}
+"""The model class of each kind. "Object" stands for users' classes; a Condition is part of its lock's model."""
+MODELS["Object"] = Replicated

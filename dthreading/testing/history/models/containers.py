@@ -4,12 +4,12 @@
 An operation has the name of their method, without underscores. Namespace and Value are dicts of their attributes. There
 are two more operations: `replace(key, old, new)` is the write of a `change` whose function got `old`, and
 `wait_for(key)` answers the value. `set`, `add`, `touch` and `increment` have the arguments (key, value, ttl). A history
-has no clock, so an entry with a time to live may vanish at any moment, but for good.
+has no clock, so an entry with a time to live may vanish at any moment, and then stays absent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import combinations
 from typing import Any, Final
 
@@ -18,17 +18,22 @@ from dthreading.testing.history.recorded import Call, Error, freeze
 
 __all__ = ["Array", "Dict", "List", "Namespace", "Set", "Value"]
 
-_SPECIAL: Final = frozenset({"getitem", "setitem", "delitem", "contains", "len"})
+_SPECIAL_METHODS: Final = frozenset({"getitem", "setitem", "delitem", "contains", "len"})
 _WITH_TTL: Final = frozenset({"set", "add", "touch", "increment"})
-_OF_ALL_KEYS: Final = frozenset({"len", "copy", "popitem", "update"})
+_DEPENDING_ON_ALL_KEYS: Final = frozenset({"len", "copy", "popitem", "update"})
 
 
 class Content:
     """A dict, list or set as a hashable state, with the keys that may expire. It is never changed."""
 
-    def __init__(self, data: Any, expiring: frozenset[Any] = frozenset()) -> None:
-        self.data, self.expiring = data, expiring and expiring.intersection(data)
-        self._frozen = freeze(list(data.items()) if isinstance(data, dict) else data), self.expiring
+    def __init__(self, data: Any, expiring: frozenset[object] = frozenset()) -> None:
+        self.data = data
+        if expiring:  # never true for a list, whose elements may be unhashable
+            expiring = expiring.intersection(data)
+        self.expiring = expiring
+        # The order of the keys is part of the state, and `freeze` would drop it.
+        ordered = list(data.items()) if isinstance(data, dict) else data
+        self._frozen = freeze(ordered), expiring
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Content) and self._frozen == other._frozen
@@ -40,17 +45,18 @@ class Content:
         return repr(self.data)
 
 
-class Dict(Model):
-    """`dthreading.Dict`.
+class _Container(Model):
+    """The base class of the models, which applies each operation to a copy of a built-in container.
 
     Args:
         content: what it holds when the history begins.
 
     """
 
-    _type: Any = dict
+    _type: type
+    """The built-in class of the content."""
 
-    def __init__(self, content: Any = ()) -> None:
+    def __init__(self, content: Iterable[object] = ()) -> None:
         super().__init__()
         self._content = Content(self._type(content))
 
@@ -58,76 +64,110 @@ class Dict(Model):
         return self._content
 
     def answers(self, state: Content, call: Call, part: str) -> Answers:
-        return [answer for expired in _after_expiry(state, call, part) for answer in self._answers(expired, call, part)]
+        for expired in _after_expiry(state, call, part):
+            yield from self._answers(expired, call, part)
 
     def _answers(self, state: Content, call: Call, part: str) -> Answers:
+        """Returns the possible results of the call if no further entry expires."""
         data = state.data.copy()
         try:
             if part in _WITH_TTL:
-                return [_with_ttl(data, state.expiring, part, *call.arguments)]
+                return [_apply_with_ttl(data, state.expiring, part, *call.arguments)]
             if part == "wait_for":
                 return self._wait_for(state, call)
             if part == "replace":
                 return self._replace(data, state.expiring, *call.arguments)
-            answer = getattr(data, f"__{part}__" if part in _SPECIAL else part)(*call.arguments)
+            method = f"__{part}__" if part in _SPECIAL_METHODS else part
+            answer = getattr(data, method)(*call.arguments)
         except (KeyError, IndexError, ValueError) as error:
             return [(Error(type(error).__name__), state)]
-        assigned = (
-            call.arguments[0]
-            if part == "update" and state.expiring
-            else call.arguments[:1]
-            if part == "setitem"
-            else ()
-        )
-        return [(answer, Content(data, state.expiring and state.expiring.difference(assigned)))]
+        expiring = state.expiring
+        if expiring:  # a plain assignment removes the time to live
+            expiring = expiring.difference(_assigned_keys(call, part))
+        return [(answer, Content(data, expiring))]
 
     def _wait_for(self, state: Content, call: Call) -> Answers:
         """The predicate is not recorded, so the wait may time out, or go on, in any state."""
         if not call.is_settled:
-            return []
-        if not call.arguments:
+            return []  # a wait changes nothing, and there is no answer to explain
+        if not call.arguments:  # the wait of a List, which returns the whole content
             return [(Error("TimeoutError"), state), (state.data, state)]
-        found = [(state.data[key], state) for key in call.arguments if key in state.data]
-        return [(Error("TimeoutError"), state), *found]
+        values = [(state.data[key], state) for key in call.arguments if key in state.data]
+        return [(Error("TimeoutError"), state), *values]
 
-    def _replace(self, data: Any, expiring: frozenset[Any], key: Any, old: Any, new: Any, *default: Any) -> Answers:
-        if (data.get(key, *default) if default else data[key]) != old:
+    def _replace(
+        self, data: Any, expiring: frozenset[object], key: object, old: object, new: object, *default: object
+    ) -> Answers:
+        """A compare-and-set, which can take effect only while the entry, or else the default, equals `old`."""
+        current = data.get(key, *default) if default else data[key]
+        if current != old:
             return []
         data[key] = new
         return [(None, Content(data, expiring))]
 
 
+def _assigned_keys(call: Call, part: str) -> Iterable[object]:
+    """Returns the keys that the call overwrites without giving a time to live."""
+    match part, call.arguments:
+        case "update", (entries, *_):
+            return list(entries)
+        case "setitem", (key, *_):
+            return [key]
+    return []
+
+
 def _after_expiry(state: Content, call: Call, part: str) -> Iterator[Content]:
-    """The states in which any of the entries that the call looks at have expired."""
+    """Yields `state`, and then the state after the expiry of each subset of the entries that the call depends on."""
     yield state
-    keys = [key for key in state.expiring if part in _OF_ALL_KEYS or call.arguments[:1] == (key,)]
+    keys = list(state.expiring)
+    if part not in _DEPENDING_ON_ALL_KEYS:
+        keys = [key for key in keys if call.arguments[:1] == (key,)]  # only the key that the call names
     for count in range(1, len(keys) + 1):
-        for gone in combinations(keys, count):
-            yield Content({key: value for key, value in state.data.items() if key not in gone}, state.expiring)
+        for expired in combinations(keys, count):
+            yield Content({key: value for key, value in state.data.items() if key not in expired}, state.expiring)
 
 
-def _with_ttl(
-    data: dict[Any, Any], expiring: frozenset[Any], part: str, key: Any, value: Any, ttl: float | None
-) -> tuple[Any, Content]:
+def _apply_with_ttl(
+    data: dict[object, Any], expiring: frozenset[object], part: str, key: object, value: object, ttl: float | None
+) -> tuple[object, Content]:
+    """Applies one of the operations that take a time to live. Returns its answer and the next state."""
     exists = key in data
-    if part == "increment":
-        data[key] = data.get(key, 0) + value
-    elif part == "set" or (part == "add" and not exists):
-        data[key] = value
-    if part in {"set", "touch"} or not exists:
-        expiring = expiring - {key} if ttl is None else expiring | {key}
-    return {"add": not exists, "touch": exists, "increment": data.get(key)}.get(part), Content(data, expiring)
+    answer: object = None
+    match part:
+        case "set":
+            data[key] = value
+        case "touch":
+            answer = exists
+        case "add":
+            data.setdefault(key, value)
+            answer = not exists
+        case "increment":
+            data[key] = data.get(key, 0) + value
+            answer = data[key]
+    if exists and part in {"add", "increment"}:  # these keep the expiry of an existing entry
+        return answer, Content(data, expiring)
+    if ttl is None:
+        return answer, Content(data, expiring - {key})
+    return answer, Content(data, expiring | {key})
 
 
-class Set(Dict):
+class Dict(_Container):
+    """`dthreading.Dict`."""
+
+    _type = dict
+
+
+class Set(_Container):
     """`dthreading.Set`."""
 
     _type = set
 
     def _answers(self, state: Content, call: Call, part: str) -> Answers:
         if part == "add":
-            return [(call.arguments[0] not in state.data, Content(state.data | {*call.arguments}))]
-        if part == "pop" and state.data:
+            (element,) = call.arguments
+            is_new = element not in state.data
+            return [(is_new, Content(state.data | {element}))]
+        if part == "pop" and state.data:  # it may remove any element
             return [(element, Content(state.data - {element})) for element in state.data]
         return super()._answers(state, call, part)
 
@@ -140,7 +180,7 @@ class Value(Dict):
     """`dthreading.Value`, whose only key is "value"."""
 
 
-class List(Dict):
+class List(_Container):
     """`dthreading.List`."""
 
     _type = list

@@ -7,24 +7,31 @@ release(fence) to name the hold; locked(). Of a condition: wait(timeout), notify
 A wait has two parts: it releases the lock and joins the wait queue; once notified, it acquires the lock again. One that
 answers False has a part between them, in which it leaves the queue unnotified. Waiters are notified in order of
 arrival.
+
+Only the last part of a wait determines its answer. The earlier parts answer `call.value`, which always matches.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, ranked
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Lock", "RLock"]
 
+ANYONE: Final = ""
+"""In place of a session or thread that makes no difference: holds then compare equal, and fewer states are searched."""
+
 
 class Hold(NamedTuple):
     """The owner of the lock, the recursion depth, and the fence of the grant if that is known."""
 
     session: str
+    """For a Lock, ANYONE unless the session ends in this history."""
     thread: str
+    """For a Lock, always ANYONE."""
     depth: int
     fence: int | None
 
@@ -34,6 +41,7 @@ class Waiting(NamedTuple):
 
     condition: str
     number: int
+    """The number of the call to `wait`."""
     session: str
     depth: int
     notified: bool
@@ -45,9 +53,9 @@ class LockState(NamedTuple):
     hold: Hold | None
     fence: int
     """The highest fence known to have been granted."""
-    line: tuple[Waiting, ...]
+    waiters: tuple[Waiting, ...]
     """The waits that are not notified yet, of all conditions, in order."""
-    coming: frozenset[Waiting]
+    reacquiring: frozenset[Waiting]
     """The waits that were notified or have timed out, and do not hold the lock yet."""
     woken: frozenset[Waiting]
     """The waits that were notified and got the lock again; kept only for sessions that will end."""
@@ -56,8 +64,11 @@ class LockState(NamedTuple):
 class Lock(Model):
     """`threading.Lock`: any thread may release it."""
 
+    _unanswered: frozenset[int]
+    """The numbers of the waits whose callers received no answer. Set by `prepare`."""
+
     def initial(self) -> LockState:
-        return LockState(None, 0, (), frozenset(), frozenset())
+        return LockState(hold=None, fence=0, waiters=(), reacquiring=frozenset(), woken=frozenset())
 
     def owns(self, state: LockState, call: Call) -> bool:
         """Whether a condition takes the caller for the owner. For a Lock it is enough that it is held."""
@@ -67,7 +78,7 @@ class Lock(Model):
 
     def do_acquire(self, state: LockState, call: Call) -> Answers:
         if state.hold is None:
-            yield from self._granted(state, call)
+            yield from self._grant(state, call)
         elif acquire_may_fail(call):
             yield False, state
 
@@ -76,67 +87,70 @@ class Lock(Model):
         if hold is None:
             yield Error("RuntimeError"), state
             return
-        named = call.argument(0, None)
-        if named is None or hold.fence is None or named == hold.fence:
+        fence = call.argument(0, default=None)
+        if _fences_agree(fence, hold.fence):
             yield None, state._replace(hold=None)
 
     def do_locked(self, state: LockState, call: Call) -> Answers:
         yield state.hold is not None, state
 
-    def _granted(self, state: LockState, call: Call) -> Answers:
+    def _grant(self, state: LockState, call: Call) -> Answers:
+        """Gives the free lock to the caller. A recorded fence must be higher than all earlier fences."""
         if call.fence is None:
-            yield True, state._replace(hold=self._hold(call, 1, None))
+            yield True, state._replace(hold=self._new_hold(call, depth=1, fence=None))
         elif call.fence > state.fence:
-            yield call.fence, state._replace(hold=self._hold(call, 1, call.fence), fence=call.fence)
+            yield call.fence, state._replace(hold=self._new_hold(call, depth=1, fence=call.fence), fence=call.fence)
 
-    def _hold(self, call: Call, depth: int, fence: int | None) -> Hold:
-        # The holder of a Lock matters only if its session ends, and fewer states are searched faster.
-        return Hold(call.session if call.session in self.ending else "", "", depth, fence)
+    def _new_hold(self, call: Call, depth: int, fence: int | None) -> Hold:
+        # The holder of a Lock matters only if its session ends.
+        session = call.session if call.session in self.ending else ANYONE
+        return Hold(session, thread=ANYONE, depth=depth, fence=fence)
 
     # --- the conditions
 
     def parts(self, call: Call) -> tuple[str, ...]:
         if call.operation != "wait" or call.outcome is Outcome.RAISED:
             return super().parts(call)
-        may_time_out = not call.value if call.outcome is Outcome.RETURNED else call.argument(0, None) is not None
-        return ("park", "time_out", "reacquire") if may_time_out else ("park", "reacquire")
+        if _may_have_timed_out(call):
+            return ("park", "time_out", "reacquire")
+        return ("park", "reacquire")
 
     def do_wait(self, state: LockState, call: Call) -> Answers:
-        """A wait that raised; the others consist of parts."""
+        """Handles only a wait that raised. `parts` splits every other wait into the steps below."""
         if not self.owns(state, call):
             yield Error("RuntimeError"), state
 
     def do_park(self, state: LockState, call: Call) -> Answers:
         if self.owns(state, call) and state.hold is not None:
             waiting = Waiting(call.object, call.number, call.session, state.hold.depth, notified=False)
-            yield call.value, state._replace(hold=None, line=(*state.line, waiting))
+            yield call.value, state._replace(hold=None, waiters=(*state.waiters, waiting))
 
     def do_time_out(self, state: LockState, call: Call) -> Answers:
-        for waiting in state.line:
-            if waiting.number == call.number:
-                line = tuple([other for other in state.line if other is not waiting])
-                yield call.value, state._replace(line=line, coming=state.coming | {waiting})
+        waiting = _find(state.waiters, call)
+        if waiting is not None:
+            waiters = tuple([other for other in state.waiters if other is not waiting])
+            yield call.value, state._replace(waiters=waiters, reacquiring=state.reacquiring | {waiting})
 
     def do_reacquire(self, state: LockState, call: Call) -> Answers:
-        if state.hold is not None:
+        waiting = _find(state.reacquiring, call)
+        if waiting is None or state.hold is not None:
             return
-        for waiting in state.coming:
-            if waiting.number == call.number:
-                woken = state.woken
-                if waiting.notified and waiting.session in self.ending:
-                    woken |= {waiting}
-                hold = self._hold(call, waiting.depth, None)
-                yield waiting.notified, state._replace(hold=hold, coming=state.coming - {waiting}, woken=woken)
+        woken = state.woken
+        if waiting.notified and waiting.session in self.ending:
+            woken |= {waiting}
+        hold = self._new_hold(call, waiting.depth, fence=None)
+        yield waiting.notified, state._replace(hold=hold, reacquiring=state.reacquiring - {waiting}, woken=woken)
 
     def do_notify(self, state: LockState, call: Call) -> Answers:
-        return self._notify(state, call, max(0, call.argument(0, 1)))
+        n = call.argument(0, default=1)
+        return self._notify(state, call, max(0, n))
 
     def do_notify_all(self, state: LockState, call: Call) -> Answers:
-        return self._notify(state, call, len(state.line))
+        return self._notify(state, call, len(state.waiters))
 
     def _notify(self, state: LockState, call: Call, n: int) -> Answers:
         if self.owns(state, call):
-            yield None, notify(state, call.object, n)
+            yield None, _after_notify(state, call.object, n)
         else:
             yield Error("RuntimeError"), state
 
@@ -146,33 +160,30 @@ class Lock(Model):
         """Frees the session's hold, removes its waiters, and passes on the notifications that did not reach them.
 
         A notification that did reach its caller may be passed on too, since the group need not know that it arrived.
-        So any number of those is allowed.
         """
-        hold = state.hold if state.hold is None or state.hold.session != session else None
-        lost = [waiting for waiting in state.coming if waiting.session == session and waiting.notified]
-        delivered: list[Waiting] = []
-        for waiting in state.woken:
-            if waiting.session == session:
-                (lost if waiting.number in self._unanswered else delivered).append(waiting)
+        hold = state.hold
+        if hold is not None and hold.session == session:
+            hold = None
+        lost = [waiting for waiting in state.reacquiring if waiting.session == session and waiting.notified]
+        woken = [waiting for waiting in state.woken if waiting.session == session]
+        lost += [waiting for waiting in woken if waiting.number in self._unanswered]
+        delivered = [waiting for waiting in woken if waiting.number not in self._unanswered]
         rest = state._replace(
             hold=hold,
-            line=tuple([waiting for waiting in state.line if waiting.session != session]),
-            coming=frozenset([waiting for waiting in state.coming if waiting.session != session]),
+            waiters=tuple([waiting for waiting in state.waiters if waiting.session != session]),
+            reacquiring=frozenset([waiting for waiting in state.reacquiring if waiting.session != session]),
             woken=frozenset([waiting for waiting in state.woken if waiting.session != session]),
         )
-        states = [rest]
-        for condition in sorted({waiting.condition for waiting in (*lost, *delivered)}):
-            least = sum(waiting.condition == condition for waiting in lost)
-            most = least + sum(waiting.condition == condition for waiting in delivered)
-            states = [notify(one, condition, n) for one in states for n in range(least, most + 1)]
-        return states
+        return _pass_on_notifications(rest, lost, delivered)
 
     def undone(self, state: LockState, call: Call) -> Iterator[LockState]:
         hold = state.hold
-        if hold is None or (hold.session and hold.session != call.session):
+        if hold is None or hold.session not in {ANYONE, call.session}:
             yield state  # another caller has released it meanwhile
+        elif hold.depth == 1:
+            yield state._replace(hold=None)
         else:
-            yield state._replace(hold=None if hold.depth == 1 else hold._replace(depth=hold.depth - 1))
+            yield state._replace(hold=hold._replace(depth=hold.depth - 1))
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
@@ -193,9 +204,9 @@ class RLock(Lock):
     def do_acquire(self, state: LockState, call: Call) -> Answers:
         hold = state.hold
         if hold is None:
-            yield from self._granted(state, call)
+            yield from self._grant(state, call)
         elif self.owns(state, call):
-            if call.fence is None or hold.fence in {None, call.fence}:
+            if _fences_agree(call.fence, hold.fence):
                 answer = True if call.fence is None else call.fence
                 yield answer, state._replace(hold=hold._replace(depth=hold.depth + 1))
         elif acquire_may_fail(call):
@@ -209,23 +220,55 @@ class RLock(Lock):
         else:
             yield None, state._replace(hold=None)
 
-    def _hold(self, call: Call, depth: int, fence: int | None) -> Hold:
+    def _new_hold(self, call: Call, depth: int, fence: int | None) -> Hold:
         return Hold(call.session, call.thread, depth, fence)
 
     def equivalence_key(self, call: Call) -> Hashable | None:
+        """Calls of different threads are never equivalent, since the owner is part of the state."""
         key = super().equivalence_key(call)
-        return None if key is None else (key, call.session, call.thread)
+        if key is None:
+            return None
+        return key, call.session, call.thread
 
 
-def notify(state: LockState, condition: str, n: int) -> LockState:
-    """Notifies the first `n` waiters of that condition."""
-    chosen = [waiting for waiting in state.line if waiting.condition == condition][:n]
+def _fences_agree(one: int | None, other: int | None) -> bool:
+    """Whether both may be the fence of the same hold. One that was not recorded may be any."""
+    return one is None or other is None or one == other
+
+
+def _find(waits: Iterable[Waiting], call: Call) -> Waiting | None:
+    return next((waiting for waiting in waits if waiting.number == call.number), None)
+
+
+def _pass_on_notifications(state: LockState, lost: list[Waiting], delivered: list[Waiting]) -> list[LockState]:
+    """Returns the states in which other waiters get all `lost` notifications, and any number of the `delivered`."""
+    states = [state]
+    for condition in sorted({waiting.condition for waiting in (*lost, *delivered)}):
+        least = sum(waiting.condition == condition for waiting in lost)
+        most = least + sum(waiting.condition == condition for waiting in delivered)
+        states = [_after_notify(former, condition, n) for former in states for n in range(least, most + 1)]
+    return states
+
+
+def _may_have_timed_out(wait: Call) -> bool:
+    if wait.outcome is Outcome.RETURNED:
+        return not wait.value
+    timeout = wait.argument(0, default=None)
+    return timeout is not None
+
+
+def _after_notify(state: LockState, condition: str, n: int) -> LockState:
+    """Returns the state in which the first `n` waiters of that condition are notified."""
+    chosen = [waiting for waiting in state.waiters if waiting.condition == condition][:n]
     if not chosen:
         return state
-    line = tuple([waiting for waiting in state.line if waiting not in chosen])
-    return state._replace(line=line, coming=state.coming | {one._replace(notified=True) for one in chosen})
+    waiters = tuple([waiting for waiting in state.waiters if waiting not in chosen])
+    notified = {waiting._replace(notified=True) for waiting in chosen}
+    return state._replace(waiters=waiters, reacquiring=state.reacquiring | notified)
 
 
 def acquire_may_fail(call: Call) -> bool:
     """Whether this acquire may answer False: it is non-blocking, or has a timeout."""
-    return not call.argument(0, True) or call.argument(1, -1) not in {-1, None}
+    blocking = call.argument(0, default=True)
+    timeout = call.argument(1, default=-1)
+    return not blocking or timeout not in {-1, None}

@@ -21,20 +21,25 @@ from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freez
 __all__ = ["Answers", "Calls", "Estimates", "Model", "State", "may_fail", "ranked"]
 
 State: TypeAlias = Any
-"""Hashable."""
+"""A hashable value, whose type each model chooses."""
 
-Answers: TypeAlias = Iterable[tuple[Any, State]]
+Answers: TypeAlias = Iterable[tuple[object, State]]
+"""The possible results of a call, as pairs of an answer and the next state."""
 Calls: TypeAlias = Sequence[Call]
 Estimates: TypeAlias = dict[int, tuple[float, float]]
 """By call number: the position before which it probably took effect, and its rank among calls with that position."""
 
 
 class Model:
-    """One object. For each operation, or part of one, a method `do_NAME` lists the pairs (answer, next state)."""
+    """The model of one object.
 
-    def __init__(self, *_: Any) -> None:
+    For each operation or part NAME, a subclass defines `do_NAME(state, call)`, which returns its `Answers`. The
+    constructor receives the declared arguments of the object, and by default ignores them.
+    """
+
+    def __init__(self, *_: object) -> None:
         self.ending: frozenset[str] = frozenset()
-        """The sessions that end in this history. Nothing needs to be remembered of the others."""
+        """The sessions that end in this history. A state need not record what any other session holds."""
         self._process_of: dict[str, str] = {}
 
     def prepare(self, calls: Calls) -> None:
@@ -43,8 +48,10 @@ class Model:
         self._process_of = {call.session: call.process for call in calls}
 
     def releasable_sessions(self, call: Call, sessions: Iterable[str]) -> Iterator[str]:
-        """The sessions whose holding this call may give back: its own, and those of `sessions` that are earlier
-        sessions of its process, which the group has not ended yet.
+        """Yields the sessions whose permits or tasks this call may release.
+
+        The first is the call's own session. The others are those of `sessions` that belong to the same process, which
+        may have opened a new session before the group has ended the former one.
         """
         yield call.session
         for session in sorted({*sessions} - {call.session}):
@@ -52,6 +59,7 @@ class Model:
                 yield session
 
     def initial(self) -> State:
+        """Returns the state in which the history begins."""
         raise NotImplementedError
 
     def parts(self, call: Call) -> tuple[str, ...]:
@@ -59,7 +67,7 @@ class Model:
         return (call.operation,)
 
     def answers(self, state: State, call: Call, part: str) -> Answers:
-        """What that part of the call may answer in that state."""
+        """Returns the possible results of one part of the call in `state`."""
         method: Callable[[State, Call], Answers] | None = getattr(self, f"do_{part}", None)
         if method is None:
             raise AssertionError(f"the model of a {type(self).__name__} knows no operation {call.operation!r}")
@@ -85,11 +93,13 @@ class Model:
         return (state,)
 
     def equivalence_key(self, call: Call) -> Hashable | None:
-        """For a call with an unknown outcome, a key that it shares with all calls of the same effect, so that only the
-        first of them needs to be tried. None if it is like no other.
+        """Returns a key that an unsettled call shares with all calls of the same effect, or None if it is unique.
+
+        The search tries calls with equal keys in one order only.
         """
         if call.operation in {SESSION_ENDED, UNDO} or len(self.parts(call)) > 1:
             return None
+        # The caller matters only if its session ends.
         owner = call.session if call.session in self.ending else ""
         return (call.operation, call.outcome, owner, freeze(call.arguments))
 
@@ -100,15 +110,20 @@ class Model:
 
 def may_fail(call: Call, position: int = 0) -> bool:
     """Whether the call may give up. Its arguments `block` and `timeout` begin at `position`."""
-    return not call.argument(position, True) or call.argument(position + 1, None) is not None
+    block = call.argument(position, default=True)
+    timeout = call.argument(position + 1, default=None)
+    return not block or timeout is not None
 
 
 def ranked(calls: Iterable[Call]) -> Estimates:
-    """Estimates for calls that must have taken effect in the given order."""
+    """Returns estimates for calls that are believed to have taken effect in the given order.
+
+    Each call then took effect before its own end, and before the ends of all calls that follow it.
+    """
     estimates: Estimates = {}
-    least = math.inf
+    earliest_end = math.inf
     for rank, call in reversed(list(enumerate(calls))):
-        least = min(least, call.end)
-        if least != math.inf:
-            estimates[call.number] = (least, rank)
+        earliest_end = min(earliest_end, call.end)
+        if earliest_end != math.inf:
+            estimates[call.number] = (earliest_end, rank)
     return estimates

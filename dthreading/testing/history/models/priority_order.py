@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sort key of a PriorityQueue's item, written from the documentation alone and independently of the product: what
-Python compares, up to the first part that has no order. An order that only user code defines is refused.
+"""The sort key of a PriorityQueue's item, written from the documentation and independently of the queue's own code.
+
+The key is the item's *comparable prefix*: what Python compares, up to the first part that has no order. For example,
+the key of `(1, "a", {}, 2)` is `(1, "a")`. An item whose order only user code defines is refused.
 """
 
 from __future__ import annotations
@@ -21,14 +23,16 @@ from uuid import UUID
 
 __all__ = ["priority"]
 
-NOTHING: Final = object()
+NO_PREFIX: Final = object()
+"""The prefix of an item that has no order."""
 
 PLAIN: Final = (int, float, str, bytes, bytearray)
+"""The built-in types that are compared by value."""
 ORDERED: Final = (date, time, timedelta, Decimal, Fraction, Enum, PurePath, UUID, IPv4Address, IPv6Address)
-"""The types whose order the replicas know too; enums only if they are ordered."""
+"""The other types of the standard library that the queue can compare. An enum counts only if it supports `<`."""
 
 
-def priority(item: Any) -> Any:
+def priority(item: object) -> object:
     """A key that Python compares as the queue compares the item.
 
     Raises:
@@ -36,43 +40,57 @@ def priority(item: Any) -> Any:
         ValueError: it contains a NaN.
 
     """
-    prefix, whole = _prefix(item)
-    if prefix is NOTHING or (prefix == () and not whole):
+    prefix, is_whole = _prefix(item)
+    if prefix is NO_PREFIX or (prefix == () and not is_whole):
         raise TypeError("no part of it has an order")
     return prefix
 
 
-def _prefix(item: Any) -> tuple[Any, bool]:
-    """The comparable prefix of the item, and whether that is all of it."""
-    if type(item).__module__ == "numpy" and not item.ndim:
-        item = item.item() if item == item else float("nan")  # noqa: PLR0124 - NaT differs from itself
-    if isinstance(item, float | Decimal) and "nan" in str(item).lower():
+def _prefix(item: Any) -> tuple[object, bool]:
+    """Returns the comparable prefix of the item, and whether the prefix is the whole item."""
+    if type(item).__module__ == "numpy" and not item.ndim:  # a scalar, recognised without importing numpy
+        if item != item:  # noqa: PLR0124 - NaN and NaT differ from themselves
+            raise ValueError("NaN has no order")
+        item = item.item()
+    if isinstance(item, float | Decimal) and "nan" in str(item).lower():  # `math.isnan` raises for a signalling NaN
         raise ValueError("NaN has no order")
-    owner = next(cls for cls in type(item).__mro__ if "__lt__" in vars(cls))
-    if getattr(vars(owner).get("__dataclass_params__"), "order", False):
-        item = tuple([getattr(item, field.name) for field in fields(owner) if field.compare])
-    elif "__attrs_attrs__" in vars(owner):
-        item = tuple([getattr(item, field.name) for field in vars(owner)["__attrs_attrs__"] if field.order])
+    item = _compared_fields(item)
     if isinstance(item, tuple | list | deque):
         return _prefix_of_sequence(item)
-    try:
-        has_order = isinstance(item < item, bool) and not isinstance(item, AbstractSet | Mapping)  # noqa: PLR0124
-    except TypeError:
-        has_order = False
-    if not has_order:
-        return NOTHING, False
+    if not _has_order(item):
+        return NO_PREFIX, False
+    # A subclass of a plain type may override `<` in Python. Some of the ORDERED types are written in Python too.
     is_user_defined = isinstance(type(item).__lt__, FunctionType) and not isinstance(item, ORDERED)
     if is_user_defined or not isinstance(item, PLAIN + ORDERED):
         raise TypeError("only user code knows its order")
     return item, True
 
 
-def _prefix_of_sequence(items: Iterable[Any]) -> tuple[Any, bool]:
-    found = []
+def _compared_fields(item: object) -> object:
+    """Returns the tuple by which an ordered dataclass or attrs instance is compared, and any other item as it is."""
+    owner = next(cls for cls in type(item).__mro__ if "__lt__" in vars(cls))
+    if getattr(vars(owner).get("__dataclass_params__"), "order", False):
+        return tuple([getattr(item, field.name) for field in fields(owner) if field.compare])
+    if "__attrs_attrs__" in vars(owner):
+        return tuple([getattr(item, field.name) for field in vars(owner)["__attrs_attrs__"] if field.order])
+    return item
+
+
+def _has_order(item: Any) -> bool:
+    try:
+        result = item < item  # noqa: PLR0124 - only the type of the result matters
+    except TypeError:
+        return False
+    return isinstance(result, bool) and not isinstance(item, AbstractSet | Mapping)  # for these, `<` means subset
+
+
+def _prefix_of_sequence(items: Iterable[object]) -> tuple[object, bool]:
+    """As `_prefix`, for a sequence. The prefix ends at the first element that is not wholly comparable."""
+    prefixes = []
     for item in items:
-        prefix, whole = _prefix(item)
-        if prefix is not NOTHING:
-            found.append(prefix)
-        if not whole:
-            return tuple(found), False
-    return tuple(found), True
+        prefix, is_whole = _prefix(item)
+        if prefix is not NO_PREFIX:
+            prefixes.append(prefix)
+        if not is_whole:
+            return tuple(prefixes), False
+    return tuple(prefixes), True

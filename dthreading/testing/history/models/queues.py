@@ -8,265 +8,194 @@ put_many(items, block, timeout) is a series of puts, and answers (how many were 
 get_many(max_items, block, timeout) answers a list. A `with tasks()` block is tasks(max_items, block, timeout, number)
 and end_tasks(number, is_done), where the number identifies it in its process.
 
-When a session ends, items that it had taken return to the head of the queue:
-
-- always, the item of a get whose caller never received the answer;
-- always, the items of an open block;
-- with redelivery, every item that was not reported done;
-- without, possibly any item whose receipt the group need not know of. It learns of that with the next call on the same
-  call slot, which only the client knows, and at the latest with a `task_done()` of the same thread.
-
-Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost. If none
-is waiting, a later one may.
-
-An item that has come back three times goes to the tail, and one that has used up `max_deliveries` leaves the queue. The
-failure of a block certainly counts as a return. The end of a session may, if the group knew of the receipt.
-
 The last argument of put and put_many may be a delay. A delayed item, or a retry, counts for `maxsize` and as a task,
-and any get may receive it. That is too early only if the same process has started the delay, and by its real clock.
+and any get may receive it. Clocks of different processes are not compared, so a get is rejected as too early only if
+its own process has started the delay.
+
+`queue_state` has the states, `queue_order` the order in which items leave, and `queue_returns` the rules for items that
+come back.
 """
 
 from __future__ import annotations
 
-from bisect import insort
-from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
-from itertools import chain, product
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import ClassVar, Final
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, may_fail, ranked
 from dthreading.testing.history.models.ordering import order_of_items
 from dthreading.testing.history.models.priority_order import priority
-from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, freeze
+from dthreading.testing.history.models.queue_order import ByPriority, Fifo, Lifo, Order
+from dthreading.testing.history.models.queue_returns import Gets, ReturnRules
+from dthreading.testing.history.models.queue_state import Delayed, QueueState, TakenItem, with_return_count
+from dthreading.testing.history.recorded import Call, Error, Outcome, freeze
 
-__all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
+__all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue", "delay_of"]
 
-RETURNS_TO_TAIL: Final = 3
-
-CLOCK_RATE: Final = 0.98
-"""A delay may seem so much shorter by the clock of another host than the group's."""
-
-_BATCH_GETS: Final = frozenset({"get_many", "tasks"})
-
-
-@dataclass(frozen=True, slots=True)
-class Returned:
-    """An item that has come back, with the bounds of how often the group has counted that."""
-
-    item: Any
-    least: int = 0
-    most: int = 0
-
-
-def _counted(item: Any) -> Returned:
-    return item if type(item) is Returned else Returned(item)
-
-
-class TakenItem(NamedTuple):
-    """An entry that is taken and not reported done. Kept only if it may come back."""
-
-    session: str
-    thread: str
-    number: int
-    entry: Any
-    arrived: bool = False
-    """The group certainly knows that the getter received it."""
-    block: tuple[str, int] | None = None
-    """The process and the number of the block that has it."""
-
-
-class Delayed(NamedTuple):
-    """An entry that may not be available yet, and until when it is not, by the clock of that process."""
-
-    entry: Any
-    process: str = ""
-    until: float = 0
-
-    @classmethod
-    def since(cls, call: Call | None, seconds: float, entry: Any) -> Delayed:
-        """The entry with a delay that this call has started."""
-        return (
-            cls(entry) if call is None or call.at is None else cls(entry, call.process, call.at + seconds * CLOCK_RATE)
-        )
-
-    def is_early_for(self, call: Call) -> bool:
-        return call.process == self.process and call.is_settled and (call.returned_at or self.until) < self.until
-
-
-class QueueState(NamedTuple):
-    """A queue's state."""
-
-    items: tuple[Any, ...]
-    """The entries: what is kept of each item."""
-    maxsize: int
-    unfinished: int
-    is_shutdown: bool
-    discards: bool
-    taken: tuple[TakenItem, ...]
-    joiners: frozenset[int]
-    """The waiting joins that will raise TasksLost; they move to `told` when tasks are lost."""
-    told: frozenset[int]
-    tail: tuple[Any, ...] = ()
-    """The entries that come when there are no others, in a queue that is not FIFO."""
-    has_lost: bool = False
-    """Whether tasks were lost that a later join may report."""
-    delayed: tuple[Delayed, ...] = ()
-
-    @property
-    def size(self) -> int:
-        return len(self.items) + len(self.tail)
-
-    @property
-    def occupied(self) -> int:
-        return self.size + len(self.delayed)
-
-    @property
-    def in_blocks(self) -> int:
-        return sum(taken.block is not None for taken in self.taken)
+_DELAY_POSITION: Final = 3
+"""The position of the delay among the arguments of put and put_many."""
 
 
 class SimpleQueue(Model):
-    """`queue.SimpleQueue`."""
+    """`queue.SimpleQueue`, and the base class that implements puts and gets for all queues."""
 
     counts_tasks: ClassVar[bool] = False
-    runs_are_alike: ClassVar[bool] = True
-    """Whether returned items stay adjacent, so that only their number matters and not which ones they are."""
+    order: ClassVar[Order] = Fifo()
 
-    def __init__(self, maxsize: int = 0, redeliver: bool = False, max_deliveries: int = 0, *delays: Any) -> None:
+    _gets: Gets
+    """Set by `prepare`."""
+
+    def __init__(
+        self,
+        maxsize: int = 0,
+        redeliver: bool = False,
+        max_deliveries: int = 0,
+        retry_delay: float | None = None,
+        retry_delay_max: float | None = None,
+    ) -> None:
         super().__init__()
         self.maxsize = maxsize
-        self.redelivers = bool(redeliver)
-        self.max_deliveries = max_deliveries or 0
-        self.retry_delay = min(one for one in delays if one is not None) if any(delays[:1]) else None
+        shortest_delay = retry_delay or 0
+        if retry_delay_max is not None:
+            shortest_delay = min(shortest_delay, retry_delay_max)
+        self._returns = ReturnRules(self.order, bool(redeliver), max_deliveries or 0, shortest_delay)
 
     def initial(self) -> QueueState:
-        return QueueState((), self.maxsize, 0, False, False, (), frozenset(), frozenset())
+        return QueueState(
+            items=(),
+            maxsize=self.maxsize,
+            unfinished=0,
+            is_shutdown=False,
+            discards=False,
+            taken=(),
+            joiners=frozenset(),
+            failed_joins=frozenset(),
+        )
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
-        self._items = {call.number: freeze(call.argument(0, None)) for call in calls if call.operation == "put"}
-        gets = [call for call in calls if call.operation == "get" or call.operation in _BATCH_GETS]
-        returned = [call for call in gets if call.outcome is Outcome.RETURNED]
-        self._got = {call.number: freeze(call.value) for call in returned if call.operation == "get"}
-        self._batches = {call.number: [*map(freeze, call.value)] for call in returned if call.operation != "get"}
-        self._unanswered = frozenset(call.number for call in gets if not call.is_settled)
-        self._given_up = frozenset(call.after for call in calls if call.operation == UNDO)
-        # Items that several gets were given: all but the last of these came back.
-        seen = Counter(chain(self._got.values(), *self._batches.values()))
-        self._received_again = frozenset(item for item, count in seen.items() if count > 1)
+        self._gets = Gets(calls)
 
     def parts(self, call: Call) -> tuple[str, ...]:
+        """Splits a `put_many` into one part, "put_many INDEX", for each item that it has tried to put."""
         if call.operation != "put_many":
             return super().parts(call)
-        count, error = call.value if call.is_settled else (len(call.arguments[0]), None)
-        return tuple([f"put_many {index}" for index in range(count + (error is not None))]) or ("put_nothing",)
+        if call.is_settled:
+            attempts, error = call.value
+            if error is not None:
+                attempts += 1
+        else:
+            items, *_ = call.arguments
+            attempts = len(items)
+        if not attempts:
+            return ("put_nothing",)
+        return tuple([f"put_many {index}" for index in range(attempts)])
 
     def answers(self, state: QueueState, call: Call, part: str) -> Answers:
         operation, _, index = part.partition(" ")
-        return (
-            self._put_next(state, call, int(index)) if operation == "put_many" else super().answers(state, call, part)
-        )
+        if operation == "put_many":
+            return self._put_next(state, call, int(index))
+        return super().answers(state, call, part)
 
-    # --- in and out
+    # --- puts and gets
 
     def do_put(self, state: QueueState, call: Call) -> Answers:
-        return self._put(state, call, call.argument(0, None))
+        item = call.argument(0, default=None)
+        return self._put(state, call, item)
 
-    def _put(self, state: QueueState, call: Call, item: Any) -> Answers:
+    def _put(self, state: QueueState, call: Call, item: object) -> Answers:
         if state.is_shutdown:
             yield Error("ShutDown"), state
-        elif not is_full(state):
-            unfinished = state.unfinished + self.counts_tasks
-            entry, state = self._entry(state, item), state._replace(unfinished=unfinished)
-            if delay := call.argument(3, None):
+        elif not state.is_full:
+            entry = self.order.make_entry(state, item)
+            if self.counts_tasks:
+                state = state._replace(unfinished=state.unfinished + 1)
+            if delay := delay_of(call):
                 yield None, state._replace(delayed=(*state.delayed, Delayed.since(call, delay, entry)))
             else:
-                yield None, self._push(state, entry)
-        elif may_fail(call, 1):
+                yield None, self.order.push(state, entry)
+        elif may_fail(call, position=1):
             yield Error("Full"), state
 
     def _put_next(self, state: QueueState, call: Call, index: int) -> Answers:
-        """One put of a `put_many`. Only the one after those that it reports as put fails."""
-        count, error = call.value if call.is_settled else (index + 1, None)
-        for answer, following in self._put(state, call, call.arguments[0][index]):
-            if answer == (None if index < count else Error(str(error))):
+        """Puts the item at `index` of a `put_many`. The put must succeed, unless the call reported failure there."""
+        expected = None
+        if call.is_settled:
+            count, error = call.value
+            if index >= count:
+                expected = Error(str(error))
+        items, *_ = call.arguments
+        for answer, following in self._put(state, call, items[index]):
+            if answer == expected:
                 yield call.value, following
 
     def do_put_nothing(self, state: QueueState, call: Call) -> Answers:
+        """The only part of a `put_many` without items."""
         yield call.value, state
 
     def do_get(self, state: QueueState, call: Call) -> Answers:
         if not state.size:
-            yield from self._get_nothing(state, may_give_up=may_fail(call))
-        for item, following in self._takes(state, call):
-            if call.number not in self._got:
+            yield from self._errors_when_empty(state, may_give_up=may_fail(call))
+        for item, following in self._possible_takes(state, call):
+            if call.number not in self._gets.items:
                 yield item, following
-            elif self._got[call.number] == item:
+            elif self._gets.items[call.number] == item:
                 yield call.value, following
 
     def do_get_many(self, state: QueueState, call: Call) -> Answers:
-        """Any number of the first items may be taken, from one on."""
+        """Takes between one and `max_items` items. If the call has returned, only its actual batch is followed."""
         if not state.size:
-            yield from self._get_nothing(state, may_give_up=may_fail(call, 1))
-        seen, begun = self._batches.get(call.number), [(list[Any](), state)]
-        while begun:
-            items, state = begun.pop()
-            if items and (seen is None or seen == items):
-                yield items if seen is None else call.value, state
-            for item, following in self._takes(state, call) if len(items) < call.arguments[0] else ():
-                if seen is None or seen[len(items) : len(items) + 1] == [item]:
-                    begun.append(([*items, item], following))
+            yield from self._errors_when_empty(state, may_give_up=may_fail(call, position=1))
+        max_items, *_ = call.arguments
+        received = self._gets.batches.get(call.number)  # None unless the call has returned
+        stack: list[tuple[list[object], QueueState]] = [([], state)]  # the items taken so far, and the state then
+        while stack:
+            items, current = stack.pop()
+            if items and received is None:
+                yield items, current
+            elif items and received == items:
+                yield call.value, current
+            if len(items) >= max_items:
+                continue
+            for item, following in self._possible_takes(current, call):
+                longer = [*items, item]
+                if received is None or received[: len(longer)] == longer:
+                    stack.append((longer, following))
 
-    def _get_nothing(self, state: QueueState, *, may_give_up: bool) -> Answers:
+    def _errors_when_empty(self, state: QueueState, *, may_give_up: bool) -> Answers:
+        """Yields the errors that a get may raise when no item is available."""
         has_ended = state.is_shutdown and not state.delayed
-        if has_ended:  # also beside open blocks, since the caller may be inside one
+        if has_ended:  # even while blocks are open, since the caller may be inside one of them
             yield Error("ShutDown"), state
-        if may_give_up and (not has_ended or (state.in_blocks and not state.discards)):
+        may_come_back = state.in_blocks > 0 and not state.discards
+        if may_give_up and (not has_ended or may_come_back):
             yield Error("Empty"), state
 
-    def _takes(self, state: QueueState, call: Call) -> Iterator[tuple[Any, QueueState]]:
+    def _possible_takes(self, state: QueueState, call: Call) -> Iterator[tuple[object, QueueState]]:
         """Each item that the call may get next, and the state without it."""
         if state.items:
-            yield self._take(*self._pop(state), call)
+            entry, rest = self.order.pop(state)
+            yield self._take(entry, rest, call)
         elif state.tail:
             yield self._take(state.tail[0], state._replace(tail=state.tail[1:]), call)
-        for at, one in enumerate(state.delayed):
-            if not one.is_early_for(call):
-                yield self._take(one.entry, state._replace(delayed=state.delayed[:at] + state.delayed[at + 1 :]), call)
+        for index, delayed in enumerate(state.delayed):
+            if not delayed.is_early_for(call):
+                others = state.delayed[:index] + state.delayed[index + 1 :]
+                yield self._take(delayed.entry, state._replace(delayed=others), call)
 
-    def _take(self, entry: Any, state: QueueState, call: Call) -> tuple[Any, QueueState]:
-        block = (call.process, call.arguments[3]) if call.operation == "tasks" else None
-        item = _counted(self._item(entry)).item
-        if block is None and not self.redelivers:
-            entry = self._with_item(entry, item)  # its returns are forgotten
-        if block is not None or call.session in self.ending or call.number in self._given_up:
+    def _take(self, entry: object, state: QueueState, call: Call) -> tuple[object, QueueState]:
+        """Returns the item of a removed entry and the next state, which remembers the entry if it may come back."""
+        block = None
+        if call.operation == "tasks":
+            _max_items, _block, _timeout, number, *_ = call.arguments
+            block = (call.process, number)
+        item = with_return_count(self.order.item_of(entry)).item
+        if block is None and not self._returns.redelivers:
+            entry = self.order.with_item(entry, item)  # its returns are forgotten
+        may_come_back = block is not None or call.session in self.ending or call.number in self._gets.abandoned
+        if may_come_back:
             taken = TakenItem(call.session, call.thread, call.number, entry, block=block)
             state = state._replace(taken=(*state.taken, taken))
         return item, state
-
-    def _entry(self, state: QueueState, item: Any) -> Any:
-        return freeze(item)
-
-    def _push(self, state: QueueState, entry: Any) -> QueueState:
-        return state._replace(items=(*state.items, entry))
-
-    def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
-        return state._replace(items=(*state.items, *entries))
-
-    def _pop(self, state: QueueState) -> tuple[Any, QueueState]:
-        return state.items[0], state._replace(items=state.items[1:])
-
-    def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
-        return state._replace(items=(*entries, *state.items))
-
-    def _item(self, entry: Any) -> Any:
-        """The item in an entry."""
-        return entry
-
-    def _with_item(self, entry: Any, item: Any) -> Any:
-        """The entry with another item in it."""
-        return item
 
     # --- reads
 
@@ -279,76 +208,18 @@ class SimpleQueue(Model):
     # --- sessions
 
     def ended(self, state: QueueState, session: str) -> Iterator[QueueState]:
-        own = [taken for taken in state.taken if taken.session == session]
-        rest = state._replace(taken=tuple([taken for taken in state.taken if taken.session != session]))
-        in_progress = max(0, state.unfinished - state.occupied - state.in_blocks)
-        for back in self._requeue_choices(own):
-            # Another session may have reported some of them done: no more can be lost than are unfinished.
-            plain = [taken for taken in back if taken.block is None]
-            done = plain[: max(0, len(plain) - in_progress)] if self.redelivers else []
-            kept = [taken for taken in back if not any(taken is other for other in done)]
-            lost = min(len(own) - len(back), max(0, in_progress - len(plain)))
-            for following in self._give_back(rest, [self._came_back(taken, is_certain=False) for taken in kept]):
-                yield _lose(following, lost)
-
-    def _came_back(self, taken: TakenItem, *, is_certain: bool) -> Any:
-        """Its entry, with one more return."""
-        if taken.block is None and not self.redelivers:
-            return taken.entry
-        former = _counted(self._item(taken.entry))
-        return self._with_item(taken.entry, replace(former, least=former.least + is_certain, most=former.most + 1))
-
-    def _requeue_choices(self, own: list[TakenItem]) -> Iterator[list[TakenItem]]:
-        """Each possible set of returning items; first those with the items that another get received later.
-
-        Items that no get received again are interchangeable: of each run of them only the number counts.
-        """
-        runs: list[list[list[TakenItem]]] = []
-        for taken in own:
-            if self.redelivers or taken.block is not None or taken.number in self._unanswered:
-                runs.append([[taken]])
-            elif taken.arrived:
-                runs.append([[]])
-            elif self._item(taken.entry) in self._received_again:
-                runs.append([[taken], []])
-            elif self.runs_are_alike and runs and len(runs[-1]) > 1 and not runs[-1][0]:
-                runs[-1].append([*runs[-1][-1], taken])
-            else:
-                runs.append([[], [taken]])
-        for choice in product(*runs):
-            yield [taken for run in choice for taken in run]
-
-    def _give_back(self, state: QueueState, entries: list[Any], end: Call | None = None) -> Iterator[QueueState]:
-        """Each possible state after these entries have come back. `end`: the call that has ended their block."""
-        if state.discards:
-            yield state._replace(unfinished=max(0, state.unfinished - len(entries)))
-            return
-        for places in product(*map(self._places, entries)):
-            head, tail, later = (
-                [e for e, place in zip(entries, places, strict=True) if place == to] for to in ("head", "tail", "later")
-            )
-            following = self._push_last(self._push_back(state, head), tail)
-            delayed = (*state.delayed, *(Delayed.since(end, self.retry_delay or 0, entry) for entry in later))
-            yield following._replace(unfinished=max(0, state.unfinished - places.count("failed")), delayed=delayed)
-
-    def _places(self, entry: Any) -> Iterable[str]:
-        """Where an entry that has come back may go."""
-        counted = _counted(self._item(entry))
-        return dict.fromkeys(map(self._place_after, range(counted.most, counted.least - 1, -1)))
-
-    def _place_after(self, returns: int) -> str:
-        if 0 < self.max_deliveries <= returns:
-            return "failed"
-        return "later" if returns and self.retry_delay else "tail" if returns >= RETURNS_TO_TAIL else "head"
+        return self._returns.after_session(state, session, self._gets)
 
     def undone(self, state: QueueState, call: Call) -> Iterable[QueueState]:
-        own = [taken.entry for taken in state.taken if taken.number == call.after]
-        rest = state._replace(taken=tuple([taken for taken in state.taken if taken.number != call.after]))
-        return self._give_back(rest, own)
+        own, rest = state.split_taken(lambda taken: taken.number == call.after)
+        return self._returns.give_back(rest, [taken.entry for taken in own])
 
     def estimates(self, calls: Calls) -> Estimates:
-        """First in, first out: the items' order can mostly be told from all puts and gets together."""
-        puts, gets = order_of_items(calls, self._items, self._got)
+        """In a FIFO queue, the items' order can mostly be told from all puts and gets together."""
+        if not isinstance(self.order, Fifo):
+            return {}
+        items = {call.number: freeze(call.argument(0, default=None)) for call in calls if call.operation == "put"}
+        puts, gets = order_of_items(calls, items, self._gets.items)
         return ranked(puts) | ranked(gets)
 
 
@@ -358,48 +229,45 @@ class Queue(SimpleQueue):
     counts_tasks: ClassVar[bool] = True
 
     def do_task_done(self, state: QueueState, call: Call) -> Answers:
-        n = call.argument(0, 1)
+        """Finishes `n` tasks that are outside blocks, beginning with those that the calling thread has taken."""
+        n = call.argument(0, default=1)
         if n and state.unfinished - state.in_blocks < n:
             yield Error("ValueError"), state
             return
         for session in self.releasable_sessions(call, [taken.session for taken in state.taken]):
-            # A task_done() shows that the thread has received the items of its earlier gets.
-            before = [
-                taken._replace(arrived=True) if (taken.session, taken.thread) == (session, call.thread) else taken
-                for taken in state.taken
-            ]
-            own = [taken for taken in before if taken.session == session and taken.block is None]
-            done = sorted(own, key=lambda taken: taken.thread != call.thread)[:n]
-            taken = tuple([other for other in before if not any(other is one for one in done)])
-            yield None, state._replace(unfinished=state.unfinished - n, taken=taken)
+            remaining = _without_done(state.taken, session, call.thread, n)
+            yield None, state._replace(unfinished=state.unfinished - n, taken=remaining)
 
     def do_tasks(self, state: QueueState, call: Call) -> Answers:
         return self.do_get_many(state, call)
 
     def do_end_tasks(self, state: QueueState, call: Call) -> Answers:
+        """Ends a block. Its tasks are finished if it succeeded, and otherwise its items come back."""
         number, is_done = call.arguments
-        own = [taken for taken in state.taken if taken.block == (call.process, number)]
-        rest = state._replace(taken=tuple([taken for taken in state.taken if taken not in own]))
+        own, rest = state.split_taken(lambda taken: taken.block == (call.process, number))
         if is_done:
-            yield None, rest._replace(unfinished=max(0, state.unfinished - len(own)))
+            yield None, rest.with_finished(len(own))
             return
-        for following in self._give_back(rest, [self._came_back(taken, is_certain=True) for taken in own], call):
+        entries = [self._returns.count_return(taken, is_certain=True) for taken in own]
+        for following in self._returns.give_back(rest, entries, end=call):
             yield None, following
         if any(taken.session != call.session for taken in own):
             yield None, state  # a failed block does not report that its session was lost
 
     def parts(self, call: Call) -> tuple[str, ...]:
-        lost = call.operation == "join" and call.outcome is Outcome.RAISED and call.value == "TasksLost"
-        return ("begin_join", "fail_join") if lost else super().parts(call)
+        """Splits a join that raised TasksLost in two, since the loss may happen while it waits."""
+        if call.operation == "join" and call.outcome is Outcome.RAISED and call.value == "TasksLost":
+            return ("begin_join", "fail_join")
+        return super().parts(call)
 
     def do_begin_join(self, state: QueueState, call: Call) -> Answers:
         if state.has_lost:
-            yield Error("TasksLost"), state._replace(has_lost=False, told=state.told | {call.number})
+            yield Error("TasksLost"), state._replace(has_lost=False, failed_joins=state.failed_joins | {call.number})
         if state.unfinished:
             yield Error("TasksLost"), state._replace(joiners=state.joiners | {call.number})
 
     def do_fail_join(self, state: QueueState, call: Call) -> Answers:
-        if call.number in state.told:
+        if call.number in state.failed_joins:
             yield Error("TasksLost"), state
 
     def do_join(self, state: QueueState, call: Call) -> Answers:
@@ -407,7 +275,7 @@ class Queue(SimpleQueue):
             yield None, state
 
     def do_full(self, state: QueueState, call: Call) -> Answers:
-        yield is_full(state), state
+        yield state.is_full, state
 
     def do_unfinished_tasks(self, state: QueueState, call: Call) -> Answers:
         yield state.unfinished, state
@@ -416,7 +284,8 @@ class Queue(SimpleQueue):
         yield state.maxsize, state
 
     def do_set_maxsize(self, state: QueueState, call: Call) -> Answers:
-        yield None, state._replace(maxsize=call.argument(0, 0))
+        maxsize = call.argument(0, default=0)
+        yield None, state._replace(maxsize=maxsize)
 
     do_resize = do_set_maxsize
 
@@ -424,97 +293,52 @@ class Queue(SimpleQueue):
         yield state.is_shutdown, state
 
     def do_clear(self, state: QueueState, call: Call) -> Answers:
-        unfinished = max(0, state.unfinished - state.occupied)
-        yield state.occupied, state._replace(items=(), tail=(), delayed=(), unfinished=unfinished)
+        yield state.occupied, state.cleared()
 
     def do_shutdown(self, state: QueueState, call: Call) -> Answers:
-        if not call.argument(0, False):
-            yield None, state._replace(is_shutdown=True)
-            return
-        unfinished = max(0, state.unfinished - state.occupied)
-        yield (
-            None,
-            state._replace(items=(), tail=(), delayed=(), is_shutdown=True, discards=True, unfinished=unfinished),
-        )
+        immediate = call.argument(0, default=False)
+        if immediate:
+            state = state.cleared()._replace(discards=True)
+        yield None, state._replace(is_shutdown=True)
 
 
 class LifoQueue(Queue):
-    """`queue.LifoQueue(maxsize, redeliver)`. Returning items go on top."""
+    """`queue.LifoQueue(maxsize, redeliver)`."""
 
-    def _pop(self, state: QueueState) -> tuple[Any, QueueState]:
-        return state.items[-1], state._replace(items=state.items[:-1])
-
-    def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
-        return state._replace(items=(*state.items, *reversed(entries)))
-
-    def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
-        return state._replace(tail=(*state.tail, *entries))
-
-    def estimates(self, calls: Calls) -> Estimates:
-        return {}
+    order: ClassVar[Order] = Lifo()
 
 
 class PriorityQueue(Queue):
-    """`queue.PriorityQueue(maxsize, redeliver)`: the smallest first; equal ones in order of arrival."""
+    """`queue.PriorityQueue(maxsize, redeliver)`."""
 
-    runs_are_alike: ClassVar[bool] = False
+    order: ClassVar[Order] = ByPriority()
 
-    def _put(self, state: QueueState, call: Call, item: Any) -> Answers:
+    def _put(self, state: QueueState, call: Call, item: object) -> Answers:
         try:
-            priority(item)
+            priority(item)  # an invalid item is refused even if the queue is full or shut down
             return tuple(super()._put(state, call, item))
         except (TypeError, ValueError) as error:  # raised by the put of an incomparable item, never by a get
             return ((Error(type(error).__name__), state),)
 
-    def _entry(self, state: QueueState, item: Any) -> Any:
-        key = priority(item)
-        # It goes behind equal entries; if it returns, it goes in front of later ones.
-        others = (*state.items, *state.tail, *[one.entry for one in state.taken + state.delayed])
-        sequence = 1 + max([number for other, number, _ in others if other == key], default=0)
-        return key, sequence, freeze(item)
 
-    def _push(self, state: QueueState, entry: Any) -> QueueState:
-        return _insert(state, entry)
-
-    def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
-        return state._replace(tail=(*state.tail, *entries))
-
-    def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
-        for entry in reversed(entries):
-            try:
-                state = _insert(state, entry)
-            except TypeError:  # incomparable with what was put meanwhile; it must not be lost, so it goes to the head
-                state = state._replace(items=(entry, *state.items))
-        return state
-
-    def _item(self, entry: Any) -> Any:
-        _, _, item = entry
-        return item
-
-    def _with_item(self, entry: Any, item: Any) -> Any:
-        return (*entry[:2], item)
-
-    def estimates(self, calls: Calls) -> Estimates:
-        return {}
+def _without_done(items: tuple[TakenItem, ...], session: str, thread: str, n: int) -> tuple[TakenItem, ...]:
+    """Returns the items that remain taken after that thread of the session has called `task_done(n)`."""
+    # The call shows that the thread has received the items of its earlier gets.
+    updated = [_mark_arrived(taken, session, thread) for taken in items]
+    own = [taken for taken in updated if taken.session == session and taken.block is None]
+    done = sorted(own, key=lambda taken: taken.thread != thread)[:n]
+    # Compared by identity, since a batch may have equal items.
+    return tuple([taken for taken in updated if not any(taken is other for other in done)])
 
 
-def _insert(state: QueueState, entry: tuple[Any, int, Any]) -> QueueState:
-    """Inserts the entry in order. Raises TypeError if it cannot be compared with the entries that it meets."""
-    items = list(state.items)
-    if items and items[-1] < entry:
-        items.append(entry)
-    else:
-        insort(items, entry)
-    return state._replace(items=tuple(items))
+def _mark_arrived(taken: TakenItem, session: str, thread: str) -> TakenItem:
+    """Marks the item as received if that thread has taken it."""
+    if (taken.session, taken.thread) == (session, thread):
+        return taken._replace(arrived=True)
+    return taken
 
 
-def _lose(state: QueueState, lost: int) -> QueueState:
-    """The state after so many tasks were lost with their session."""
-    if not lost:
-        return state
-    state = state._replace(unfinished=state.unfinished - lost, has_lost=state.has_lost or not state.joiners)
-    return state._replace(joiners=frozenset(), told=state.told | state.joiners)
-
-
-def is_full(state: QueueState) -> bool:
-    return 0 < state.maxsize <= state.occupied
+def delay_of(put: Call) -> float | None:
+    """The delay of a put or put_many, if it has one."""
+    delay: float | None = put.argument(_DELAY_POSITION, default=None)
+    return delay

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of ReadWriteLock.
 
-Each operation names its side last, True for the writer: acquire(blocking, timeout, writes) answers True, False, or the
-fence of the grant; release(writes); locked(writes).
+The lock has two *sides*, the reader and the writer. The last argument of each operation, `writes`, selects the side.
+The operations are acquire(blocking, timeout, writes), release(writes) and locked(writes). An acquire answers True,
+False, or the fence of the grant.
 """
 
 from __future__ import annotations
@@ -17,21 +18,24 @@ from dthreading.testing.history.recorded import Call, Error
 __all__ = ["ReadWriteLock"]
 
 
-class Level(NamedTuple):
+class Hold(NamedTuple):
     """One acquire that is not released yet."""
 
     session: str
     thread: str
     writes: bool
-    unheard: int = 0
-    """The number of the call, if its thread never received the grant."""
+    unanswered: int = 0
+    """The number of the acquire if its thread never received the grant, so that an undo can find it; otherwise 0."""
+
+    def is_of_caller(self, call: Call) -> bool:
+        return self.session == call.session and self.thread == call.thread
 
 
-class Held(NamedTuple):
+class LockState(NamedTuple):
     """The lock's state."""
 
-    levels: tuple[Level, ...]
-    """Sorted."""
+    holds: tuple[Hold, ...]
+    """Sorted, so that the same holds always make the same state."""
     fence: int
     """The highest fence known to have been granted."""
 
@@ -39,45 +43,59 @@ class Held(NamedTuple):
 class ReadWriteLock(Model):
     """`dthreading.ReadWriteLock`: while one thread holds the writer, no other holds either side."""
 
-    def initial(self) -> Held:
-        return Held((), 0)
+    def initial(self) -> LockState:
+        return LockState(holds=(), fence=0)
 
-    def do_acquire(self, state: Held, call: Call) -> Answers:
-        asked, fence = Level(call.session, call.thread, call.arguments[2]), call.fence
-        others = [level for level in state.levels if level[:2] != asked[:2]]
-        own = {level.writes for level in state.levels if level[:2] == asked[:2] and not level.unheard}
-        if asked.writes and own == {False}:
+    def do_acquire(self, state: LockState, call: Call) -> Answers:
+        _blocking, _timeout, writes = call.arguments
+        fence = call.fence
+        others = [hold for hold in state.holds if not hold.is_of_caller(call)]
+        own_sides = {hold.writes for hold in state.holds if hold.is_of_caller(call) and not hold.unanswered}
+        if writes and own_sides == {False}:  # a reader cannot become the writer
             yield Error("RuntimeError"), state
             return
-        if state.levels and not own and acquire_may_fail(call):
-            yield False, state  # also a reader among readers: a writer may wait ahead of it
-        if any(asked.writes or level.writes for level in others):
+        if state.holds and not own_sides and acquire_may_fail(call):
+            yield False, state  # even a reader among readers may fail, since a writer may be waiting ahead of it
+        if any(writes or hold.writes for hold in others):
             return
-        if fence is None or fence > state.fence or asked.writes in own:
-            level = asked if call.is_settled else asked._replace(unheard=call.number)
-            yield fence or True, Held(tuple(sorted([*state.levels, level])), max(fence or 0, state.fence))
+        is_reentry = writes in own_sides  # it repeats its fence, whereas a new grant needs a higher one
+        if fence is None or fence > state.fence or is_reentry:
+            yield from self._grant(state, call, writes=writes)
 
-    def do_release(self, state: Held, call: Call) -> Answers:
-        levels = list(state.levels)
-        if (level := Level(call.session, call.thread, call.arguments[0])) in levels:
-            levels.remove(level)
-            yield None, state._replace(levels=tuple(levels))
+    def _grant(self, state: LockState, call: Call, *, writes: bool) -> Answers:
+        hold = Hold(call.session, call.thread, writes)
+        if not call.is_settled:
+            hold = hold._replace(unanswered=call.number)
+        holds = tuple(sorted([*state.holds, hold]))
+        if call.fence:
+            yield call.fence, LockState(holds, max(call.fence, state.fence))
+        else:
+            yield True, LockState(holds, state.fence)
+
+    def do_release(self, state: LockState, call: Call) -> Answers:
+        holds = list(state.holds)
+        writes, *_ = call.arguments
+        hold = Hold(call.session, call.thread, writes)
+        if hold in holds:
+            holds.remove(hold)
+            yield None, state._replace(holds=tuple(holds))
         else:
             yield Error("RuntimeError"), state
 
-    def do_locked(self, state: Held, call: Call) -> Answers:
-        yield any(level.writes == call.arguments[0] for level in state.levels), state
+    def do_locked(self, state: LockState, call: Call) -> Answers:
+        writes, *_ = call.arguments
+        yield any(hold.writes == writes for hold in state.holds), state
 
-    def ended(self, state: Held, session: str) -> Iterator[Held]:
-        yield state._replace(levels=tuple([level for level in state.levels if level.session != session]))
+    def ended(self, state: LockState, session: str) -> Iterator[LockState]:
+        yield state._replace(holds=tuple([hold for hold in state.holds if hold.session != session]))
 
-    def undone(self, state: Held, call: Call) -> Iterator[Held]:
-        yield state._replace(levels=tuple([level for level in state.levels if level.unheard != call.after]))
+    def undone(self, state: LockState, call: Call) -> Iterator[LockState]:
+        yield state._replace(holds=tuple([hold for hold in state.holds if hold.unanswered != call.after]))
 
     def equivalence_key(self, call: Call) -> None:
-        """No two calls are equivalent: each level belongs to its thread."""
+        """No two calls are equivalent: each hold belongs to its thread."""
 
     def estimates(self, calls: Calls) -> Estimates:
-        """Fences tell the order of the grants, each at the first call that names it."""
+        """Orders the grants by their fences. Of several acquires with the same fence, the first is the grant."""
         granted = {call.fence: call for call in reversed(calls) if call.fence is not None}
         return ranked(granted[fence] for fence in sorted(granted))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, may_fail
 from dthreading.testing.history.recorded import Call, Error, Outcome
@@ -33,39 +33,41 @@ class Permits(NamedTuple):
 class Semaphore(Model):
     """`threading.Semaphore(value)`. A session's permits return at its end, unless it is used as a counter."""
 
-    def __init__(self, value: int = 1, *_: Any) -> None:
+    def __init__(self, value: int = 1, *_: object) -> None:
         super().__init__()
         self.value = value
 
     def initial(self) -> Permits:
-        return Permits(self.value, (), is_counter=False)
+        return Permits(free=self.value, taken=(), is_counter=False)
 
     def do_acquire(self, state: Permits, call: Call) -> Answers:
         if state.free > 0:
-            yield True, self._taken(state._replace(free=state.free - 1), call.session, 1)
+            yield True, self._count_taken(state._replace(free=state.free - 1), call.session, 1)
         elif may_fail(call):
             yield False, state
 
     def do_release(self, state: Permits, call: Call) -> Answers:
-        n = call.argument(0, 1)
+        n = call.argument(0, default=1)
         if self._is_invalid_release(state, n):
             yield Error("ValueError"), state
-        else:
-            taken = dict(state.taken)
-            for session in self.releasable_sessions(call, [session for session in taken if taken[session] >= n]):
-                yield None, self._taken(state._replace(free=state.free + n), session, -n)
+            return
+        holders = [session for session, permits in state.taken if permits >= n]
+        for session in self.releasable_sessions(call, holders):
+            yield None, self._count_taken(state._replace(free=state.free + n), session, -n)
 
     def do_value(self, state: Permits, call: Call) -> Answers:
         yield max(0, state.free), state
 
     def do_resize(self, state: Permits, call: Call) -> Answers:
-        added = call.argument(0, 0) - self.value
+        limit = call.argument(0, default=0)
+        added = limit - self.value
         yield None, state._replace(free=state.free + added - state.added, added=added)
 
     def _is_invalid_release(self, state: Permits, n: int) -> bool:
         return n < 1
 
-    def _taken(self, state: Permits, session: str, n: int) -> Permits:
+    def _count_taken(self, state: Permits, session: str, n: int) -> Permits:
+        """Adds `n`, which is negative for a release, to the permits that the session holds."""
         if state.is_counter or not self.ending:
             return state
         taken = dict(state.taken)
@@ -87,7 +89,7 @@ class Semaphore(Model):
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:
         if self._is_invalid_release(state, 1):
             return (state,)
-        return (self._taken(state._replace(free=state.free + 1), call.session, -1),)
+        return (self._count_taken(state._replace(free=state.free + 1), call.session, -1),)
 
 
 class BoundedSemaphore(Semaphore):
@@ -95,6 +97,11 @@ class BoundedSemaphore(Semaphore):
 
     def _is_invalid_release(self, state: Permits, n: int) -> bool:
         return n < 1 or state.free + n > self.value + state.added
+
+
+def _has_timeout(wait: Call) -> bool:
+    timeout = wait.argument(0, default=None)
+    return timeout is not None
 
 
 class Event(Model):
@@ -115,20 +122,23 @@ class Event(Model):
     def do_wait(self, state: bool, call: Call) -> Answers:
         if state:
             yield True, state
-        elif call.argument(0, None) is not None:
+        elif _has_timeout(call):
             yield False, state
 
 
-class Round(NamedTuple):
+class BarrierState(NamedTuple):
     """A barrier's state."""
 
     arrived: tuple[tuple[int, str], ...]
     """(call number, session) of the waiters, in order of arrival."""
-    going: frozenset[tuple[int, int]]
+    released: frozenset[tuple[int, int]]
     """(call number, index) of the waits that were released and have not returned."""
     failed: frozenset[int]
     """The waits that will raise BrokenBarrierError."""
     broken: bool
+
+    def is_waiting(self, call: Call) -> bool:
+        return any(number == call.number for number, _ in self.arrived)
 
 
 class Barrier(Model):
@@ -138,126 +148,167 @@ class Barrier(Model):
     raised anything but BrokenBarrierError is the one that ran the action.
     """
 
-    def __init__(self, parties: int, has_action: bool = False, timeout: float | None = None, *_: Any) -> None:
+    # Set by `prepare`:
+    _succeeded: frozenset[int]
+    """The numbers of the calls that returned without an error."""
+    _awaited: frozenset[int]
+    """The numbers of the calls whose callers have received an answer, or still wait for one."""
+
+    def __init__(self, parties: int, has_action: bool = False, timeout: float | None = None, *_: object) -> None:
         super().__init__()
         self.parties = int(parties)
         self.has_action = has_action
         self.timeout = timeout
 
-    def initial(self) -> Round:
-        return Round((), frozenset(), frozenset(), broken=False)
+    def initial(self) -> BarrierState:
+        return BarrierState(arrived=(), released=frozenset(), failed=frozenset(), broken=False)
 
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
-        self._certain = frozenset(call.number for call in calls if call.outcome is Outcome.RETURNED)
+        self._succeeded = frozenset(call.number for call in calls if call.outcome is Outcome.RETURNED)
         self._awaited = frozenset(call.number for call in calls if call.outcome is not Outcome.UNKNOWN)
 
     def parts(self, call: Call) -> tuple[str, ...]:
-        return ("arrive", "depart") if call.operation == "wait" else super().parts(call)
+        if call.operation == "wait":
+            return ("arrive", "depart")
+        return super().parts(call)
 
-    def do_arrive(self, state: Round, call: Call) -> Answers:
-        seen = Error(call.value) if call.outcome is Outcome.RAISED else call.value  # only `do_depart` judges it
-        for one in self._resolved(state):
-            if one.broken:
-                if call.outcome is not Outcome.RETURNED:
-                    yield seen, one._replace(failed=one.failed | {call.number})
-            elif call.outcome is not Outcome.RETURNED or call.value == len(one.arrived):
-                joined = one._replace(arrived=(*one.arrived, (call.number, call.session)))
-                yield seen, self._let_through(joined) if self._is_full(joined) and not self.has_action else joined
+    def do_arrive(self, state: BarrierState, call: Call) -> Answers:
+        """The first part of a wait: it joins the waiters, or is bound to fail if the barrier is broken.
 
-    def do_depart(self, state: Round, call: Call) -> Answers:
-        if call.outcome is Outcome.RAISED and call.value != "BrokenBarrierError":
-            if self._is_full(state) and any(number == call.number for number, _ in state.arrived):
+        A wait that returned an index can arrive only when exactly that many others are waiting.
+        """
+        seen = call.value  # whatever the caller saw: only `do_depart` checks it
+        if call.outcome is Outcome.RAISED:
+            seen = Error(call.value)
+        has_returned = call.outcome is Outcome.RETURNED
+        for resolved in self._after_action(state):
+            if resolved.broken:
+                if not has_returned:
+                    yield seen, resolved._replace(failed=resolved.failed | {call.number})
+            elif not has_returned or call.value == len(resolved.arrived):
+                yield seen, self._join(resolved, call)
+
+    def _join(self, state: BarrierState, call: Call) -> BarrierState:
+        """Adds a waiter. The last one releases all at once, unless it has an action to run."""
+        joined = state._replace(arrived=(*state.arrived, (call.number, call.session)))
+        if self._is_full(joined) and not self.has_action:
+            return self._release_all(joined)
+        return joined
+
+    def do_depart(self, state: BarrierState, call: Call) -> Answers:
+        """The second part of a wait: it returns its index, finds the barrier broken, or breaks the barrier itself."""
+        if call.outcome is Outcome.RAISED and call.value != "BrokenBarrierError":  # the action raised
+            if self._is_full(state) and state.is_waiting(call):
                 yield Error(call.value), self._break(state, call.number)
             return
-        for one in self._resolved(state):
-            for number, index in one.going:
+        for resolved in self._after_action(state):
+            for number, index in resolved.released:
                 if number == call.number:
-                    yield index, one._replace(going=one.going - {(number, index)})
-            if call.number in one.failed:
-                yield Error("BrokenBarrierError"), one._replace(failed=one.failed - {call.number})
-            elif self._may_break(call) and any(number == call.number for number, _ in one.arrived):
-                yield Error("BrokenBarrierError"), self._break(one, call.number)
+                    yield index, resolved._replace(released=resolved.released - {(number, index)})
+            if call.number in resolved.failed:
+                yield Error("BrokenBarrierError"), resolved._replace(failed=resolved.failed - {call.number})
+            elif self._may_break(call) and resolved.is_waiting(call):
+                yield Error("BrokenBarrierError"), self._break(resolved, call.number)
 
     def _may_break(self, call: Call) -> bool:
         """Whether this wait may have broken the barrier itself: it has a timeout, or its outcome is unknown."""
         if call.operation != "wait":
             return False
-        return call.outcome is Outcome.UNKNOWN or call.argument(0, None) is not None or self.timeout is not None
+        return call.outcome is Outcome.UNKNOWN or _has_timeout(call) or self.timeout is not None
 
-    def _is_full(self, state: Round) -> bool:
+    def _is_full(self, state: BarrierState) -> bool:
         return len(state.arrived) == self.parties
 
-    def _resolved(self, state: Round) -> Iterator[Round]:
-        """The states after a full barrier's action: it succeeds, or may fail if a waiter's success is not known."""
+    def _after_action(self, state: BarrierState) -> Iterator[BarrierState]:
+        """Yields the possible states once the action of a full barrier has ended; `state` if it is not full.
+
+        The action may have failed, unless all waiters are known to have succeeded.
+        """
         if not self._is_full(state):
             yield state
             return
-        yield self._let_through(state)
-        if any(number not in self._certain for number, _ in state.arrived):
+        yield self._release_all(state)
+        if any(number not in self._succeeded for number, _ in state.arrived):
             yield self._break(state)
 
-    def do_abort(self, state: Round, call: Call) -> Answers:
-        for one in self._resolved(state):
-            yield None, self._break(one)
+    def do_abort(self, state: BarrierState, call: Call) -> Answers:
+        for resolved in self._after_action(state):
+            yield None, self._break(resolved)
 
-    def do_reset(self, state: Round, call: Call) -> Answers:
-        for one in self._resolved(state):
-            yield None, self._break(one)._replace(broken=False)
+    def do_reset(self, state: BarrierState, call: Call) -> Answers:
+        for resolved in self._after_action(state):
+            yield None, self._break(resolved)._replace(broken=False)
 
-    def do_n_waiting(self, state: Round, call: Call) -> Answers:
+    def do_n_waiting(self, state: BarrierState, call: Call) -> Answers:
         yield len(state.arrived), state
         if self._is_full(state):
-            for one in self._resolved(state):
-                yield len(one.arrived), one
+            for resolved in self._after_action(state):
+                yield len(resolved.arrived), resolved
 
-    def do_broken(self, state: Round, call: Call) -> Answers:
-        for one in self._resolved(state):
-            yield one.broken, one
+    def do_broken(self, state: BarrierState, call: Call) -> Answers:
+        for resolved in self._after_action(state):
+            yield resolved.broken, resolved
 
-    def do_parties(self, state: Round, call: Call) -> Answers:
+    def do_parties(self, state: BarrierState, call: Call) -> Answers:
         yield self.parties, state
 
-    def ended(self, state: Round, session: str) -> Iterator[Round]:
+    def ended(self, state: BarrierState, session: str) -> Iterator[BarrierState]:
         """A waiter of that session breaks the barrier. Waits that were already released do not matter."""
         waits = any(waiting == session for _, waiting in state.arrived)
         if not waits:
             yield state
         elif self._is_full(state):
-            yield from self._resolved(state)
+            yield from self._after_action(state)
         else:
             yield self._break(state)
 
-    def _let_through(self, state: Round) -> Round:
-        """Releases all waiters with their indices. Those with an unknown outcome need none."""
-        indices = [(number, index) for index, (number, _) in enumerate(state.arrived)]
-        going = frozenset([one for one in indices if one[0] in self._awaited])
-        return state._replace(arrived=(), going=state.going | going)
+    def _release_all(self, state: BarrierState) -> BarrierState:
+        """Releases all waiters with their indices. Waits with an unknown outcome are dropped: they need not depart."""
+        released = {(number, index) for index, (number, _) in enumerate(state.arrived) if number in self._awaited}
+        return state._replace(arrived=(), released=state.released | released)
 
-    def _break(self, state: Round, but: int = 0) -> Round:
-        """Breaks the barrier: all waiters will raise BrokenBarrierError, except the call `but`, which has raised."""
-        failing = [number for number, _ in state.arrived if number != but and number in self._awaited]
+    def _break(self, state: BarrierState, breaker: int | None = None) -> BarrierState:
+        """Breaks the barrier, so that its waiters will raise BrokenBarrierError.
+
+        `breaker` is the number of the wait that breaks it, if any. That wait raises in this very step.
+        """
+        failing = [number for number, _ in state.arrived if number != breaker and number in self._awaited]
         return state._replace(arrived=(), failed=state.failed | frozenset(failing), broken=True)
 
     def estimates(self, calls: Calls) -> Estimates:
-        """The n-th waits with each index usually share a round; a failed wait arrived before what broke the barrier."""
-        rounds: defaultdict[int, list[Call]] = defaultdict(list)
-        ends: list[float] = []
-        counts: Counter[int] = Counter()
+        """Guesses when the waits arrived."""
         by_end = sorted((call for call in calls if call.returned is not None), key=lambda call: call.end)
-        for call in by_end:
-            if call.operation == "wait" and call.outcome is Outcome.RETURNED:
-                counts[call.value] += 1
-                rounds[counts[call.value]].append(call)
-            elif call.operation in {"abort", "reset"} or self._may_break(call):
-                ends.append(call.end)
+        return _estimate_rounds(by_end) | self._estimate_failures(by_end)
+
+    def _estimate_failures(self, by_end: Calls) -> Estimates:
+        """A wait that raised probably arrived before the end of the next call that may have broken the barrier."""
+        breaks = [
+            call.end
+            for call in by_end
+            if call.operation in {"abort", "reset"} or (self._may_break(call) and call.outcome is not Outcome.RETURNED)
+        ]
         estimates: Estimates = {}
-        for together in rounds.values():
-            first = min(call.end for call in together)
-            estimates |= {call.number: (first, int(call.value)) for call in together}
         for call in by_end:
             if call.outcome is Outcome.RAISED:
-                broke = bisect_right(ends, call.called)
-                end = ends[broke] if broke < len(ends) else call.end
-                estimates[call.number] = (min(end, call.end), -1)
+                next_break = bisect_right(breaks, call.called)
+                end = call.end
+                if next_break < len(breaks):
+                    end = min(end, breaks[next_break])
+                estimates[call.number] = (end, -1)  # ranks before every index
         return estimates
+
+
+def _estimate_rounds(by_end: Calls) -> Estimates:
+    """The n-th waits to return each index probably formed one round, and so arrived before any of them returned."""
+    rounds: defaultdict[int, list[Call]] = defaultdict(list)
+    counts: Counter[int] = Counter()  # how many waits have returned each index
+    for call in by_end:
+        if call.operation == "wait" and call.outcome is Outcome.RETURNED:
+            counts[call.value] += 1
+            rounds[counts[call.value]].append(call)
+    estimates: Estimates = {}
+    for together in rounds.values():
+        first = min(call.end for call in together)
+        estimates |= {call.number: (first, int(call.value)) for call in together}
+    return estimates

@@ -809,4 +809,4 @@ def test_caller_paused_past_lease_sees_session_loss(
         True,
     )  # type: ignore[assignment]
     with pytest.raises(expected):
-        client._outcome(call, Deadline(-1.0, 0.0, client._clock()))
+        client._handle_timeout(call, Deadline(-1.0, 0.0, client._clock()))

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading._client.calls.client import Client, _tell_flags
+from dthreading._client.calls.client import Client, _one_way_flags
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL
 from dthreading._client.session.calls import CHANGE, READ
 from dthreading.wire.codec import encode
@@ -44,7 +44,7 @@ def test_tell_returns_false_when_it_cannot_send_at_once(
     client.call(jobs, "echo", (), READ)
     assert not client.send_one_way(jobs, "done", (), CHANGE, client.session + 1), "the session is not the current one"
     assert not client.send_one_way(target("others"), "done", (), CHANGE, client.session), "the object is not attached"
-    monkeypatch.setattr("dthreading._client.calls.client.AHEAD_MAX", 0)
+    monkeypatch.setattr("dthreading._client.calls.client.ONE_WAY_CALLS_MAX", 0)
     assert not client.send_one_way(jobs, "done", (), CHANGE, client.session), "too many calls are in flight"
     client.close()
     assert not client.send_one_way(jobs, "done", (), CHANGE, client.session)
@@ -97,10 +97,10 @@ def test_tell_is_delayed_only_when_callers_read_the_socket() -> None:
     """The delay puts it in one batch of the log with the next call. When the service thread reads, no caller would
     flush it.
     """
-    link: Any = SimpleNamespace(role=SimpleNamespace(ours=True))
-    assert _tell_flags(link) == NO_SIGNAL
-    link.role.ours = False
-    assert _tell_flags(link) == NO_HURRY
+    link: Any = SimpleNamespace(role=SimpleNamespace(with_service=True))
+    assert _one_way_flags(link) == NO_SIGNAL
+    link.role.with_service = False
+    assert _one_way_flags(link) == NO_HURRY
 
 
 def test_tell_is_not_delayed_while_another_answer_is_expected(
@@ -111,7 +111,7 @@ def test_tell_is_not_delayed_while_another_answer_is_expected(
     client.call(jobs, "echo", (), READ)
     fake.on_call = lambda call: call.operation == "unanswered"
     unanswered = client.begin(jobs, "unanswered", (), READ)
-    monkeypatch.setattr("dthreading._client.calls.client._tell_flags", lambda _: pytest.fail("it may be delayed"))
+    monkeypatch.setattr("dthreading._client.calls.client._one_way_flags", lambda _: pytest.fail("it may be delayed"))
     assert client.send_one_way(jobs, "done", (), CHANGE, client.session)
     client.leave(unanswered)
 

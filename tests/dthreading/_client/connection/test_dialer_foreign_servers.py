@@ -66,7 +66,7 @@ def test_call_waits_for_down_replica_despite_foreign_server(
         "no replica of ours" in one.getMessage() for one in caplog.records if "has answered for" not in one.getMessage()
     ] == [True]
     assert waiter.is_alive()
-    client._service.dialer._route.told([fake.address])
+    client._service.dialer._route.set_members([fake.address])
     assert waiter.result().value == 1
 
 

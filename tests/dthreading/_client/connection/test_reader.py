@@ -26,7 +26,8 @@ import dthreading._client.connection.service
 import dthreading._client.session.calls
 from dthreading._client.calls.client import Client
 from dthreading._client.connection import reader
-from dthreading._client.connection.link import Link, ReadRole
+from dthreading._client.connection.link import Link
+from dthreading._client.connection.read_role import ReadRole
 from dthreading._client.session.calls import ACQUIRE, READ, Target
 from dthreading._client.session.lease import State
 from dthreading.errors import GroupUnreachable
@@ -58,8 +59,8 @@ def nothing_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disables the timeouts: a reader keeps its role until something happens, and no thread counts as stuck."""
     for name in ("LINGER_S", "READ_S", "STUCK_S"):
         monkeypatch.setattr(reader, name, LONG_S)
-    monkeypatch.setattr(reader, "CROWD_S", 0.0)
-    monkeypatch.setattr(reader, "CROWD_S_MAX", 0.0)
+    monkeypatch.setattr(reader, "CONTENTION_S", 0.0)
+    monkeypatch.setattr(reader, "CONTENTION_S_MAX", 0.0)
 
 
 @pytest.fixture
@@ -80,7 +81,7 @@ def leave_to_callers(client: Client, lock: Target) -> ReadRole:
     def lingers() -> bool:
         client.call(lock, "echo", (), READ)
         link = client._service.dialer.link
-        return link is not None and not link.role.ours and link.broken is None
+        return link is not None and not link.role.with_service and link.broken is None
 
     until(lingers)
     return role_of(client)
@@ -148,7 +149,7 @@ def test_long_wait_hands_reading_to_service_thread(fake: Fake, client: Client, m
     fake.state.lock("orders").holder = (1, 1, 1)
     role = leave_to_callers(client, target("orders"))
     caller = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
-    until(lambda: fake.state.things["orders"].waiting and role.ours)
+    until(lambda: fake.state.things["orders"].waiting and role.with_service)
     grant(fake, "orders")
     assert caller.result().value == 1
 
@@ -235,13 +236,13 @@ def test_reading_is_handed_over_when_other_callers_wait(fake: Fake, client: Clie
 
 def test_service_thread_keeps_reading_under_concurrent_calls(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """Handing over the read role costs a wake-up, so it is not tried again soon."""
-    monkeypatch.setattr(reader, "CROWD_S", LONG_S)
-    monkeypatch.setattr(reader, "CROWD_S_MAX", LONG_S)
+    monkeypatch.setattr(reader, "CONTENTION_S", LONG_S)
+    monkeypatch.setattr(reader, "CONTENTION_S_MAX", LONG_S)
     lock = target()
     role = leave_to_callers(client, lock)
     client._service._reader.note_contention(client._clock())
     client._service.wake()
-    until(lambda: role.ours)
+    until(lambda: role.with_service)
     acquisitions = role.acquisitions
     for number in range(20):
         assert client.call(lock, "echo", (number,), READ).value == (number,)
@@ -526,11 +527,11 @@ def test_stuck_reader_breaks_its_connection(monkeypatch: pytest.MonkeyPatch, wai
     monkeypatch.setattr(reader, "LINGER_S", 0.05)
     monkeypatch.setattr(reader, "STUCK_S", 1.0)
     policy, session = reader.Reader(), SimpleNamespace(in_flight=lambda: waiting)
-    role = SimpleNamespace(ours=False, acquisitions=1, take=lambda: False)
+    role = SimpleNamespace(with_service=False, acquisitions=1, take=lambda: False)
     link: Any = SimpleNamespace(role=role, broken=None, slack_s=0.0)
     for looks in range(40):
         role.acquisitions += looks < 20
-        assert not policy.reads(link, session, 100.0 + looks / 20)  # type: ignore[arg-type]
+        assert not policy.take_role_if_due(link, session, 100.0 + looks / 20)  # type: ignore[arg-type]
         assert (link.broken is not None) == (looks >= 39)
 
 
@@ -538,10 +539,10 @@ def test_stuck_reader_breaks_its_connection(monkeypatch: pytest.MonkeyPatch, wai
 def test_service_thread_sleeps_on_only_while_callers_do_all_the_reading(
     monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
-    monkeypatch.setattr(reader, "CROWD_S", LONG_S)
+    monkeypatch.setattr(reader, "CONTENTION_S", LONG_S)
     policy = reader.Reader()
-    link: Any = SimpleNamespace(role=SimpleNamespace(ours=False, acquisitions=1), inbox=[], broken=None)
-    assert policy.callers_read(link, 100.0)
+    link: Any = SimpleNamespace(role=SimpleNamespace(with_service=False, acquisitions=1), inbox=[], broken=None)
+    assert policy.check_callers(link, 100.0)
     assert policy.next_check_at(100.5) == 100.0 + reader.LINGER_S
     link.role.acquisitions += reason != "no call"
     if reason == "frames left":
@@ -550,7 +551,7 @@ def test_service_thread_sleeps_on_only_while_callers_do_all_the_reading(
         link.broken = "it was closed"
     elif reason == "contention":
         policy.note_contention(100.5)
-    assert not policy.callers_read(link, 101.0)
+    assert not policy.check_callers(link, 101.0)
 
 
 def test_service_thread_takes_the_role_back_after_the_last_call(
@@ -563,4 +564,4 @@ def test_service_thread_takes_the_role_back_after_the_last_call(
     client._service.wake()
     for number in range(100):
         assert client.call(lock, "echo", (number,), READ).value == (number,)
-    until(lambda: role.ours)
+    until(lambda: role.with_service)

@@ -26,19 +26,19 @@ posix_only = pytest.mark.skipif(sys.platform == "win32", reason="calls usleep")
 def test_starvation_ends_after_listening_in_vain() -> None:
     stalls = Stalls(2.0)
     stalls.expected_at = 10.0
-    assert stalls.stalled(13.0) == 3.0
-    stalls.heard_nothing(14.9)
+    assert stalls.record_stall(13.0) == 3.0
+    stalls.record_silence(14.9)
     assert stalls.longest_s == 3.0
-    stalls.heard_nothing(15.0)
+    stalls.record_silence(15.0)
     assert stalls.longest_s == stalls.io_s == stalls.connect_s == 0
 
 
 def test_input_does_not_prolong_starvation_for_ever() -> None:
     stalls = Stalls(2.0)
     stalls.expected_at = 10.0
-    stalls.stalled(13.0)
-    stalls.listen(100.0)
-    stalls.heard_nothing(100.0)
+    stalls.record_stall(13.0)
+    stalls.restart_listening(100.0)
+    stalls.record_silence(100.0)
     assert stalls.longest_s == 0
 
 

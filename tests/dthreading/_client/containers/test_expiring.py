@@ -3,12 +3,14 @@
 
 import json
 import math
+from datetime import timedelta
 from decimal import Decimal
 from fractions import Fraction
 from types import SimpleNamespace
 
 import pytest
 
+import dthreading.asyncio
 from dthreading import Dict, Namespace, Value
 
 HOUR = 3600
@@ -139,3 +141,25 @@ def test_programs_keep_their_own_meaning_of_the_names(name):
         getattr(ByAttribute({name: 1}), name) == getattr(Namespace(**{name: 1}), name) == Dict(**{name: 1})[name] == 1
     )
     assert ByAttribute().increment("a") == 1
+
+
+def test_ttl_may_be_a_timedelta(group):
+    shared, ttl = Dict(d=1, name="d"), timedelta(days=1)
+    shared.set("a", 1, ttl)
+    shared.add("b", 1, ttl)
+    shared.increment("c", Decimal(1), ttl)
+    shared.touch("d", ttl)
+    group.clock.advance(23 * HOUR)
+    assert len(shared) == 4
+    group.clock.advance(HOUR)
+    assert len(shared) == 0
+    with pytest.raises(ValueError, match="non-negative"):
+        shared.set("a", 1, -ttl)
+
+
+@pytest.mark.parametrize("cls", [Dict, dthreading.asyncio.Dict])
+def test_ttl_keyword_of_the_constructor_warns_and_stays_an_entry(cls):
+    with pytest.warns(RuntimeWarning, match="ttl= is an entry") as warned:
+        shared = cls(name="d", ttl=60)
+    assert warned[0].filename == __file__
+    assert shared._getvalue() == Dict({"ttl": 60}).copy()

@@ -19,7 +19,7 @@ from dthreading import Dict, List, Value
 from dthreading._client.calls import runtime
 from dthreading._client.containers import nested, steps, values
 from dthreading._client.process import pending_writes
-from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.data import DataCodec
 
 CHANGES = [
     "x['log'].append(1)", "x['log'].extend(n for n in (5, 4))", "x['log'] += [1]", "x['log'] *= 2", "x['log'].sort()",
@@ -306,7 +306,7 @@ def test_copy_of_container_is_plain(make):
 
 
 def test_value_is_plain_data_for_replicated_classes():
-    data = Data({})
+    data = DataCodec({})
     assert data.loads(data.dumps([Dict(job=job())["job"]])) == [job()]
 
 
@@ -421,3 +421,57 @@ def test_private_container_in_another_outlives_its_proxy(monkeypatch):
     shared["a"] = {"inner": List([1])}
     shared["a"]["inner"].append(2)
     assert shared["a"]["inner"] == [1, 2]
+
+
+@pytest.mark.parametrize("take", ["d.pop('job')", "d.popitem()[1]", "d.pop('job')['log']", "held.pop('log')"])
+@pytest.mark.parametrize("store", ["archive[0] = popped", "archive.update({0: popped})", "archive.set(0, popped)"])
+def test_popped_value_is_copied_into_another_container(take, store):
+    shared, archive = Dict(job=job()), Dict(other=[])
+    names = {"d": shared, "archive": archive, "held": shared["job"], "kept": (shared["job"]["log"], archive["other"])}
+    exec(f"popped = {take}; {store}; before = popped.copy(); popped.clear()", names)
+    assert archive.copy()[0] == names["before"]
+
+
+def test_held_value_that_moves_within_its_container_writes_through():
+    shared = Dict(old=[], name="d")
+    log = shared["old"]
+    Dict(name="d")["new"] = shared.pop("old")
+    log.append(1)
+    assert shared.copy() == {"new": [1]}
+
+
+def test_value_inserted_from_another_entry_is_a_copy_once_it_is_dropped():
+    shared = Dict(template={"log": []}, job={})
+    read = shared["job"]
+    read["log"] = shared["template"]["log"]
+    read["log"].append(1)
+    assert shared.copy() == {"template": {"log": []}, "job": {"log": [1]}}
+
+
+@pytest.mark.parametrize(
+    ("part", "function", "statement"),
+    [
+        ("", lambda old: {**old, "n": 1}, "x['done'] = True"),
+        ("", lambda old: {**old, "n": 1}, "x.setdefault('done')"),
+        ("['log']", lambda old: {**old, "log": [*old["log"], 3]}, "x.append(4)"),
+        ("['tags']", lambda old: old.update(tags=old["tags"] | {"b"}) or old, "x.add('c')"),
+        ("['log']", copy.deepcopy, "x.append(4)"),
+    ],
+)
+def test_change_of_value_that_was_rebuilt_stays_local_and_warns_once(part, function, statement):
+    shared = Dict(job=job())
+    held, plain = eval(f"d['job']{part}", {"d": shared}), eval(f"job(){part}")
+    shared.change("job", function)
+    with pytest.warns(RuntimeWarning, match=r"change\(\) has replaced") as warned:
+        exec(f"{statement}; {statement}", {"x": held})
+    exec(f"{statement}; {statement}", {"x": plain})
+    assert (len(warned), held, shared.copy()["job"]) == (1, plain, function(job()))
+
+
+@pytest.mark.parametrize("new", [[], [2], [1, 2], {2: 0, 1: 0}])
+def test_change_of_value_that_was_drained_or_replaced_does_not_warn(recwarn, new):
+    shared = Dict(log=[2, 1])
+    log = shared["log"]
+    shared.change("log", lambda _: new)
+    log.append(3)
+    assert (list(recwarn), shared["log"]) == ([], new)

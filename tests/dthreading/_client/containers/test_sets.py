@@ -67,3 +67,36 @@ def test_intersection_is_repeated_after_another_write(between):
     between("rows", lambda: shared.add(3))
     shared.intersection_update([1])
     assert shared == {1}
+
+
+LARGE = frozenset(range(1000))
+
+
+@pytest.mark.parametrize("few", [set(), {True, 2}, frozenset({1, "new"}), {"new"}])
+def test_small_operand_is_looked_up(monkeypatch, few):
+    shared = Set(LARGE)
+    monkeypatch.setattr(Set, "_proxy_copy", lambda _: pytest.fail("it was read whole"))
+    results = (
+        "few - x, few & x, x & few, few <= x, few < x, few == x, few != x, few >= x, few > x, x.issubset(few),"
+        " x.issuperset(list(few)), x.isdisjoint(tuple(few)), x.intersection(few), x.intersection(few, [2])"
+    )
+    assert repr(eval(results, {"x": shared, "few": few})) == repr(eval(results, {"x": set(LARGE), "few": few}))
+
+
+def test_operand_may_have_what_cannot_be_an_element():
+    assert {1 + 0j, 2, len} - Set(LARGE) == {len}
+
+
+@pytest.mark.parametrize("order", ["ab", "ba"])
+@pytest.mark.parametrize("additions", [0, 500])
+def test_lookups_see_one_moment(between, order, additions):
+    shared = Set(["a", *LARGE])
+    between("entry", lambda: shared.symmetric_difference_update(["a", "b", *range(-additions, 0)]))
+    assert len(shared.intersection(order)) == 1
+
+
+def test_lookups_suffice_beside_a_writer_that_adds(monkeypatch, between):
+    shared = Set(LARGE)
+    monkeypatch.setattr(Set, "_proxy_copy", lambda _: pytest.fail("it was read whole"))
+    between("entry", lambda: shared.update("ab"))
+    assert {1, "a", "c"} - shared == {"c"}

@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Values that are refused when they are written, and containers that load no pickles."""
 
+import ast
+import copy
 import json
 import pickle
 import uuid
+from types import SimpleNamespace
 
 import pytest
 
-from dthreading import Array, Dict, ItemUnreadable, List, Namespace, Value
+import dthreading.asyncio
+from dthreading import Array, Dict, ItemUnreadable, List, Namespace, Value, queue
 from dthreading._client.containers import steps
 from dthreading.wire.values import encode_item
 
@@ -86,3 +90,36 @@ def test_serializer_keyword_without_its_methods_is_an_entry_or_an_error():
     assert Namespace(serializer=None).serializer is None
     with pytest.raises(TypeError, match="dumps and loads"):
         List(serializer="json")
+
+
+def test_json_module_writes_what_a_wrapper_of_it_reads():
+    shared = Dict(name="d", serializer=json, job={"log": []})
+    shared["job"]["log"].append("é")
+    queue.Queue(name="q", serializer=json).put_many([shared["job"]])
+    assert Dict(name="d", serializer=Json)["job"] == queue.Queue(name="q", serializer=Json).get() == {"log": ["é"]}
+
+
+def test_text_serializer_that_cannot_load_bytes_stores_nothing():
+    shared = List(serializer=SimpleNamespace(dumps=repr, loads=ast.literal_eval))
+    with pytest.raises(TypeError, match="must return bytes"):
+        shared.append(1)
+    assert len(shared) == 0
+
+
+@pytest.mark.parametrize("duplicate", [copy.copy, lambda x: pickle.loads(pickle.dumps(x))])
+@pytest.mark.parametrize("name", ["x", None])
+@pytest.mark.parametrize(
+    ("cls", "write", "read"),
+    [
+        (List, "append", "pop"),
+        (Value, "set", "get"),
+        (queue.Queue, "put", "get"),
+        (queue.SimpleQueue, "put", "get"),
+        (dthreading.asyncio.Queue, "put_nowait", "get_nowait"),
+    ],
+)
+def test_object_with_module_as_serializer_can_be_passed_on(duplicate, name, cls, write, read):
+    shared = cls(name=name, serializer=json)
+    pickle.dumps(shared)
+    getattr(duplicate(shared), write)((1, 2))
+    assert getattr(shared, read)() == [1, 2]

@@ -42,13 +42,13 @@ def test_secret_leaves_endpoint_unchanged(settings, endpoint):
 def test_certificates_replace_secret_and_need_tls(settings):
     certificates = Certificates("me.pem")
     endpoint, identity = with_credentials(settings._replace(certificates=certificates), TCP)
-    assert (endpoint.sealed, identity) == (True, certificates)
+    assert (endpoint.forces_tls, identity) == (True, certificates)
 
 
 def test_grant_needs_tls_and_is_not_used_on_unix_socket(settings, secret_file):
     write_grant(secret_file)
     endpoint, key = with_credentials(settings, TCP)
-    assert (endpoint.sealed, Grant.parse(key.grant).id) == (True, "ada")
+    assert (endpoint.forces_tls, Grant.parse(key.grant).id) == (True, "ada")
     assert with_credentials(settings, UNIX) == (UNIX, None)
 
 

@@ -143,7 +143,7 @@ class GroupLookups:
         if not self.members:
             raise GroupUnreachable("no name server answers")
         known = [resolve.numeric(member) or pytest.fail(member) for member in self.members]
-        return [endpoint._replace(lives_s=30.0) for endpoint in known]
+        return [endpoint._replace(ttl_s=30.0) for endpoint in known]
 
     def ended(self) -> None:
         """Waits until the running lookup has ended."""
@@ -162,12 +162,12 @@ def test_group_name_is_resolved_again_after_ttl(monkeypatch: pytest.MonkeyPatch,
     at.ended()
     assert at.dialed(0.0) == "192.0.2.1:7"
     at.finder.succeeded()
-    assert at.finder.look_again(1.0) == 30.0
+    assert at.finder.refresh_names(1.0) == 30.0
     assert at.asked == 1
     at.members = ["192.0.2.3:7"]
-    at.finder.look_again(30.0)
+    at.finder.refresh_names(30.0)
     at.ended()
-    assert at.finder.look_again(31.0) == 61.0
+    assert at.finder.refresh_names(31.0) == 61.0
     at.members = []
     at.finder.route.lost(40.0)
     assert at.dialed(40.0) == "192.0.2.3:7"
@@ -182,8 +182,8 @@ def test_finder_resolves_again_when_all_members_were_replaced(
     at.ended()
     at.dialed(0.0)
     at.finder.succeeded()
-    at.finder.route.told(at.members)
-    at.finder.route.leads("192.0.2.2:7")
+    at.finder.route.set_members(at.members)
+    at.finder.route.set_leader("192.0.2.2:7")
     at.members = ["192.0.2.8:7", "192.0.2.9:7"]
     at.finder.route.lost(5.0)
     assert at.dialed(5.0) == "192.0.2.2:7"

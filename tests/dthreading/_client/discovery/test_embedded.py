@@ -74,7 +74,7 @@ def test_private_folder_creates_parents_with_mode_700(tmp_path: Path) -> None:
     """A user who can write to a parent could replace the folder."""
     former = os.umask(0)
     try:
-        embedded.private_folder(f"{tmp_path}/.local/state/dthreading/machine")
+        embedded.ensure_private_folder(f"{tmp_path}/.local/state/dthreading/machine")
     finally:
         os.umask(former)
     assert [path.stat().st_mode & 0o777 for path in sorted(tmp_path.rglob("*"))] == [0o700] * 4
@@ -105,17 +105,17 @@ def test_missing_home_directory_gives_helpful_error(
 
 
 def test_private_folder_rejects_open_permissions(tmp_path: Path) -> None:
-    embedded.private_folder(f"{tmp_path}/mine")
+    embedded.ensure_private_folder(f"{tmp_path}/mine")
     (tmp_path / "mine").chmod(0o755)
     with pytest.raises(GroupUnreachable, match="chmod 700"):
-        embedded.private_folder(f"{tmp_path}/mine")
+        embedded.ensure_private_folder(f"{tmp_path}/mine")
     (tmp_path / "mine").chmod(0o700)
     (tmp_path / "link").symlink_to(tmp_path / "mine")
     with pytest.raises(GroupUnreachable, match="is not a folder of this user"):
-        embedded.private_folder(f"{tmp_path}/link")
+        embedded.ensure_private_folder(f"{tmp_path}/link")
     (tmp_path / "file").touch()
     with pytest.raises(GroupUnreachable, match="cannot be made"):
-        embedded.private_folder(f"{tmp_path}/file/below")
+        embedded.ensure_private_folder(f"{tmp_path}/file/below")
 
 
 def test_folder_permissions_are_checked_before_each_dial(home: Path) -> None:

@@ -29,7 +29,7 @@ def test_srv_records_are_ordered_by_priority_and_weight(serve: Callable[..., Non
     assert names()[:2] == ["192.0.2.1:7450", "[2001:db8::2]:7451"]
     assert set(names()[2:]) == {"192.0.2.3:7452", "192.0.2.4:7452"}
     first = resolve.endpoints("locks.example.org")[0]
-    assert (first.host, first.lives_s) == ("one.locks.example.org", 30)
+    assert (first.host, first.ttl_s) == ("one.locks.example.org", 30)
 
 
 def test_refused_dns_query_raises_unreachable(serve: Callable[..., None]) -> None:

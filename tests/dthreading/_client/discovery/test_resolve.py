@@ -36,7 +36,7 @@ def test_numeric_addresses_and_paths_need_no_lookup() -> None:
     path = resolve.numeric("unix:/run/x")
     assert path == Endpoint("unix:/run/x", socket.AF_UNIX, "/run/x")
     assert path is not None
-    assert not path.guarded
+    assert not path.is_tcp
     assert resolve.numeric("replica.example.org:7") is None
     assert resolve.numeric("example.org") is None
     assert resolve.numeric("localhost:7") is None, "localhost is left to the system's lookup"

@@ -45,7 +45,7 @@ def test_success_resets_backoff() -> None:
 
 def test_leader_is_preferred_even_if_not_configured() -> None:
     way = route()
-    way.leads("z:9")
+    way.set_leader("z:9")
     assert way.should_move("a:1", "a:1", 0.0)
     assert way.next(0.0) == "z:9"
     assert not way.should_move("z:9", "z:9", 0.0)
@@ -55,10 +55,10 @@ def test_leader_is_preferred_even_if_not_configured() -> None:
 def test_unreachable_leader_is_avoided_temporarily() -> None:
     """Every follower keeps naming it, so the client would otherwise dial no other server."""
     way = route()
-    way.leads("b:1")
+    way.set_leader("b:1")
     assert way.next(0.0) == "b:1"
     way.failed("b:1", 0.0)
-    way.leads("b:1")
+    way.set_leader("b:1")
     assert way.next(1.0) == "a:1"
     assert not way.should_move("a:1", "a:1", 1.0)
     assert way.should_move("a:1", "a:1", AVOID_S + 0.1)
@@ -66,7 +66,7 @@ def test_unreachable_leader_is_avoided_temporarily() -> None:
 
 def test_pause_between_failed_moves_doubles_to_limit() -> None:
     way = route()
-    way.leads("b:1")
+    way.set_leader("b:1")
     begun = []
     for now in range(300):
         if way.should_move("a:1", "a:1", now):
@@ -77,11 +77,11 @@ def test_pause_between_failed_moves_doubles_to_limit() -> None:
 
 def test_pause_between_moves_ends_with_new_leader_or_success() -> None:
     way = route()
-    way.leads("b:1")
+    way.set_leader("b:1")
     way.begin_move(0.0)
     way.succeeded("a:1")
     assert not way.should_move("a:1", "a:1", 1.0)
-    way.leads("c:1")
+    way.set_leader("c:1")
     assert way.should_move("a:1", "a:1", 1.0)
     assert way.begin_move(1.0) == ("c:1", 0)
     way.succeeded("c:1")
@@ -92,7 +92,7 @@ def test_pause_between_moves_ends_with_new_leader_or_success() -> None:
 def test_failed_server_is_retried_after_the_others() -> None:
     """A client of an isolated leader does not wait twice for the same silent server."""
     way = route()
-    way.leads("b:1")
+    way.set_leader("b:1")
     for server in ("b:1", "a:1", "c:1"):
         assert way.next(0.0) == server
         way.failed(server, 0.0)
@@ -101,27 +101,27 @@ def test_failed_server_is_retried_after_the_others() -> None:
 
 def test_empty_leader_address_clears_leader() -> None:
     way = route()
-    way.leads("b:1")
-    way.leads("")
+    way.set_leader("b:1")
+    way.set_leader("")
     assert not way.should_move("a:1", "a:1", 0.0)
     assert way.next(0.0) == "a:1"
 
 
 def test_announced_members_follow_configured_and_get_replaced() -> None:
     way = route("a:1")
-    way.told(["b:1", "a:1"])
+    way.set_members(["b:1", "a:1"])
     assert [way.next(0.0) for _ in range(3)] == ["a:1", "b:1", "a:1"]
-    way.told(["c:1"])
+    way.set_members(["c:1"])
     assert {way.next(0.0) for _ in range(4)} == {"a:1", "c:1"}
 
 
 def test_new_dns_addresses_are_tried_before_old_members() -> None:
     """Each old member may be a machine that is gone, which takes seconds to find out."""
     way = Route(("locks.example.org",), lambda: 0.0)
-    way.found(("a:1", "b:1"))
-    way.told(("a:1", "b:1", "c:1"))
+    way.set_resolved(("a:1", "b:1"))
+    way.set_members(("a:1", "b:1", "c:1"))
     assert [way.next(0.0) for _ in range(3)] == ["a:1", "b:1", "c:1"]
-    way.found(("d:1", "e:1"))
+    way.set_resolved(("d:1", "e:1"))
     assert [way.next(0.0) for _ in range(6)] == ["d:1", "e:1", "a:1", "b:1", "c:1", "locks.example.org"]
-    way.found(("e:1", "d:1"))
+    way.set_resolved(("e:1", "d:1"))
     assert way.next(0.0) == "e:1", "without new addresses the rotation continues"

@@ -11,15 +11,14 @@ import time
 import pytest
 
 import dthreading
-from dthreading._client.local import conditions as local_conditions
-from dthreading._client.local import forking
+from dthreading._client.local import condition_waiters, forking
 from dthreading._client.proxies import local
 from tests.dthreading._client.local.moves import is_local
 from tests.tracing import local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
-MOVING = local_files("locks", "monitor", "conditions")
+MOVING = local_files("locks", "monitor", "conditions", "condition_waiters", "lock_groups")
 WAIT_S = 60
 OVER = {
     "its own": dthreading.Condition,
@@ -87,7 +86,7 @@ def test_notify_skips_timed_out_waiter(condition, background):
     with condition:
         late = condition._local[0]
         late.until = 0.0
-        local_conditions.wake_all([late])
+        condition_waiters.wake_all([late])
         until(lambda: len(condition._local) == 1)
         condition.notify()
     assert sorted(waiting.end()) == [(0, False), (1, True)]

@@ -7,7 +7,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.local import forking, on_demand
+from dthreading._client.local import forking, lending
 from dthreading._client.proxies import local
 from dthreading._client.proxies.lifetimes import travelling
 from tests.dthreading._client.local.moves import is_local
@@ -28,7 +28,7 @@ def test_fork_creates_unused_private_container_in_group(late_group, monkeypatch)
 
 
 def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, monkeypatch, caplog):
-    monkeypatch.setattr(on_demand, "IS_LINUX", False)
+    monkeypatch.setattr(lending, "keep_for_child", lambda *_: False)
     monkeypatch.setattr(forking, "_unshared", {})
     jobs, event, item = dthreading.queue.Queue(), dthreading.Event(), threading.Lock()
     jobs.put(item)
@@ -39,8 +39,8 @@ def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, mon
 
 
 def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
-    """Their state moves with them. A free lock is created by its first user. Linux shares queues on demand."""
-    monkeypatch.setattr(on_demand, "IS_LINUX", False)
+    """Their state moves with them. A free lock is created by its first user. Here no queue can be lent."""
+    monkeypatch.setattr(lending, "keep_for_child", lambda *_: False)
     free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
     held.acquire()
     line.put("first")

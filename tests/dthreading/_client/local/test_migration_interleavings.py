@@ -16,7 +16,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.local import forking, on_demand
+from dthreading._client.local import forking, lending
 from dthreading._client.local import monitor as local_monitor
 from tests.dthreading.conftest import WAIT_S
 from tests.tracing import calling_at, local_files
@@ -159,7 +159,7 @@ SCENES = {
 def prepare_fork(_):
     """Runs the hook that precedes a fork, and closes the pipe that it opens for the child."""
     forking._before_fork()
-    pipe, on_demand._fork.pipe, on_demand._fork.kept = on_demand._fork.pipe, None, []
+    pipe, _ = lending._fork.take()
     for end in pipe or ():
         os.close(end)
 

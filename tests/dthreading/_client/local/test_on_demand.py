@@ -7,20 +7,20 @@ import threading
 import pytest
 
 from dthreading import queue
-from dthreading._client.local import on_demand
+from dthreading._client.local import lending
 from dthreading._client.local.parent_socket import KEY_BYTES
 from dthreading._client.proxies.lifetimes import travelling
 from dthreading._client.proxies.local import Local
 
 pytestmark = [
     pytest.mark.usefixtures("_quiet_names", "late_group"),
-    pytest.mark.skipif(sys.platform != "linux", reason="needs abstract sockets"),
+    pytest.mark.skipif(sys.platform == "win32", reason="needs Unix sockets"),
 ]
 
 
 @pytest.fixture
 def lender():
-    made = on_demand._Lender()
+    made = lending._Lender()
     yield made
     made.close()
 
@@ -36,7 +36,7 @@ def jobs(lender):
 @pytest.fixture
 def ask(lender, background):
     def ask(offer):
-        child = background(on_demand._ask, offer)
+        child = background(offer.ask)
         lender.socket.serve()  # the connection
         lender.socket.serve()  # its key
         return child.result()
@@ -68,7 +68,7 @@ def test_request_for_queue_with_unpicklable_item_gets_the_error(lender, jobs, as
 
 def test_request_after_parent_has_ended_gets_nothing(lender, jobs):
     lender.close()
-    assert on_demand._ask(lender.offers[jobs]) == {}
+    assert lender.offers[jobs].ask() == {}
 
 
 @pytest.mark.parametrize("make", [queue.Queue, queue.SimpleQueue])

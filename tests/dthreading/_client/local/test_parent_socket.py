@@ -2,18 +2,21 @@
 """The socket between a process and its forked descendants: idle connections, other users, deadlines and turns."""
 
 import contextlib
+import copy
 import os
 import socket
 import sys
 
 import pytest
 
-from dthreading._client.local import parent_socket
+from dthreading._client.local import countdown, parent_socket, socket_folder
 from dthreading._client.local.parent_socket import IDLE_MAX, ParentSocket
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.sockets.unix_sockets import Peer
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs abstract sockets")
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs Unix sockets")
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs abstract sockets")
+outside_linux = pytest.mark.skipif(sys.platform == "linux", reason="concerns sockets with a path")
 
 
 @pytest.fixture
@@ -54,6 +57,7 @@ def test_idle_connection_is_closed_at_its_deadline(server, connect, monkeypatch)
     assert idle.recv(1) == b""
 
 
+@on_linux
 def test_connection_of_other_user_is_closed(server, connect, monkeypatch):
     server._users = (1000,) * 3
     monkeypatch.setattr(parent_socket, "peer_of", lambda _: Peer(1, 1001))
@@ -79,23 +83,52 @@ def test_listener_of_other_user_is_not_sent_the_key(server):
 
 
 def test_request_to_stopped_parent_raises_at_its_deadline(server, monkeypatch):
-    monkeypatch.setattr(parent_socket, "WAIT_S", 0.02)
+    monkeypatch.setattr(countdown, "WAIT_S", 0.02)
     with pytest.raises(GroupUnreachable, match="has not handed over"):
         server.parent.ask(b"key")
 
 
 def test_turn_excludes_other_descendant_until_its_deadline(server, monkeypatch):
-    monkeypatch.setattr(parent_socket, "WAIT_S", 0.02)
-    other = server.parent._replace(address=b"as seen by another process")
-    with server.parent.turn(), server.parent.turn(), pytest.raises(GroupUnreachable, match="another"), other.turn():
+    monkeypatch.setattr(countdown, "WAIT_S", 0.02)
+    mutex = server.parent.mutex
+    other = copy.copy(mutex)  # as another process has inherited it
+    with mutex.hold(), mutex.hold(), pytest.raises(GroupUnreachable, match="another"), other.hold():
         pass
 
 
+@outside_linux
+def test_refusal_by_running_parent_is_not_taken_for_its_end(server, monkeypatch):
+    """macOS refuses connections while the backlog is full."""
+    monkeypatch.setattr(countdown, "WAIT_S", 0.02)
+    server._listener.close()
+    with pytest.raises(GroupUnreachable, match="has not handed over"):
+        server.parent.ask(b"key")
+
+
+@outside_linux
+def test_descendant_that_may_not_enter_the_folder_raises(server, monkeypatch):
+    def refuse(_):
+        raise PermissionError
+
+    monkeypatch.setattr(socket_folder, "_open_folder", refuse)
+    with pytest.raises(GroupUnreachable, match="another user"):
+        server.parent.ask(b"key")
+
+
+@outside_linux
+def test_turn_removes_its_file(server, monkeypatch, tmp_path):
+    monkeypatch.setattr(socket_folder, "BASE", str(tmp_path))
+    with server.parent.mutex.hold():
+        (file,) = tmp_path.iterdir()
+    assert not file.exists()
+
+
+@on_linux
 def test_address_of_past_turn_blocks_nobody(server, monkeypatch):
-    monkeypatch.setattr(parent_socket, "WAIT_S", 0.02)
-    with server.parent.turn():
-        seen = server.parent.next_turn[:]
+    monkeypatch.setattr(countdown, "WAIT_S", 0.02)
+    with server.parent.mutex.hold():
+        seen = server.parent.mutex._next_turn[:]
     with socket.socket(socket.AF_UNIX) as stranger:
         stranger.bind(b"\0dthreading-turn-" + seen.hex().encode())
-        with server.parent.turn():
-            assert server.parent.next_turn[:] != seen
+        with server.parent.mutex.hold():
+            assert server.parent.mutex._next_turn[:] != seen

@@ -46,4 +46,4 @@ def test_raised_limit_wakes_waiter(background):
     until(lambda: permits._cond._waiters)
     permits.resize(1)
     assert waiter.result()
-    assert (permits.made_with, permits.limit, permits.taken) == (0, 1, 1)
+    assert (permits.initial_limit, permits.limit, permits.taken) == (0, 1, 1)

@@ -7,7 +7,7 @@ import types
 
 import pytest
 
-from dthreading._client.naming import lookalikes
+from dthreading._client.naming import lookalikes, source_marks
 from tests.dthreading._client.log_messages import logged_by
 
 pytestmark = pytest.mark.skipif(not hasattr(fcntl, "F_OFD_SETLK"), reason="needs the file locks of Linux")
@@ -23,11 +23,14 @@ def run_process(tmp_path, monkeypatch):
 
         class Lock:
             def __init__(self):
-                results.append(lookalikes.check(sys._getframe(1), "Lock"))
+                lookalike = lookalikes.find(sys._getframe(1))
+                if lookalike is not None:
+                    lookalikes.warn_if_duplicated(lookalike, sys._getframe(1), "Lock")
+                results.append(lookalike is not None)
 
         opened.append({})
-        monkeypatch.setattr(lookalikes, "_sources", opened[-1])
-        monkeypatch.setattr(lookalikes, "_told", set())
+        monkeypatch.setattr(source_marks, "_sources", opened[-1])
+        monkeypatch.setattr(source_marks, "_reported", set())
         file, module = tmp_path / "shop.py", types.ModuleType("shop")
         file.write_text(source)
         vars(module).update(__file__=str(file), Lock=Lock)

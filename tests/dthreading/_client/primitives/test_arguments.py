@@ -2,6 +2,7 @@
 """Conversion of timeouts, counts and sizes, and the error for a name without its keyword."""
 
 import math
+import sys
 from decimal import Decimal
 from fractions import Fraction
 from threading import TIMEOUT_MAX
@@ -13,9 +14,14 @@ import dthreading.queue
 from dthreading._client.primitives import arguments
 
 
-@pytest.mark.parametrize(("timeout", "expected"), [(None, None), (-1, 0.0), (2, 2.0), (TIMEOUT_MAX, None)])
+@pytest.mark.parametrize(("timeout", "expected"), [(None, None), (-1, 0.0), (2, 2.0)])
 def test_timeout_in_seconds_is_none_or_nonnegative(timeout, expected):
     assert arguments.timeout_in_seconds(timeout) == expected
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="TIMEOUT_MAX is 49 days there, which a program may really wait")
+def test_timeout_max_means_no_timeout():
+    assert arguments.timeout_in_seconds(TIMEOUT_MAX) is None
 
 
 def test_timeout_above_timeout_max_raises_overflow_error():

@@ -74,7 +74,7 @@ def leave(group, **arguments):
 
 def in_force(group):
     found = group.machine.find(queue.Queue(name="jobs").failed._proxy_target.namespace, "jobs")
-    return found.maxsize, found.redelivers, found.max_deliveries
+    return found.contents.maxsize, found.contents.options.redeliver, found.contents.options.max_deliveries or 0
 
 
 @QUEUES
@@ -107,9 +107,9 @@ def test_given_argument_is_edited_with_a_backlog(group, arguments, expected):
 
 
 def test_mismatch_names_each_argument_that_is_in_use(group):
-    worker = queue.Queue(name="jobs", redeliver=True, max_deliveries=3)
+    worker = queue.Queue(0, name="jobs", redeliver=True, max_deliveries=3)
     worker.put("job")
-    with pytest.raises(ObjectMismatch, match="has redeliver=True, not False, and max_deliveries=3, not 5: the new"):
+    with pytest.raises(ObjectMismatch, match="has maxsize=0, not 7, and redeliver=True, not False: the new"):
         queue.Queue(7, name="jobs", redeliver=False, max_deliveries=5).qsize()
     assert in_force(group) == (0, True, 3)
 

@@ -536,6 +536,7 @@ def test_repr_with_unreachable_group(group, lock, monkeypatch):
 
     monkeypatch.setattr(group.own, "call", refuse)
     assert repr(lock).startswith("<unknown dthreading.Lock object at ")
+    assert repr(dthreading.RLock(name="unreachable")).startswith("<unknown dthreading.RLock object ")
 
 
 def test_stdlib_condition_works_with_rlock(background, until_waiting):

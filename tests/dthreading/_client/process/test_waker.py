@@ -22,7 +22,7 @@ def is_woken(waker):
     """Polls without waiting, and drains the pipe."""
     poll = select.poll()
     waker.listen(poll)
-    return any(waker.woke(descriptor) for descriptor, _ in poll.poll(0))
+    return any(waker.drain_if_own(descriptor) for descriptor, _ in poll.poll(0))
 
 
 def test_wake_before_begin_does_nothing(waker):
@@ -43,7 +43,7 @@ def test_wake_is_reported_once_per_iteration(waker):
 def test_woke_ignores_other_descriptors(waker):
     waker.begin()
     waker.wake()
-    assert not waker.woke(-1)
+    assert not waker.drain_if_own(-1)
     assert is_woken(waker)
 
 

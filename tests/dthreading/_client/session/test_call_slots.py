@@ -48,20 +48,20 @@ def test_take_back_succeeds_only_for_free_slot(slots):
 
 
 def test_delivered_item_is_acknowledged_once_and_stays_taken(slots):
-    with_item, without_item = borrow_for_call(slots), borrow_for_call(slots)
-    slots.delivered(with_item, 1)
-    slots.delivered(without_item, 0)
-    assert slots.acknowledgements() == ((0, 1),)
-    assert slots.acknowledgements() == ()
-    assert slots.taken() == ((0, 1),)
+    with_item = borrow_for_call(slots)
+    borrow_for_call(slots)  # delivers no item
+    slots.record_delivery(with_item, 1)
+    assert slots.take_acknowledgements() == ((0, 1),)
+    assert slots.take_acknowledgements() == ()
+    assert slots.last_deliveries() == ((0, 1),)
 
 
 def test_reused_slot_needs_no_acknowledgement(slots):
     slot = borrow_for_call(slots)
-    slots.delivered(slot, 1)
+    slots.record_delivery(slot, 1)
     slots.free.append(slot)
     assert borrow_for_call(slots) is slot
-    assert slots.acknowledgements() == ()
+    assert slots.take_acknowledgements() == ()
 
 
 def test_in_flight_counts_up_to_two(slots):

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import pytest
 
 SEEDS = 20
-STEPS = ("begin", "submit", "answered", "step", "tick", "connected", "withdraw", "abandon", "finish")
+STEPS = ("begin", "submit", "try_reply", "step", "tick", "connected", "withdraw", "abandon", "finish")
 """The methods of the session after which the calls are looked at, unless another of them is still running."""
 
 

@@ -658,7 +658,7 @@ def test_close_sends_close_and_loses_pending_calls() -> None:
 
 
 def answered(script: Script, call: PendingCall, reply: Reply) -> bool:
-    return script.session.answered(call, reply, script.now)
+    return script.session.try_reply(call, reply, script.now)
 
 
 def proved(script: Script, name: Target) -> None:

@@ -78,7 +78,7 @@ def test_final_reply_racing_with_early_reply_frees_call_slot(
         return getattr(PendingCall, step)(*arguments)
 
     monkeypatch.setattr(PendingCall, step, late)
-    assert script.session.answered(call, EARLY, script.now)
+    assert script.session.try_reply(call, EARLY, script.now)
     assert (call.completed, call.status) == (True, Status.OK)
     script.session.finish(call)
     assert (script.session.lent(), script.session.unconfirmed) == (0, [])

@@ -155,7 +155,7 @@ class Client:
         message = self.connection.down.popleft()
         call = next((call for call in self.calls if call.call_slot is not None and not call.completed), None)
         if isinstance(message, wire.Reply) and call is not None and self.rng.random() < 0.5:
-            if not self.session.answered(call, message, self.now):
+            if not self.session.try_reply(call, message, self.now):
                 self.session.step(message, self.now)
         else:
             self.session.step(message, self.now)

@@ -59,7 +59,7 @@ def test_hold_reported_lost_stays_lost(session: ClientSession) -> None:
 
 
 def test_starved_process_renews_lease_with_late_acknowledgement(session: ClientSession) -> None:
-    session.starved(3.0)
+    session.allow_for_stalls(3.0)
     for now in (6.0, 9.0, 12.0):
         session.tick(now)
     assert (session.runs(12.0), session.in_doubt(12.0)) == (False, True)
@@ -68,7 +68,7 @@ def test_starved_process_renews_lease_with_late_acknowledgement(session: ClientS
 
 
 def test_starved_process_loses_lease_after_limited_number_of_stalls(session: ClientSession) -> None:
-    session.starved(1.0)
+    session.allow_for_stalls(1.0)
     session.tick(6.0)
     session.tick(9.0 + STALLS_MAX)
     assert not session.over
@@ -77,9 +77,9 @@ def test_starved_process_loses_lease_after_limited_number_of_stalls(session: Cli
 
 
 def test_doubt_ends_with_starvation(session: ClientSession) -> None:
-    session.starved(3.0)
+    session.allow_for_stalls(3.0)
     session.tick(6.0)
     session.tick(12.0)
-    session.starved(0.0)
+    session.allow_for_stalls(0.0)
     session.tick(12.0)
     assert session.over

@@ -80,11 +80,11 @@ def test_predecessor_close_is_retried_after_reconnect() -> None:
 def test_predecessor_whose_id_was_reused_is_not_closed() -> None:
     """A group without storage was restarted and has assigned that id again, so it refuses the Resume."""
     script = follows(opened())
-    assert script.session.opening.refused()
+    assert script.session.opening.forget_former()
     script.session.disconnected()
     script.connect(b"y" * 16)
     assert script.sent() == [Open(b"y" * 16, 10_000, "test", "a test")]
-    assert not script.session.opening.refused(), "this refusal concerns the new session"
+    assert not script.session.opening.forget_former(), "this refusal concerns the new session"
 
 
 def test_session_bound_call_is_not_sent_in_another_session() -> None:

@@ -9,11 +9,15 @@ class FakeProcess(NamedTuple):
     pid: int
     parent: int
     stack: int
-    words: list[str]
+    command_line: list[str]
     environment: dict[str, str]
 
+    @property
+    def folder(self):
+        return f"/proc/{self.pid}/cwd"
+
     def __str__(self):
-        return " ".join(self.words)
+        return " ".join(self.command_line)
 
 
 def set_ancestry(monkeypatch, module, *commands, environment=None):

@@ -178,9 +178,9 @@ def test_relative_paths_survive_change_of_directory(tmp_path: Path, monkeypatch:
 
 def test_path_from_environment_is_fixed_by_first_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", "/early")
-    assert config.fixed(default_secret_path).startswith("/early/")
+    assert config.cached_path(default_secret_path).startswith("/early/")
     monkeypatch.setenv("XDG_CONFIG_HOME", "/first")
     config.bind()
-    assert config.fixed(default_secret_path).startswith("/first/")
+    assert config.cached_path(default_secret_path).startswith("/first/")
     monkeypatch.setenv("XDG_CONFIG_HOME", "/later")
-    assert config.fixed(default_secret_path).startswith("/first/")
+    assert config.cached_path(default_secret_path).startswith("/first/")

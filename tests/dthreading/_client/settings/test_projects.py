@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     """An isolated project folder, in a process that does not count as a test run."""
-    monkeypatch.setattr(test_runs, "_known", [""])
+    monkeypatch.setattr(test_runs, "_cached", [""])
     (tmp_path / "pyproject.toml").touch()
     return tmp_path.resolve()
 
@@ -96,3 +96,52 @@ def test_venv_in_project_root_does_not_mark_scripts_installed(tmp_path):
     assert is_installed(f"{tmp_path}/bin/gunicorn")
     assert not is_installed(f"{tmp_path}/bin/mine.py")
     assert not is_installed(f"{tmp_path}/tools/count")
+
+
+LAUNCHER = "import importlib; importlib.import_module('shop.wsgi')"
+
+
+@pytest.mark.parametrize(
+    ("script", "arguments", "within"),
+    [
+        (LAUNCHER, ["shop.wsgi"], "library"),
+        (LAUNCHER, ["-k", "style.Worker", "shop.wsgi:make(debug=1)"], "library"),
+        (LAUNCHER, ["--app=shop", "worker"], "library"),
+        (f"import os; os.environ['DJANGO_SETTINGS_MODULE'] = 'shop.wsgi'; {LAUNCHER}", [], "library"),
+        (f"import sys; sys.path.insert(0, '../shop'); {LAUNCHER}", [], "library"),
+        (LAUNCHER, [], "shop"),
+        ("from shop.wsgi import main", ["style"], "library"),
+    ],
+    ids=["argument", "factory", "option", "Django", "search path", "working folder", "entry point"],
+)
+def test_editable_library_is_not_the_program_of_an_installed_script(tmp_path, script, arguments, within):
+    files = {
+        "venv/pyvenv.cfg": "",
+        "venv/bin/serve": f"{script}\nimport {projects.__name__} as projects; print(projects.program())",
+        "library/pyproject.toml": "",
+        "library/style.py": "",
+        "shop/pyproject.toml": "",
+        "shop/shop/__init__.py": "import style",
+        "shop/shop/wsgi.py": "main = None",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    path = os.pathsep.join([str(tmp_path / "library"), str(tmp_path / "shop"), *sys.path])
+    command = [sys.executable, tmp_path / "venv/bin/serve", *arguments]
+    found = subprocess.check_output(command, cwd=tmp_path / within, env={**os.environ, "PYTHONPATH": path}, text=True)
+    assert found.strip() == str(tmp_path.resolve() / "shop")
+
+
+def test_program_is_found_beside_a_module_without_a_dict(folder):
+    """The `lib` of a cffi extension, such as that of cryptography, is in `sys.modules` and claims to be a module."""
+    (folder / "pyvenv.cfg").touch()
+    (folder / "shop.py").write_text(
+        "import sys\nclass Lib:\n    __slots__ = ()\n    __class__ = type(sys)\nsys.modules['_openssl.lib'] = Lib()"
+    )
+    script = folder / "bin" / "serve"
+    script.parent.mkdir()
+    script.write_text(f"import shop, {projects.__name__} as projects; print(projects.program())")
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(folder), *sys.path])}
+    output = subprocess.check_output([sys.executable, script], cwd=folder, env=environment, text=True)
+    assert output.strip() == str(folder)

@@ -20,7 +20,7 @@ def process(monkeypatch):
     def play(*commands, started_with=None, **variables):
         with monkeypatch.context() as patch, mock.patch.dict(os.environ, variables, clear=True):
             set_ancestry(patch, runner_process, *commands, environment=started_with)
-            patch.setattr(runner_process, "_known", [])
+            patch.setattr(runner_process, "_cached", [])
             patch.setattr(sys, "orig_argv", commands[0].split())
             yield
 
@@ -34,6 +34,7 @@ def process(monkeypatch):
         ("/usr/bin/python3.12 -u -W error -X dev app.py", ["app.py"]),
         ("python -um unittest discover", ["-m", "unittest", "discover"]),
         ("python -mpytest", ["-m", "pytest"]),
+        ("python --check-hash-based-pycs always -m pytest", ["-m", "pytest"]),
         ("python -c pass", ["-c", "pass"]),
         ("python - argument", ["-", "argument"]),
         ("python -i", []),

@@ -2,6 +2,7 @@
 """The project of a file that is deployed without its repository."""
 
 import functools
+import os
 
 import pytest
 
@@ -37,3 +38,18 @@ def test_requirements_in_the_home_folder_mark_no_project(tmp_path, monkeypatch):
     assert project_of(str(tmp_path / "one/job.py")) == str(tmp_path / "one")
     monkeypatch.setenv("HOME", "/elsewhere")
     assert project_of(str(tmp_path / "one/job.py")) == str(tmp_path / "one")
+
+
+def test_search_above_packages_stops_at_root(tmp_path, monkeypatch):
+    """A package may be copied to the root of a container."""
+    checked = []
+
+    def exists(path):
+        assert checked.count(path) < 10, "the search does not end"
+        checked.append(path)
+        return path.endswith("__init__.py")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os.path, "exists", exists)
+        project = project_of(str(tmp_path / "app.py"))
+    assert project == tmp_path.anchor

@@ -25,7 +25,7 @@ def test_delete_reports_deleted_and_refuses_object_in_use() -> None:
             client.call(client.attach("Lock", "held"), "acquire", True, 1)
             client.call(client.attach("Event", "seen"), "is_set")
             client.call(client.attach("Event", "done"), "set")
-            for name, why in ("held", "held by holder.py (session "), ("seen", "a program that runs has it"):
+            for name, why in ("held", "held by holder.py (session "), ("seen", "a running program has opened it"):
                 refused = ask(cluster, "delete", name)
                 assert refused.returncode == 2
                 assert "' of test is in use (" + why in refused.stderr
@@ -71,7 +71,7 @@ def test_delete_in_other_namespace_needs_confirmation_at_terminal(
 def test_delete_of_object_that_has_just_gone_is_refused(command, fake_group) -> None:
     fake_group.objects = [entry("orders")]
     fake_group.answer("delete", False)
-    assert command("delete", "orders") == (2, "", "dthreading: Lock 'orders' of shop has gone by itself\n")
+    assert command("delete", "orders") == (2, "", "dthreading: Lock 'orders' of shop no longer exists\n")
 
 
 def test_delete_says_what_it_discards_and_takes_failed_items_along(command, shop, jobs) -> None:

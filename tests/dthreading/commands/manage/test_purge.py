@@ -21,10 +21,19 @@ def test_purge_of_failed_items_leaves_the_others(command, jobs):
     assert (jobs.qsize(), jobs.failed.qsize()) == (2, 0)
 
 
+@pytest.mark.parametrize("is_in_use", [True, False])
+def test_purge_of_empty_failed_queue_is_no_error(command, shop, is_in_use):
+    jobs = dthreading.queue.LifoQueue(name="jobs", max_deliveries=1)
+    if is_in_use:
+        jobs.put(1)
+    result = command("purge", "jobs.failed", "--json")
+    assert (result.code, json.loads(result.out)["count"], jobs.qsize()) == (0, 0, int(is_in_use))
+
+
 def test_purge_in_other_namespace_needs_its_name(command, shop, monkeypatch):
     jobs = dthreading.queue.LifoQueue(5, name="jobs")
     jobs.put(1)
-    monkeypatch.setattr("dthreading.commands.lookup.own_place", lambda _: "mill")
+    monkeypatch.setattr("dthreading.commands.manage.orders.own_place", lambda _: "mill")
     assert "--namespace shop purges it" in command("purge", "jobs").err
     assert jobs.qsize() == 1
     assert command("purge", "jobs", "--namespace", "shop").out == "purged 1 item from LifoQueue 'jobs' of shop\n"
@@ -45,3 +54,9 @@ def test_simple_queue_is_purged(command, shop):
         jobs.put(item)
     assert command("purge", "jobs").out == "purged 2 items from SimpleQueue 'jobs' of shop\n"
     assert (jobs.empty(), shop.machine.registry.objects["shop", "jobs"].stored) == (True, {})
+
+
+def test_purge_of_failed_items_says_when_their_queue_is_unknown(command, jobs):
+    jobs.failed.get()
+    assert "check the name" not in command("purge", "jobs.failed").out
+    assert "no queue 'jbos' is in use or has items: check the name" in command("purge", "jbos.failed").out

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from dthreading.commands.lookup import signature
+from dthreading.commands.manage.orders import signature
 from tests.dthreading.commands.harness import LEADER, entry, party
 
 
@@ -53,7 +53,7 @@ def test_forced_session_is_ended(command, fake_group):
         ("--session 7", "has Lock held; --force ends it"),
         ("kept --force", "is kept by job7.py"),
         ("free --force", "is held by nobody"),
-        ("permits --force", "is no lock"),
+        ("permits --force", "is not a lock"),
         ("--session 8 --force", "there is no session 8"),
         ("--force", "name a lock, or a session"),
         ("held --session 7 --force", "name a lock, or a session"),

@@ -48,7 +48,7 @@ def test_rate_limiter_admits_more_calls(command, fake_group):
         ("Semaphore", 2**63, "a limit is between 0 and"),
         ("Lock", 2, "has no limit"),
         ("SimpleQueue", 2, "has no limit"),
-        ("Semaphore", 2, "has gone by itself"),
+        ("Semaphore", 2, "no longer exists"),
     ],
 )
 def test_invalid_limit_or_object_is_refused(command, fake_group, kind, limit, message):

@@ -14,6 +14,16 @@ def test_retry_moves_failed_items_back(command, jobs):
     assert jobs.get_many(9) == ["a", "b", "bad"]
 
 
+def test_json_has_the_number_of_moved_items(command, jobs):
+    assert json.loads(command("retry", "jobs", "--json").out)["count"] == 1
+
+
+def test_reason_with_newline_keeps_its_accented_letters(command, jobs):
+    with pytest.raises(ValueError, match="café"), jobs.task():
+        raise ValueError("café\nfermé\x1b")
+    assert r"ValueError: café\nfermé\x1b" in command("show", "jobs").out
+
+
 def test_failed_items_of_queue_that_was_dropped_are_shown_and_retried(command, shop):
     with shop.client("worker") as worker:
         jobs = dthreading.queue.PriorityQueue(7, name="jobs", max_deliveries=1)
@@ -49,3 +59,18 @@ def test_retry_after_shutdown_or_with_negative_limit_is_refused(command, jobs):
     said = "dthreading: Queue 'jobs' of shop was shut down, so its failed items stay in 'jobs.failed'\n"
     assert command("retry", "jobs") == (2, "", said)
     assert jobs.failed.qsize() == 1
+
+
+def test_retry_restores_max_deliveries_of_queue_that_was_opened_by_name(command, shop):
+    with shop.client("worker") as worker:
+        jobs = dthreading.queue.Queue(name="jobs", max_deliveries=1)
+        jobs.put("bad")
+        with pytest.raises(KeyError), jobs.task():
+            raise KeyError
+    shop.lose(worker)
+    jobs = dthreading.queue.Queue(name="jobs")
+    assert jobs.empty()
+    command("retry", "jobs")
+    with pytest.raises(KeyError), jobs.task():
+        raise KeyError
+    assert (jobs.qsize(), jobs.failed.qsize()) == (0, 1)

@@ -33,7 +33,7 @@ def test_learners_and_older_replicas_are_not_problems() -> None:
 def test_replaced_member_in_server_list_is_reported() -> None:
     gone = {"address": "c:1", "error": "Connection refused", "member": False}
     (line,) = reported(member("a:1"), member("b:1"), member("d:1"), gone)
-    assert line.endswith("d:1 is: name that in its place")
+    assert line.endswith("d:1 is a member: list it instead")
     assert line.startswith("c:1 is no member of the group g1, and did not answer: Connection refused.")
     (line,) = reported(member("a:1"), member("b:1"), gone)
     assert "Take it out of the list" in line

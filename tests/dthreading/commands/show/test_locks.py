@@ -17,7 +17,7 @@ def test_locks_reports_truncated_listing() -> None:
         assert len(some.stdout.splitlines()) == 1 + 1000
         assert "1000 objects of 1001 are listed" in some.stderr
         named = ask(cluster, "locks", "event")
-        assert "1000 objects are listed, and no more fit an answer" in named.stderr
+        assert "1000 objects are listed, which is the limit" in named.stderr
         assert ask(cluster, "locks", "event 10").stderr == ""
 
 

@@ -3,10 +3,12 @@
 
 import collections
 import dataclasses
+import datetime as dt
 import decimal
 import http
 import json
 import random
+import uuid
 
 import pytest
 
@@ -42,7 +44,7 @@ class Job:
 )
 def test_pickle_is_shown_by_its_class_and_size(value, name):
     body = encode_item(value)
-    assert preview(body, len(body))["text"] == f"<pickled {name}, {len(body)} bytes>"
+    assert preview(body, len(body))["text"].startswith(f"<pickled {name}, {len(body)} bytes>")
     assert not loaded
 
 
@@ -66,3 +68,34 @@ def test_damaged_bytes_are_shown_as_valid_json():
             body[chance.randrange(len(body))] = chance.randrange(256)
             assert json.dumps(preview(bytes(body), len(body)), allow_nan=False)
             assert key_text(bytes(body))
+
+
+def test_job_with_uuid_and_datetime_is_readable():
+    key, when = uuid.UUID(int=7), dt.datetime.fromisoformat("2026-01-02 03:04:05")
+    body = encode_item({"id": key, "at": when, "job": Job([True, "ada"])})
+    wanted = f"{{'id': UUID('{key}'), 'at': datetime('{when}'), 'job': Job({{'data': [True, 'ada']}})}}"
+    assert preview(body, len(body))["text"].endswith(wanted)
+    assert not loaded
+
+
+def test_pickle_that_contains_itself_is_cut():
+    job = Job()
+    job.data = [job] * 100
+    body = encode_item(job)
+    assert preview(body, len(body))["text"].endswith("...")
+
+
+def test_text_of_serializer_is_shown_whole():
+    order = {"articles": list(range(50)), "customer": "ada"}
+    body = encode_item(order, json)
+    assert preview(body, len(body))["text"] == json.dumps(order)
+
+
+@pytest.mark.parametrize(("body", "size"), [(b"s\xff\xfe", 3), (b"s[1, 2", 100)], ids=["binary", "cut short"])
+def test_other_output_of_serializer_is_shown_as_bytes(body, size):
+    assert preview(body, size)["text"] == f"<{size} bytes that begin with {body[1:]!r}>"
+
+
+def test_pickled_tuple_of_one_element_has_its_comma():
+    body = encode_item(Job([(), (3,), (3, 4), [3]]))
+    assert preview(body, len(body))["text"].endswith("Job({'data': [(), (3,), (3, 4), [3]]})")

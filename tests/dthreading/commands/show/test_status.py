@@ -88,11 +88,16 @@ def test_status_shows_lag_and_disk_use(command, fake_group) -> None:
     assert column(result, "DISK") == ["999 B", "1.5 MB", "none"]
 
 
-@pytest.mark.parametrize(("key", "cells"), [("zone", ["x", "-", "-"]), ("version", ["x", "0.4.0", "0.4.0"])])
-def test_status_has_optional_column_only_if_needed(command, fake_group, key: str, cells: list[str]) -> None:
-    assert key.upper() not in command("status").out
-    fake_group.statuses[FIRST][key] = "x"
-    assert column(command("status"), key.upper()) == cells
+def test_status_shows_zones_only_if_one_is_named(command, fake_group) -> None:
+    assert "ZONE" not in command("status").out
+    fake_group.statuses[FIRST]["zone"] = "x"
+    assert column(command("status"), "ZONE") == ["x", "-", "-"]
+
+
+@pytest.mark.parametrize("first", ["0.4.0", "0.5.0"])
+def test_status_shows_each_version(command, fake_group, first: str) -> None:
+    fake_group.statuses[FIRST]["version"] = first
+    assert column(command("status"), "VERSION") == [first, "0.4.0", "0.4.0"]
 
 
 def test_status_mentions_forced_order_once_and_succeeds(command, fake_group) -> None:

@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading why --trace`: the trace events that are made of a replica's recorded changes."""
 
+import errno
+import io
 import json
 import signal
+from types import SimpleNamespace
 
 import pytest
 
+from dthreading.commands.show import trace
 from tests.dthreading.commands.harness import LEADER, entry, party
 
 
@@ -70,3 +74,26 @@ def test_file_is_complete_if_replica_is_lost(record):
 
 def test_refusal_writes_no_file(record):
     assert record({"refused": "too many traces"}) == ((2, "", "dthreading: too many traces\n"), {})
+
+
+class FullDisk(io.RawIOBase):
+    def writable(self):
+        return True
+
+    def write(self, data):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+
+MANY_WAITS = [begins(span, 0, waits=True) for span in range(1000)]
+
+
+@pytest.mark.parametrize(
+    ("first", "later"), [(MANY_WAITS, []), ([], MANY_WAITS), ([], [])], ids=["at the start", "midway", "at the end"]
+)
+def test_write_error_names_the_file(record, monkeypatch, tmp_path, first, later):
+    file = io.TextIOWrapper(io.BufferedWriter(FullDisk()))
+    monkeypatch.setattr(trace, "Path", lambda _: SimpleNamespace(open=lambda *_, **__: file))
+    result, _ = record(answer(0, *first), answer(100, *later))
+    assert (result.code, result.out) == (1, "")
+    assert result.err.endswith(f"{tmp_path / 'trace.json'} cannot be written: No space left on device\n")
+    assert file.closed

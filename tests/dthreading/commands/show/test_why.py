@@ -15,7 +15,7 @@ from tests.dthreading.commands.harness import entry, party
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 PATIENCE_S = "600"
-SILENT = "  where it stands it does not say: it is stopped or hangs"
+SILENT = "  its process does not report its stack: it is stopped or hangs"
 
 HOLDER = """
     other = threading.Lock(name=sys.argv[2])
@@ -185,7 +185,7 @@ def test_ending_session_releases_all_its_holds(group: Cluster, programs: Program
         script="hoarder",
     )
     holder.hears("holds")
-    assert "Semaphore 'permits' of shop is no lock: --session takes" in release(group, "permits")
+    assert "Semaphore 'permits' of shop is not a lock: --session takes" in release(group, "permits")
     (party,) = group.leader().ask("locks", "permits")[0]["holders"]
     session = str(party["session"])
     assert "hoarder.py" in release(group, "--session", session)
@@ -240,3 +240,37 @@ def test_why_shows_command_of_dthreading_lock_and_no_stack(command, fake_group) 
     fake_group.objects = [entry("deploy", holders=[party(2, label="lock -- sh deploy.sh one:77")])]
     assert command("why", "deploy").out.splitlines()[1:] == ["  it is `dthreading lock`, for the command sh deploy.sh"]
     assert not fake_group.queries
+
+
+def test_why_reports_holder_whose_thread_has_ended(group: Cluster, programs: Programs) -> None:
+    source = """
+        lock = threading.Lock(name="left")
+        thread = threading.Thread(target=lock.acquire)
+        thread.start()
+        thread.join()
+        say("holds")
+        sys.stdin.readline()
+    """
+    programs(source).hears("holds")
+    assert "has ended" in why_with_stacks(group.client_environment(), "left")
+
+
+def test_why_shows_where_busy_and_idle_workers_of_a_pool_stand(group: Cluster, programs: Programs) -> None:
+    """Their tasks run only dthreading's own code, but have not ended."""
+    programs.run(["-m", "dthreading.commands", "worker", "mill", "--processes", "2"], "worker")
+    programs("""
+        import signal
+        from dthreading.futures import Executor
+        Executor(0, name="mill").submit(signal.pause).result()
+    """)
+
+    def one_is_busy_and_one_waits() -> bool:
+        return any(queue["holders"] and queue["waiters"] for queue in group.leader().ask("locks", "futures.mill"))
+
+    until(one_is_busy_and_one_waits)
+    _, holder, holder_place, waiter, waiter_place = why_with_stacks(programs.environment, "futures.mill").splitlines()
+    assert holder.startswith("A block has 1 item: ")
+    assert waiter.startswith("1. ")
+    for place in (holder_place, waiter_place):
+        assert place.startswith("  at "), place
+        assert "futures/_named_pool.py:" in place

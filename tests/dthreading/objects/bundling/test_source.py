@@ -41,11 +41,6 @@ def module(tmp_path):
     return module_of(TEXT, tmp_path)
 
 
-def file_with(text, folder):
-    (folder / "shop.py").write_text(text)
-    return str(folder / "shop.py")
-
-
 @pytest.mark.parametrize(
     ("name", "ending"),
     [("First", "return 1"), ("Cart", "return 2"), ("Point", "namedtuple('Point', 'x y')"), ("double", "2 * n")],
@@ -79,29 +74,3 @@ def test_functions_of_unwraps_own_methods_and_skips_generated_or_borrowed_ones(m
 
 def test_closed_over_leaves_out_class_cell(module):
     assert source.closed_over(module.make(3)) == {"rate": 3}
-
-
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("tax = 1\ntax: int = 2", "tax = 2"),
-        ("tax, other = 1, 2", "tax, $ = (1, 2)"),
-        ("from rates import vat as tax, other", "from rates import vat as tax"),
-        ("try:\n    tax = 1\nexcept KeyError:\n    tax = 2", "tax = 1"),
-        ("def f():\n    tax = 1", None),
-    ],
-)
-def test_binding_of_gives_last_top_level_binding_of_that_name_alone(tmp_path, text, expected):
-    found = source.binding_of("tax", file_with(text, tmp_path))
-    assert (found and ast.unparse(found)) == expected
-
-
-def test_set_up_of_skips_other_names_and_main_block(tmp_path):
-    text = "app.tax = 7\napple.add(1)\nfor n in (1, 2): app[n] = n\n@app.route\ndef f(): pass\n"
-    file = file_with(text + "if __name__ == '__main__': app.run()", tmp_path)
-    assert [statement.lineno for statement in source.set_up_of("app", file)] == [1, 3, 5]
-
-
-def test_changed_by_finds_mutations_but_not_reads_or_rebinding():
-    text = "a[1][2] = 0; del b[1]; c += [1]; self.d.append(1); e.get(1); print(f[1]); g = []"
-    assert source.changed_by(ast.parse(text)) == {"a", "b", "c", "d"}

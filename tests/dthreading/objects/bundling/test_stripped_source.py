@@ -9,7 +9,8 @@ from types import ModuleType
 import pytest
 
 from dthreading.objects import replicated
-from dthreading.objects.bundling.stripped_source import annotated, is_own, strip
+from dthreading.objects.bundling.own_modules import is_own
+from dthreading.objects.bundling.stripped_source import annotation_values, strip
 
 HELPERS = ModuleType("helpers")
 HELPERS.__file__, HELPERS.total = "/srv/shop/helpers.py", sum
@@ -39,7 +40,7 @@ def test_strip_removes_what_only_readers_and_type_checkers_need(text, expected):
 
 
 def test_typed_class_keeps_annotations_of_fields_as_strings():
-    found = stripped("class A:\n a: list[int]\n def f(self):\n  b: int = 1", typed=True)
+    found = stripped("class A:\n a: list[int]\n def f(self):\n  b: int = 1", keeps_annotations=True)
     assert "a: 'list[int]'" in found
     assert "b: None = 1" in found
 
@@ -59,7 +60,7 @@ def test_attribute_of_users_module_becomes_name_of_its_own():
 
 def test_annotated_resolves_names_also_inside_strings():
     statement = ast.parse("def f(a: 'list[Order]', b: 'not a name') -> helpers.total: pass")
-    assert set(annotated(statement, {"Order": complex, "helpers": HELPERS})) == {None, complex, HELPERS, sum}
+    assert set(annotation_values(statement, {"Order": complex, "helpers": HELPERS})) == {None, complex, HELPERS, sum}
 
 
 def test_installed_module_is_own_only_for_classes_of_its_package():

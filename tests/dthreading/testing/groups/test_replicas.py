@@ -9,7 +9,8 @@ import socket
 import pytest
 
 from dthreading.testing.groups.reaper import Reaper
-from dthreading.testing.groups.replicas import GroupSettings, Loopback, Replica, replica_environment
+from dthreading.testing.groups.replicas import GroupSettings, Replica, replica_environment
+from dthreading.testing.groups.sites import Loopback
 
 SERVER = """
 import signal, sys

@@ -85,3 +85,61 @@ def test_fairness_check_ignores_lost_caller(history_of):
     history.call("C", "release")
     history.returned(later, 2)
     assert is_fair(history)
+
+
+def two_getters(history):
+    """Begins two gets, of which the first is parked before the second begins."""
+    earlier = history.begin("A", "get")
+    history.parked(earlier)
+    return earlier, history.begin("B", "get")
+
+
+@pytest.mark.parametrize("kind", ["Queue", "SimpleQueue", "LifoQueue", "PriorityQueue"])
+def test_first_getter_with_newer_item_is_unfair_only_in_fifo_queue(history_of, kind):
+    history = history_of(kind)
+    earlier, later = two_getters(history)
+    history.fill(2, 1)
+    history.returned(earlier, 1)
+    history.returned(later, 2)
+    assert history.is_valid()
+    assert is_fair(history) is (kind in {"LifoQueue", "PriorityQueue"})
+
+
+@pytest.mark.parametrize("kind", ["LifoQueue", "PriorityQueue"])
+def test_getter_left_waiting_is_unfair_in_any_queue(history_of, kind):
+    history = history_of(kind)
+    _, later = two_getters(history)
+    history.fill(1)
+    history.returned(later, 1)
+    assert not is_fair(history)
+
+
+@pytest.mark.parametrize("cause", ["failed block", "lost session", "abandoned get"])
+def test_later_getter_may_receive_older_item_that_came_back(history_of, cause):
+    history = history_of("Queue")
+    history.fill(1)
+    taker = history.begin("C", "tasks", 1, True, None, 7)
+    if cause != "abandoned get":
+        history.returned(taker, [1])
+    earlier, later = two_getters(history)
+    history.fill(2)
+    history.returned(earlier, 2)
+    if cause == "failed block":
+        history.call("C", "end_tasks", 7, False)
+    elif cause == "lost session":
+        history.session_lost("C")
+    else:
+        history.gave_up(taker)
+    history.returned(later, 1)
+    assert history.is_valid()
+    assert is_fair(history)
+
+
+def test_getter_that_receives_false_is_served(history_of):
+    history = history_of("Queue")
+    earlier, later = two_getters(history)
+    history.fill(False, True)
+    history.returned(later, True)
+    history.returned(earlier, False)
+    assert history.is_valid()
+    assert is_fair(history)

@@ -269,10 +269,10 @@ def test_invalid_history_raises_value_error():
     with pytest.raises(ValueError, match="no model of a 'Lok'"):
         history.declare("orders", "Lok")
     history.declare("orders", "Lock")
-    with pytest.raises(ValueError, match="declared otherwise"):
+    with pytest.raises(ValueError, match="already declared"):
         history.declare("orders", "RLock")
     history.invoke("A", "order", "acquire")
-    with pytest.raises(ValueError, match=r"what are \['order'\]"):
+    with pytest.raises(ValueError, match=r"\['order'\] are not declared"):
         history.check()
 
 
@@ -311,7 +311,7 @@ with local.group():
     with (tmp_path / "first").open("a") as journal:
         journal.write('{"half a li')
     assert len(History.from_journal(tmp_path / "first")) == 4
-    with pytest.raises(ValueError, match="no journal"):
+    with pytest.raises(ValueError, match="not the journal"):
         History.from_journal(os.devnull)
 
 
@@ -355,7 +355,7 @@ def test_user_object_is_checked_against_its_class(group):
     pushed.value = ("never", "pushed")
     with pytest.raises(AssertionError, match="_items"):
         again.check()
-    with pytest.raises(TypeError, match="by itself"):
+    with pytest.raises(TypeError, match="@at methods"):
         history.watch(named("jobs", JobManager))
 
 

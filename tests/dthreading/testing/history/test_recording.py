@@ -24,7 +24,7 @@ def test_positions_follow_order_of_events(recording):
 
 def test_declare_accepts_repetition_but_no_other_kind(recording):
     recording.declare("it", "Lock")
-    with pytest.raises(ValueError, match="declared otherwise"):
+    with pytest.raises(ValueError, match="already declared"):
         recording.declare("it", "RLock")
     with pytest.raises(ValueError, match="no model of a 'Mutex'"):
         recording.declare("other", "Mutex")

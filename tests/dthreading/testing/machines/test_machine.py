@@ -23,7 +23,7 @@ def test_run_waits_for_command_and_raises_on_failure(machines: Machines) -> None
     machines.timeout = 0.05
     with pytest.raises(TimeoutError, match=r"web.4 has not ended after 0.05 s \(machines.timeout\)"):
         web.run("sleep", "3600")
-    with pytest.raises(TimeoutError, match=r"web.5 has not said 'no' after 0.05 s"):
+    with pytest.raises(TimeoutError, match=r"web.5 has not printed 'no' after 0.05 s"):
         web.start("sh", "-c", "while echo yes; do sleep 0.01; done").wait_for("no")
 
 

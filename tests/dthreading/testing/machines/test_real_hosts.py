@@ -84,9 +84,9 @@ def test_plugin_runs_tests_on_ssh_hosts(server: str, pytester: pytest.Pytester) 
     [
         ("", "names no host"),
         ("[a", "is not a TOML file: "),
-        ("a = 1", r"\[a\] says `ssh` and `address`, and `python` if it is elsewhere there"),
-        ('[a]\nssh = "me@a"', r"\[a\] says `ssh` and `address`"),
-        ('[a]\nssh = "me@a"\naddress = 7', r"\[a\] has a value that is no text"),
+        ("a = 1", r"\[a\] must have the keys `ssh` and `address`, and may have `python`"),
+        ('[a]\nssh = "me@a"', r"\[a\] must have the keys `ssh` and `address`"),
+        ('[a]\nssh = "me@a"\naddress = 7', r"\[a\] has a value that is empty or not a string"),
     ],
 )
 def test_invalid_hosts_file_raises(tmp_path: Path, text: str, message: str) -> None:

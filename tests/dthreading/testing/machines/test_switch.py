@@ -2,6 +2,7 @@
 """How the switch forwards, drops and delays packets. Socket pairs stand for the hosts' devices."""
 
 import contextlib
+import functools
 import socket
 import struct
 import sys
@@ -14,6 +15,7 @@ from dthreading.testing.machines import switch as module
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs epoll")
 
 ADDRESSES = {"a": bytes([10, 77, 0, 1]), "b": bytes([10, 77, 0, 2]), "nobody": bytes([10, 77, 0, 3])}
+IPV6_ADDRESSES = {name: address.rjust(16, b"\xfd") for name, address in ADDRESSES.items()}
 
 
 class Bench(module.Switch):
@@ -26,14 +28,18 @@ class Bench(module.Switch):
         for name in "ab":
             self.hosts[name], device = map(cleanup.enter_context, socket.socketpair(type=socket.SOCK_DGRAM))
             device.setblocking(False)
-            self._devices[name], self._names[device.fileno()] = device.fileno(), name
-            self._owners[ADDRESSES[name]] = name
+            self._device_by_host[name], self._host_by_device[device.fileno()] = device.fileno(), name
+            self._host_by_address[ADDRESSES[name]] = name
+            self._host_by_address[IPV6_ADDRESSES[name]] = name
 
-    def send(self, source, target, port=1000):
+    def send(self, source, target, port=1000, ip_version=4):
         """Sends a TCP packet of 100 bytes, and returns whether it has arrived at once."""
         head = struct.pack("!B8xB2x4s4sHH", 0x45, socket.IPPROTO_TCP, ADDRESSES[source], ADDRESSES[target], port, port)
+        if ip_version == 6:
+            addresses = IPV6_ADDRESSES[source], IPV6_ADDRESSES[target]
+            head = struct.pack("!B5xBx16s16sHH", 0x60, socket.IPPROTO_TCP, *addresses, port, port)
         self.hosts[source].send(head.ljust(100))
-        self._forward(self._devices[source])
+        self._forward(self._device_by_host[source])
         for host in self.hosts.values():
             with contextlib.suppress(BlockingIOError):
                 return host.recv(200, socket.MSG_DONTWAIT) == head.ljust(100)
@@ -64,10 +70,12 @@ def test_fault_drops_packets_in_one_direction_until_undone(switch, fault, healed
     assert switch.send("a", "b")
 
 
-def test_forget_drops_both_directions_of_existing_connections_only(switch):
-    assert switch.send("a", "b")
+@pytest.mark.parametrize("ip_version", [4, 6])
+def test_forget_drops_both_directions_of_existing_connections_only(switch, ip_version):
+    send = functools.partial(switch.send, ip_version=ip_version)
+    assert send("a", "b")
     switch.forget()
-    assert (switch.send("a", "b"), switch.send("b", "a"), switch.send("a", "b", port=1001)) == (False, False, True)
+    assert (send("a", "b"), send("b", "a"), send("a", "b", port=1001)) == (False, False, True)
 
 
 @pytest.mark.parametrize("overtake", [0, 0.5])

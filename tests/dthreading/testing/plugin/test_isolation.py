@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from dthreading.testing.plugin import isolation
+from dthreading.testing.plugin import leftovers
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -186,6 +186,6 @@ def test_tests_are_isolated_and_leaks_are_reported(pytester: pytest.Pytester) ->
 def test_own_lost_session_is_not_mistaken_for_child_process() -> None:
     """The group may still list a session that this process has lost."""
     label = f"test_it.py {socket.gethostname()}"
-    assert not isolation._is_descendant(f"{label}:{os.getpid()}")
+    assert not leftovers._is_descendant(f"{label}:{os.getpid()}")
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-        assert isolation._is_descendant(f"{label}:{child.pid}")
+        assert leftovers._is_descendant(f"{label}:{child.pid}")

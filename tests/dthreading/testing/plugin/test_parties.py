@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.testing.plugin.parties import Gone, Parties
+from dthreading.testing.plugin.parties import Departure, Parties
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -83,22 +83,22 @@ def parties() -> Parties:
     """Two workers in the first attempt of test 3."""
     made = Parties()
     for worker in "gw0", "gw1":
-        made.come(worker, 3, 1)
+        made.begin(worker, 3, 1)
     return made
 
 
-def test_gone_lists_only_other_workers_that_have_left_this_attempt(parties: Parties) -> None:
-    assert parties.gone("gw1") == []
+def test_departures_list_only_other_workers_that_have_left_this_attempt(parties: Parties) -> None:
+    assert parties.departures("gw1") == []
     parties.leave("gw0", "has failed it", True, 2)
-    assert (parties.gone("gw0"), parties.gone("gw1")) == ([], [Gone("gw0", "has failed it", True, 2)])
+    assert (parties.departures("gw0"), parties.departures("gw1")) == ([], [Departure("gw0", "has failed it", True, 2)])
     for worker in "gw0", "gw1":
-        parties.come(worker, 3, 2)
-    assert parties.gone("gw1") == []
+        parties.begin(worker, 3, 2)
+    assert parties.departures("gw1") == []
 
 
 @pytest.mark.parametrize("died", [True, False])
 def test_ended_worker_counts_as_failed_only_if_it_died_and_is_not_waited_for(parties: Parties, died: bool) -> None:
     parties.end("gw0", died=died)
-    assert [(gone.worker, gone.failed) for gone in parties.gone("gw1")] == [("gw0", died)]
-    parties.come("gw1", 4, 1)
+    assert [(other.worker, other.failed) for other in parties.departures("gw1")] == [("gw0", died)]
+    parties.begin("gw1", 4, 1)
     parties.gather(4)

@@ -78,5 +78,5 @@ def test_known_error_keeps_its_class_and_others_become_runtime_error(remote) -> 
     with pytest.raises(RuntimeError, match="mars"):
         remote.kill("mars")
     with pytest.raises(ValueError, match="a group cannot 'close'"):
-        remote.tell("close")
+        remote.request("close")
     assert remote.address == "a:1"

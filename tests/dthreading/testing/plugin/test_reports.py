@@ -45,9 +45,9 @@ def test_unavailable_machines_skip_tests_and_fail_run(
     assert "dthreading: 1 skipped, since machines in namespaces need " in said
 
 
-def test_deeds_line_keeps_latest_actions_and_counts_earlier_ones() -> None:
-    assert reports.deeds_line(["kill r1", "start r1"]) == "kill r1, start r1"
-    line = reports.deeds_line([str(number) for number in range(reports.DEEDS_MAX + 2)])
+def test_actions_line_keeps_latest_actions_and_counts_earlier_ones() -> None:
+    assert reports.actions_line(["kill r1", "start r1"]) == "kill r1, start r1"
+    line = reports.actions_line([str(number) for number in range(reports.ACTIONS_MAX + 2)])
     assert line.startswith("(2 more), 2, 3, ")
 
 

@@ -21,7 +21,7 @@ def waits(monkeypatch):
         raise ConnectionError  # as when the run's server is gone
 
     made.begin("Event end", None)
-    made._judges.append(end_polling)
+    made._checks.append(end_polling)
     for thread in set(threading.enumerate()) - before:
         if thread.name == "dthreading-waits":
             thread.join()
@@ -30,10 +30,10 @@ def waits(monkeypatch):
 def test_waits_are_numbered_for_each_object(waits):
     for name in "Lock a", "Lock b", "Lock a":
         waits.begin(name, 5)
-    assert (waits.present.thing, waits.present.number, waits.present.timeout) == ("Lock a", 2, 5)
+    assert (waits.present.subject, waits.present.number, waits.present.timeout) == ("Lock a", 2, 5)
 
 
-def test_waiting_call_raises_error_of_judge_and_handler_is_restored(waits):
+def test_waiting_call_raises_error_of_check_and_handler_is_restored(waits):
     before = signal.getsignal(WAKE)
 
     def wait():
@@ -45,14 +45,14 @@ def test_waiting_call_raises_error_of_judge_and_handler_is_restored(waits):
             waits.present = None
 
     errors = [TimeoutError("overdue")]
-    with waits.judged_by(lambda _: errors.pop() if errors else None), pytest.raises(TimeoutError, match="overdue"):
+    with waits.checked_by(lambda _: errors.pop() if errors else None), pytest.raises(TimeoutError, match="overdue"):
         wait()
     assert signal.getsignal(WAKE) is before
 
 
 def test_other_thread_installs_no_handler(waits):
     def handler_inside():
-        with waits.judged_by(pytest.fail):
+        with waits.checked_by(pytest.fail):
             return signal.getsignal(WAKE)
 
     with ThreadPoolExecutor(1) as pool:

@@ -42,7 +42,7 @@ def meet(
     if isinstance(challenge, Rejected):
         return challenge
     assert isinstance(challenge, BoundChallenge)
-    answer = other.step(one.challenged(challenge))
+    answer = other.step(one.answer_challenge(challenge))
     assert answer is None or isinstance(answer, Rejected)
     return answer or other
 
@@ -68,11 +68,11 @@ def test_edited_grant_fails_authentication() -> None:
 
 REFUSED = {
     "operator": (GRANT, {"role": ConnectorRole.ADMIN}, "role client, which may not look at the group or change it"),
-    "member": (GRANT, {"role": ConnectorRole.REPLICA}, "role client, which may not be in it"),
+    "member": (GRANT, {"role": ConnectorRole.REPLICA}, "role client, which may not be a member"),
     "operator as a member": (
         GRANT._replace(role="operator", namespaces=()),
         {"role": ConnectorRole.REPLICA},
-        "not be in it",
+        "not be a member",
     ),
     "ended": (GRANT, {"now_s": AFTER}, "has ended: it was good until 2027-01-01, and here it is 2027-"),
     "revoked": (GRANT, {"keys": Keys((Key.of(SECRET),), frozenset({"7"}))}, "was revoked"),

@@ -11,7 +11,7 @@ import pytest
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth.handshake import (
     ENCRYPT,
-    NEWER,
+    KEYLESS_NONCE_PREFIX,
     UNIX,
     UNIX_OF_OTHER_USER,
     Binding,
@@ -46,7 +46,7 @@ def challenge_of(acceptor: HandshakeAcceptor, connector: Connector, binding: Bin
 @pytest.mark.parametrize("binding", [HERE, SEALED], ids=["plain", "encrypted"])
 def test_handshake_succeeds_with_shared_secret(binding: Binding) -> None:
     one, other = connector(ConnectorRole.REPLICA), acceptor(binding=binding)
-    assert other.step(one.challenged(challenge_of(other, one, binding))) is None
+    assert other.step(one.answer_challenge(challenge_of(other, one, binding))) is None
     assert other.role is ConnectorRole.REPLICA
     assert other.key == Key.of(SECRET)
 
@@ -55,31 +55,31 @@ def test_unix_socket_needs_no_secret() -> None:
     one, other = connector(secret=None), HandshakeAcceptor(None, B, UNIX)
     challenge = other.step(one.hello(UNIX))
     assert isinstance(challenge, Challenge)
-    assert other.step(one.challenged(challenge)) is None
+    assert other.step(one.answer_challenge(challenge)) is None
     assert other.role is ConnectorRole.CLIENT
 
 
 def test_unix_socket_between_users_requires_secret() -> None:
     """Anybody may open such a socket. A client with a secret may still use its own replica that has none."""
     one, other = connector(), acceptor(binding=UNIX)
-    assert other.step(one.challenged(challenge_of(other, one, UNIX_OF_OTHER_USER))) is None
+    assert other.step(one.answer_challenge(challenge_of(other, one, UNIX_OF_OTHER_USER))) is None
     assert other.key == Key.of(SECRET)
     own, without_secret = HandshakeAcceptor(None, B, UNIX), connector(secret=None)
     challenge = own.step((one := connector()).hello(UNIX))
     assert isinstance(challenge, Challenge)
-    assert own.step(one.challenged(challenge)) is None
+    assert own.step(one.answer_challenge(challenge)) is None
     asked = acceptor(binding=UNIX).step(without_secret.hello(UNIX_OF_OTHER_USER))
     assert isinstance(asked, BoundChallenge)
     with pytest.raises(NotAuthenticated):
-        without_secret.challenged(asked)
+        without_secret.answer_challenge(asked)
 
 
 def test_server_with_wrong_secret_gets_no_proof() -> None:
     """The acceptor proves first: a program that took the server's port gets a nonce and no proof."""
     one = connector()
     with pytest.raises(NotAuthenticated, match="secret"):
-        one.challenged(challenge_of(acceptor(OTHER), one))
-    assert not one.satisfied
+        one.answer_challenge(challenge_of(acceptor(OTHER), one))
+    assert not one.trusts_acceptor
 
 
 @pytest.mark.parametrize("binding", [HERE, SEALED, UNIX_OF_OTHER_USER], ids=["plain", "encrypted", "another user's"])
@@ -88,7 +88,7 @@ def test_client_with_secret_rejects_server_without_proof(binding: Binding) -> No
     challenge = HandshakeAcceptor(None, B, UNIX if binding == UNIX_OF_OTHER_USER else binding).step(one.hello(binding))
     assert isinstance(challenge, Challenge)
     with pytest.raises(NotAuthenticated):
-        one.challenged(challenge)
+        one.answer_challenge(challenge)
 
 
 @pytest.mark.parametrize("proof", [b"", b"x" * 32])
@@ -104,7 +104,7 @@ def test_client_without_secret_is_rejected(proof: bytes) -> None:
 def test_proof_is_bound_to_role_nonces_and_side() -> None:
     """A replayed proof, the acceptor's own proof and a proof for another role are all rejected."""
     one, other = connector(), acceptor()
-    proof = one.challenged(challenge_of(other, one))
+    proof = one.answer_challenge(challenge_of(other, one))
     replayed = acceptor(nonce=b"c" * 16)
     replayed.step(one.hello(HERE))
     assert isinstance(replayed.step(proof), Rejected)
@@ -124,10 +124,10 @@ def test_handshake_relayed_from_other_address_fails() -> None:
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     challenge = challenge_of(other, one)
     with pytest.raises(Relayed, match="passed on"):
-        one.challenged(challenge)
+        one.answer_challenge(challenge)
     with pytest.raises(NotAuthenticated, match="secret"):
-        one.challenged(challenge._replace(binding=HERE.text))
-    assert not one.satisfied
+        one.answer_challenge(challenge._replace(binding=HERE.text))
+    assert not one.trusts_acceptor
 
 
 def test_handshake_relayed_with_other_certificate_fails() -> None:
@@ -135,17 +135,17 @@ def test_handshake_relayed_with_other_certificate_fails() -> None:
     one, other = connector(), acceptor(binding=SEALED)
     challenge = challenge_of(other, one, Binding.to_certificate(b"the relay's"))
     with pytest.raises(Relayed, match="certificate of its own"):
-        one.challenged(challenge)
+        one.answer_challenge(challenge)
 
 
 def test_handshake_with_changed_nonce_fails() -> None:
     """The connector's nonce says whether it has a key, and each proof covers that nonce."""
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     hello = one.hello(HERE)
-    challenge = other.step(hello._replace(nonce=NEWER.ljust(16, b"x")))
+    challenge = other.step(hello._replace(nonce=KEYLESS_NONCE_PREFIX.ljust(16, b"x")))
     assert isinstance(challenge, BoundChallenge)
     with pytest.raises(NotAuthenticated):
-        one.challenged(challenge)
+        one.answer_challenge(challenge)
 
 
 def test_remote_connection_requires_encryption() -> None:
@@ -160,7 +160,7 @@ def test_remote_connection_requires_encryption() -> None:
 
 
 def test_connector_rejection_reason_reaches_acceptor() -> None:
-    for error, said in ((NotAuthenticated(), "its secret is another"), (Relayed(), "comes again encrypted")):
+    for error, said in ((NotAuthenticated(), "its secret differs"), (Relayed(), "reconnects with TLS")):
         other = acceptor()
         challenge_of(other, connector())
         with pytest.raises(ProtocolError, match=said):
@@ -190,7 +190,7 @@ def test_old_replica_is_not_trusted(binding: Binding) -> None:
     one = connector(ConnectorRole.REPLICA)
     nonce = one.hello(binding).nonce
     with pytest.raises(NotAuthenticated):
-        one.challenged(Challenge(1, B, released(SECRET, b"acceptor", 1, nonce, B)))
+        one.answer_challenge(Challenge(1, B, released(SECRET, b"acceptor", 1, nonce, B)))
 
 
 # --- two secrets ----------------------------------------------------------------------------------------------------
@@ -199,7 +199,7 @@ def test_old_replica_is_not_trusted(binding: Binding) -> None:
 def test_both_secrets_are_accepted_during_rotation() -> None:
     for secret in (SECRET, OTHER):
         one, other = connector(secret=secret), acceptor(SECRET, OTHER)
-        assert other.step(one.challenged(challenge_of(other, one))) is None
+        assert other.step(one.answer_challenge(challenge_of(other, one))) is None
         assert other.key == Key.of(secret)
 
 

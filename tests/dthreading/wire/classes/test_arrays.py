@@ -4,7 +4,7 @@
 import numpy as np
 import pytest
 
-from dthreading.wire.classes.arrays import is_numpy, is_python_scalar, read, written
+from dthreading.wire.classes.arrays import is_numpy, is_python_scalar, read, write
 
 
 @pytest.mark.parametrize(
@@ -13,7 +13,7 @@ from dthreading.wire.classes.arrays import is_numpy, is_python_scalar, read, wri
     ids=["transposed", "strided", "no dimensions", "empty", "scalar"],
 )
 def test_value_round_trips(value):
-    _, *parts = written(value)
+    _, *parts = write(value)
     found = read(*parts)
     assert (type(found), found.dtype, found.shape) == (type(value), value.dtype, value.shape)
     assert np.array_equal(found, value)

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.classes.data import Data, Iterated, NotPlain
+from dthreading.wire.classes.data import DataCodec, Iterated, NotPlain
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class SoldOut(LookupError):
 
 MISSING = object()
 CLASSES = {cls.__name__: cls for cls in (Order, Point, Color, Access, Row, SoldOut)} | {"MISSING": MISSING}
-CALLER, ANSWERER = Data(CLASSES), Data(CLASSES, answers=True)
+CALLER, ANSWERER = DataCodec(CLASSES), DataCodec(CLASSES, is_worker=True)
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_iterated_items_arrive_as_iterator():
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ([threading.Event()], "Event is no plain data"),
+        ([threading.Event()], "Event is not plain data"),
         ("\ud800", "lone surrogates"),
         (2**4000, "INT_BYTES_MAX"),
         (functools.reduce(lambda inner, _: (inner,), range(50), ()), "nests deeper than 40"),
@@ -108,7 +108,7 @@ def test_only_callers_load_pickles():
 @pytest.mark.parametrize("data", [b"", b"\x92\x01", b"\xd4\x09\x00", pickle.dumps(1), CALLER.dumps(Order([]))])
 def test_loads_of_invalid_bytes_or_unknown_class_raises_protocol_error(data):
     with pytest.raises(ProtocolError):
-        Data({}).loads(data)
+        DataCodec({}).loads(data)
 
 
 def test_error_keeps_class_arguments_and_attributes():

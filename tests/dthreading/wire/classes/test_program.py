@@ -7,14 +7,14 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.classes.program import Origin, Part, Program
-from dthreading.wire.classes.syntax_trees import plain
+from dthreading.wire.classes.syntax_trees import encode_tree
 from dthreading.wire.codec import pack
 
 TEXT = "LIMIT = 5\nTAX = 7\nclass Cart:\n    size = LIMIT"
 
 
 def program(text=TEXT):
-    return Program("shop.Cart", tuple(Part("shop", plain(statement)) for statement in ast.parse(text).body))
+    return Program("shop.Cart", tuple(Part("shop", encode_tree(statement)) for statement in ast.parse(text).body))
 
 
 @pytest.mark.parametrize("origin", [Origin(), Origin({"Cart.id": b"\x01"}, ("/bin/python", "/srv"))])

@@ -7,7 +7,14 @@ import functools
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.classes.syntax_trees import DEPTH_MAX, Refusal, inner_codes, plain, tree, without_line_numbers
+from dthreading.wire.classes.syntax_trees import (
+    DEPTH_MAX,
+    Refusal,
+    decode_tree,
+    encode_tree,
+    inner_codes,
+    without_line_numbers,
+)
 from dthreading.wire.codec import pack, unpack
 
 TEXT = """
@@ -26,20 +33,20 @@ class Cart(Base, flag=True):
 
 
 def test_tree_round_trips_over_wire_and_compiles():
-    found = tree(unpack(pack(plain(ast.parse(TEXT)))))
+    found = decode_tree(unpack(pack(encode_tree(ast.parse(TEXT)))))
     assert ast.dump(found) == ast.dump(ast.parse(TEXT))
     codes = inner_codes(compile(found, "shop.py", "exec"))
     assert [code.co_name for code in codes][:2] == ["Cart", "total"]
 
 
 def test_expression_gets_line_of_its_statement():
-    (statement,) = tree(plain(ast.parse("\n\nx = (\n    y)"))).body
+    (statement,) = decode_tree(encode_tree(ast.parse("\n\nx = (\n    y)"))).body
     assert statement.lineno == statement.value.lineno == 3
 
 
 def test_without_line_numbers_ignores_layout_and_annotations_but_not_values():
     def bare(text):
-        return without_line_numbers(plain(ast.parse(text)))
+        return without_line_numbers(encode_tree(ast.parse(text)))
 
     assert bare("def f(a): return 1") == bare("# note\ndef f(a: int) -> int:\n    return (1)")
     assert bare("def f(a): return 1") != bare("def f(a): return 2")
@@ -47,7 +54,7 @@ def test_without_line_numbers_ignores_layout_and_annotations_but_not_values():
 
 def test_plain_refuses_deep_tree_and_names_line():
     with pytest.raises(Refusal, match=r"^line 2: this nests deeper than DEPTH_MAX"):
-        plain(ast.parse("\n" + "x + " * DEPTH_MAX + "x"))
+        encode_tree(ast.parse("\n" + "x + " * DEPTH_MAX + "x"))
 
 
 @pytest.mark.parametrize(
@@ -64,4 +71,4 @@ def test_plain_refuses_deep_tree_and_names_line():
 )
 def test_tree_of_malformed_value_raises_protocol_error(value):
     with pytest.raises(ProtocolError, match="syntax tree"):
-        tree(value)
+        decode_tree(value)

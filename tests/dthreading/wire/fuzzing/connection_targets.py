@@ -98,7 +98,7 @@ class _Daemon:
     def client_gone(self, connection: int) -> None:
         self.replica.client_gone(connection)
 
-    def asked(self, connection: int, query: wire.Query, body: bytes) -> None:
+    def on_query(self, connection: int, query: wire.Query, body: bytes) -> None:
         try:
             self.on_client_message(connection, query, body)
         except TypeError:
@@ -160,7 +160,7 @@ class _Remote:
         self.say(codec.encode(self.connector.hello(ADDRESS)))
         for message in await self.hear():
             if isinstance(message, wire.BoundChallenge):
-                self.say(codec.encode(self.connector.challenged(message)))
+                self.say(codec.encode(self.connector.answer_challenge(message)))
 
     async def misbehave(self) -> None:
         rng = self.rng

@@ -16,7 +16,7 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire import codec, limits
 from dthreading.wire import messages as wire
-from replicas.daemon.admin_queries import validate_address
+from replicas.daemon.admin_queries import address_error
 from replicas.daemon.settings.address import Address
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Replicated
@@ -209,7 +209,7 @@ class _ExtremeScenario(_Scenario):
             body = codec.encode(query)
             heard = codec.decode(body)
             assert isinstance(heard, wire.Query)
-            if len(body) <= limits.COMMAND_BYTES_MAX and not validate_address(heard):
+            if len(body) <= limits.COMMAND_BYTES_MAX and not address_error(heard):
                 self.group.replicas[home].on_client_message(connection, heard, body)
         except (ProtocolError, TypeError):  # the daemon says ProtocolError for a query with too many arguments
             pass

@@ -17,7 +17,14 @@ import msgpack
 from dthreading._system.modules import module_names
 from dthreading.errors import LimitExceeded, NotAuthenticated, ProtocolError
 from dthreading.wire import codec, limits, messages, values
-from dthreading.wire.auth.handshake import BINDS, UNIX, UNIX_OF_OTHER_USER, Binding, Connector, HandshakeAcceptor
+from dthreading.wire.auth.handshake import (
+    KEYED_NONCE_PREFIX,
+    UNIX,
+    UNIX_OF_OTHER_USER,
+    Binding,
+    Connector,
+    HandshakeAcceptor,
+)
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.framing import FrameDecoder
 from replicas.daemon.sockets.introduction import Introduction, introductions
@@ -156,7 +163,9 @@ def acceptors(rng: random.Random) -> int:
 
 def greeting(rng: random.Random) -> Any:
     """A handshake frame with one wrong field, or none."""
-    hello = messages.Hello(messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, rng.randrange(3), BINDS.ljust(16, b"n"))
+    hello = messages.Hello(
+        messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, rng.randrange(3), KEYED_NONCE_PREFIX.ljust(16, b"n")
+    )
     match rng.randrange(5):
         case 0:
             return hello
@@ -180,9 +189,9 @@ def connectors(rng: random.Random) -> int:
     connector.hello(rng.choice([UNIX_OF_OTHER_USER if binding == UNIX else binding for binding in BINDINGS]))
     challenge = words.message(rng, rng.choice((messages.Challenge, messages.BoundChallenge)))
     try:
-        connector.challenged(challenge)
+        connector.answer_challenge(challenge)
     except NotAuthenticated:
-        assert not connector.satisfied
+        assert not connector.trusts_acceptor
         return 1
     raise AssertionError("it trusted an unauthenticated peer")
 
@@ -237,7 +246,7 @@ def modules(rng: random.Random) -> int:
 def entries(rng: random.Random) -> int:
     """Bytes for the decoders of consensus entries. They may raise only what the check of peers' messages catches."""
     from replicas.paxos.values import Configuration
-    from replicas.replica.peer_checks import _entry
+    from replicas.replica.peer_checks import _check_entry
 
     configuration = words.message(rng, Configuration)
     members = tuple(member._replace(id=abs(member.id) % 2**64) for member in configuration.members)
@@ -245,7 +254,7 @@ def entries(rng: random.Random) -> int:
     assert decode_configuration(body).members == members
     value = words.damaged(rng, body) if rng.random() < 0.7 else rng.randbytes(rng.randrange(40))
     for kind in range(5):
-        problem = _entry(kind, value)
+        problem = _check_entry(kind, value)
         if problem is None and kind == 2:
             assert decode_configuration(value).quorum >= 1
         if problem is None and kind == 3:

@@ -108,10 +108,11 @@ def test_fuzzer_finds_missing_schema_check(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_fuzzer_finds_missing_peer_validator(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the check that a message's fields are consistent, consensus raises IndexError."""
+    """Without the check that a message's fields are consistent, consensus itself fails to decode them."""
     monkeypatch.setattr(peers.codec._checks, "validators", {})
     peers.codec._checks.clear()
-    assert isinstance(found("replicas"), IndexError)
+    error = found("replicas")
+    assert (type(error), str(error)) == (ValueError, "a configuration entry is cut short")
     peers.codec._checks.clear()
 
 
@@ -161,7 +162,7 @@ def test_fuzzer_finds_missing_value_checks(monkeypatch: pytest.MonkeyPatch) -> N
         mutant.setattr("replicas.replica.members.member_requests.DIGITS_MAX", 10**9)
         assert isinstance(found("absurd"), ValueError)
     with monkeypatch.context() as mutant:
-        mutant.setattr(extreme_targets, "validate_address", lambda query: "")
+        mutant.setattr(extreme_targets, "address_error", lambda query: "")
         assert isinstance(found("absurd"), BadOptions)
     with monkeypatch.context() as mutant:
         mutant.setattr("replicas.machine.prechecks._longest", lambda *words: 0)

@@ -80,7 +80,7 @@ def _accepted(role: wire.ConnectorRole, monkeypatch: pytest.MonkeyPatch) -> Any:
     accepted._transport = Nobody()  # type: ignore[assignment]
     connector = Connector(role, None, b"n" * 16)
     accepted.on_frame(codec.encode(connector.hello(UNIX)))
-    accepted.on_frame(codec.encode(connector.challenged(said[0])))
+    accepted.on_frame(codec.encode(connector.answer_challenge(said[0])))
     assert isinstance(said[-1], wire.Welcome)
     return accepted
 
@@ -413,6 +413,6 @@ def test_log_line_about_bad_peer_is_truncated() -> None:
         peer_name = "somebody"
 
     quiet: Any = Quiet()
-    clients.Clients(quiet, quiet, None, quiet, 10).complain(quiet, "no query " + "x" * 1_000_000)
+    clients.Clients(quiet, quiet, None, quiet, 10).log_closing(quiet, "no query " + "x" * 1_000_000)
     assert lines[0].startswith("ended the connection from somebody: no query xxx")
     assert len(lines[0]) < 2_000

@@ -206,7 +206,7 @@ class ClientProcess(Process):
     def _quiet(self, live: Client) -> None:
         """Reset the keepalive state, which is irrelevant because the model has no time."""
         lease = live.session._lease
-        lease.beat, lease._beats, lease.keepalive_at = 0, {}, float("inf")
+        lease.beat, lease.unanswered, lease.keepalive_at = 0, {}, float("inf")
         live.session.news.clear()
         for call_slot in live.session._call_slots.all():
             if call_slot.call is not None and call_slot.call.finished:

@@ -11,22 +11,22 @@ from tests.faults.model_check.mutation import Mutant
 _WITHDRAWN = LockScope(acquires=2, withdrawals=1)
 
 MUTANTS: Final = (
-    Mutant("a Withdraw leaves a ghost in the line", "replicas/machine Machine.abandon", {"skips": "leave"}, _WITHDRAWN),
+    Mutant("a Withdraw leaves a ghost in the line", "replicas/machine abandon", {"skips": "leave"}, _WITHDRAWN),
     Mutant(
         "a Withdraw that overtakes its call is forgotten",
-        "replicas/machine Machine.withdraw",
-        {"replaces": "new_number: return"},
+        "replicas/machine on_withdraw",
+        {"replaces": "begin_call: return"},
         LockScope(acquires=1, withdrawals=1, breaks=1),
     ),
     Mutant(
         "a call that was sent again is applied again",
-        "replicas/machine Machine.new_number",
+        "replicas/machine begin_call",
         {"false": "number call_slot"},
         LockScope(acquires=1, breaks=1),
     ),
     Mutant(
         "a copy of a call is not answered",
-        "replicas/machine Machine.repeat",
+        "replicas/machine repeat",
         {"false": "reply"},
         LockScope(acquires=1, breaks=1),
     ),
@@ -42,16 +42,16 @@ MUTANTS: Final = (
         {"replaces": "pass_on: self.machine.remove_holder(session, self); self.owner, self.count = None, 0"},
         _WITHDRAWN,
     ),
-    Mutant("an undo gives back nothing", "replicas/machine Machine.undo", {"false": "fault"}, _WITHDRAWN),
+    Mutant("an undo gives back nothing", "replicas/machine undo", {"true": "fault"}, _WITHDRAWN),
     Mutant(
         "the lock of a session that ends stays taken",
         "replicas/objects Ownable.session_ended",
-        {"false": "owner session"},
+        {"skips": "pass_on"},
         LockScope(acquires=1, lapses=1),
     ),
     Mutant(
         "the waits of a session that ends stay in the line",
-        "replicas/machine Machine.end",
+        "replicas/machine end_session",
         {"replaces": "queued values: queued = []"},
         LockScope(acquires=2, lapses=1),
     ),

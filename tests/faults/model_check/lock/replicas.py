@@ -202,13 +202,16 @@ class HostProcess(Process):
         assert leadership is not None
         kept, leadership._sessions = leadership._sessions, Leases()
         leadership._sessions.renew(session, 0, 0)
-        replica._to_propose.extend(leadership.expired(0, 0))
+        replica._to_propose.extend(leadership.expire_due(0, 0))
         leadership._sessions = kept
 
     def _take(self, replica: Replica) -> list[Output]:
         paxos: Any = replica.paxos
         outputs = []
-        replica._releases, replica._gathering = EarlyReleases(), Gathering()  # the model has no time to wait
+        replica._rounds.releases, replica._rounds.gathering = (
+            EarlyReleases(),
+            Gathering(),
+        )  # the model has no time to wait
         taken = replica.take()
         for target, message in taken.send_now:
             outputs.append(Output(REPLICA_PLACES[target - 1], Passed(self.number, paxos.ballot, message)))
@@ -227,9 +230,9 @@ class HostProcess(Process):
         replica = live.replica
         replica.machine.applied = SLOT - 1
         replica.machine.digest = b""
-        replica.machine._effects = None  # type: ignore[assignment]
+        replica.machine.effects = None  # type: ignore[assignment]
         replica._snapshots._entries = replica._snapshots._bytes = 0
-        replica._gathering, replica._is_holding = Gathering(), False
+        replica._rounds.gathering, replica._rounds.is_holding = Gathering(), False
 
     # --- what may happen
 

@@ -19,7 +19,7 @@ _TWO_OF_ONE = Scope(replicas=2, members=(1,), changes=((1, 2),), ballots=3, slot
 MUTANTS: Final = (
     Mutant(
         "phase 1 takes the first value that it hears of",
-        "replicas/paxos Candidacy.find",
+        "replicas/paxos Candidacy.keep_best",
         {"false": "ballot best"},
         Scope(ballots=3, slots=1, catching_up=False),
     ),
@@ -39,7 +39,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "acknowledgements are counted, not acceptors",
-        "replicas/paxos Leadership.accepted",
+        "replicas/paxos Leadership.record_progress",
         {"replaces": "followers source: follower = min(self.followers.values(), key=lambda each: each.acked)"},
         _SLOW,
     ),
@@ -51,7 +51,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a heartbeat's answer claims what is not on disk yet",
-        "replicas/paxos Following.answers",
+        "replicas/paxos Following.take_answers",
         {"confuses": "upto with received"},
         _SLOW,
     ),
@@ -63,13 +63,13 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a candidate forgets what it has accepted itself",
-        "replicas/paxos Candidacy.recovered",
-        {"skips": "find"},
+        "replicas/paxos Candidacy.recover_entries",
+        {"skips": "keep_best"},
         _PLAIN,
     ),
     Mutant(
         "a follower takes the leader's floor for what it accepted under another ballot",
-        "replicas/paxos Following.held",
+        "replicas/paxos Following.known_chosen",
         {"returns": "0 if self.received is None else min(self._acceptor.log.last, self.commit)"},
         Scope(ballots=3, slots=2, catching_up=False),
     ),
@@ -81,7 +81,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a follower accepts on top of a suffix that was never chosen",
-        "replicas/paxos Following.join",
+        "replicas/paxos Following.try_join",
         {"confuses": "chosen with last", "replaces": "accepted_before: self.received = self._acceptor.log.last"},
         Scope(ballots=3, slots=2, catching_up=False),
     ),
@@ -107,7 +107,7 @@ MUTANTS: Final = (
     Mutant(
         "a new leader proposes past a change of members that it found",
         "replicas/paxos Paxos.become_leader",
-        {"skips": "barrier slot"},
+        {"skips": "configuration_slot slot"},
         _GROWS,
     ),
     Mutant(
@@ -122,7 +122,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "in a new epoch, phase 1 counts a quorum of the old one's size",
-        "replicas/paxos Candidacy.complete",
+        "replicas/paxos Candidacy.is_complete",
         {"replaces": "configuration: quorum = self.configuration.quorum - (self.configuration.epoch > 1)"},
         _TWO_OF_ONE,
     ),

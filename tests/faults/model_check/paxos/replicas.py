@@ -196,7 +196,7 @@ class Replica(Process):
         acceptor = core._acceptor
         gone = acceptor._batch - len(node.unsynced)
         acceptor._batch -= gone
-        batches = [batch._replace(number=batch.number - gone, taken_ms=NOW) for batch in acceptor._unsynced]
+        batches = [batch._replace(number=batch.number - gone, sealed_ms=NOW) for batch in acceptor._unsynced]
         acceptor._unsynced = deque(batches)
         node.unsynced = [(number - gone, records) for number, records in node.unsynced]
         node.held = [(number - gone, target, message) for number, target, message in node.held]

@@ -17,6 +17,7 @@ from dthreading.testing.history.linearizability import Verdict, beginning, searc
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import Call, Outcome
 from dthreading.testing.history.report import describe
+from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.kinds.batches import cut, sizes_of
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime, Status
@@ -148,6 +149,8 @@ class BlackBox:
         if target.namespace != NAMESPACE:
             return None  # some calls name it by its call site and it is reset, so the history would be incomplete
         if ask.operation not in OPERATIONS.get(kind, ()) or target.lifetime != Lifetime.NAMED:
+            if target.flags & TEMPORARY:
+                self._left_out.add(name)  # it may be reset, also for those who open it by its name alone
             if kind == "RLock":
                 self._left_out.add(name)  # its release_save calls would be missing
             if kind.endswith("Queue") and ask.operation in {"clear", "fail_block", "get_in_block", "retry_failed"}:

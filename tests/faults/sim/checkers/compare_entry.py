@@ -9,6 +9,7 @@ from typing import Any
 from dthreading.wire.messages import Reply, Status
 from replicas.machine.core import Effects, Machine
 from replicas.paxos.values import Entry
+from tests.faults.sim.checkers.models.queues import Queue
 from tests.faults.sim.checkers.models.reference import Reference, Said, has_pledge
 
 __all__ = ["judged", "same_lines", "shows"]
@@ -45,6 +46,15 @@ def shows(reference: Reference, machine: Machine) -> None:
         if model is not None:
             view = model.shown(shown)
             assert view == model.view(), f"slot {machine.applied}: {key} shows {view}, not {model.view()}"
+        if isinstance(model, Queue):
+            _same_options(model, shown, machine.applied)
+
+
+def _same_options(model: Queue, shown: Any, slot: int) -> None:
+    """Check a queue's options, and those that it keeps for its failed items. Answers would reveal them only rarely."""
+    assert shown.arguments == model.arguments, f"slot {slot}: {model.key} has {shown.arguments}, not {model.arguments}"
+    _kind, kept = shown.contents.origin or ("", ())
+    assert kept == model.failed_under, f"slot {slot}: {model.key} keeps the options {kept}, not {model.failed_under}"
 
 
 def same_lines(reference: Reference, machine: Machine) -> None:

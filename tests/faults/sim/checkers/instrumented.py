@@ -137,7 +137,7 @@ class MonitoredClient(SimulatedClient):
             lease.heard(message, session)
 
         def drops(session: Any, now: float, why: str, *, failed: bool = True) -> None:
-            if failed and dialer._dialing and now >= dialer._give_up_at and session is self.session:
+            if failed and dialer._dialing and now >= dialer._timer.give_up_at and session is self.session:
                 watch.promptness.gave_up(self)
             drop(session, now, why, failed=failed)
 

@@ -41,7 +41,7 @@ def _is_sound(core: Replica) -> None:
 def _is_barred(core: Replica) -> None:
     assert core.paxos.propose(b"x") is not None
     assert core.paxos._leadership is not None
-    core.paxos._leadership.barrier = core.paxos._leadership.last
+    core.paxos._leadership.configuration_slot = core.paxos._leadership.last
 
 
 def _does_not_lead(core: Replica) -> None:
@@ -52,7 +52,7 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     "leads in another configuration": lambda core, _: setattr(
         core.paxos._leadership, "configuration", core.paxos.configuration._replace(epoch=7)
     ),
-    "has proposed beyond": lambda core, _: setattr(core.paxos._leadership, "barrier", core.paxos.chosen - 1),
+    "has proposed beyond": lambda core, _: setattr(core.paxos._leadership, "configuration_slot", core.paxos.chosen - 1),
     "which changes no members": lambda core, _: _is_barred(core),
     "has not sent under this ballot": lambda core, _: core.paxos._confirmations.under_way.append((10**6, ["read"])),
     "has reads waiting for confirmation": lambda core, _: _does_not_lead(core) or core.paxos._confirmations.ask("read"),
@@ -108,7 +108,7 @@ def test_detects_client_not_notified_of_session_end() -> None:
     tables = TableChecker(core)
     tables.are_sound([], {5: None, 6: None})
     core.machine.sessions.drop(core.machine.sessions[session])
-    core.clients.ended(session)
+    core.clients.unbind_session(session)
     with pytest.raises(AssertionError, match="is not told"):
         tables.are_sound([], {5: None, 6: None})
     tables.are_sound([(5, wire.Ended(session))], {5: None, 6: None})
@@ -123,7 +123,7 @@ def test_detects_learner_forgetting_known_peers() -> None:
     tables = TableChecker(core)
     tables.are_sound([], {}, core.known_peers.links(core.machine))
     core.known_peers.met(3, "r3", core.machine)
-    core.known_peers._seen = core.machine.roster.changes
+    core.known_peers._roster_changes = core.machine.roster.changes
     with pytest.raises(AssertionError, match=r"it never asks \{3\}"):
         tables.are_sound([], {})
     core.paxos.guides += (3,)
@@ -141,7 +141,7 @@ class Quiet:
     def __init__(self) -> None:
         configuration = SimpleNamespace(ids=(1, 2, 3), quorum=2)
         self.paxos = SimpleNamespace(replica=1, ballot=Ballot(2, 1), leads=True, configuration=configuration)
-        self._streams = SimpleNamespace(takes=lambda source, forward: True)
+        self._streams = SimpleNamespace(try_accept=lambda source, forward: True)
         self.clients = SimpleNamespace(_links={5: SimpleNamespace(session=9)})
 
     def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
@@ -190,7 +190,7 @@ def test_reply_from_log_needs_no_heartbeat_round() -> None:
 
 def test_forward_stream_has_no_gaps_and_one_ballot_and_incarnation() -> None:
     core, rounds = _quiet()
-    takes = core._streams.takes
+    takes = core._streams.try_accept
     assert takes(2, Forward(7, 0, ()))
     assert takes(2, Forward(7, 1, ()))
     with pytest.raises(AssertionError, match="and has taken"):

@@ -6,12 +6,12 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from dthreading.objects.bundling.bundler import pack
-from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.data import DataCodec
 from tests.faults.sim.classes import version1, version2
 
 __all__ = ["CREWS", "DATA", "DEPOT", "SIGHT", "VERSIONS", "Version", "made_of"]
 
-DATA: Final = Data({})
+DATA: Final = DataCodec({})
 """The codec for their arguments and results, which are plain data only."""
 SIGHT: Final = ("sight", DATA.dumps([]))
 """The call that returns the whole state of any of these classes."""

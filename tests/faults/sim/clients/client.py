@@ -83,7 +83,7 @@ class SimulatedClient:
 
     def send_notes(self, note: Callable[[], Note]) -> None:
         """Have its sessions send notes, unlike those of release 0.3.0. To be called before its first call."""
-        self._note = self.session._note = note
+        self._note = self.session.notes.describe = note
 
     # --- failures
 
@@ -282,7 +282,7 @@ class SimulatedClient:
                 self._begin(running)
                 return
             else:
-                assert next_step is NextStep.VAIN, next_step
+                assert next_step is NextStep.TIMED_OUT, next_step
                 self._kernel.seen["client: its time was up when its session was lost"] += 1
                 outcome = _expired(ask)
         elif call.error is not None:

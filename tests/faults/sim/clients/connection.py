@@ -55,7 +55,7 @@ class SimulatedFinder:
     def endpoint_of(self, server: str, *_: object) -> tuple[str]:
         return (server,)
 
-    def starts_group_check(self, *_: object) -> bool:
+    def start_group_check(self, *_: object) -> bool:
         """Return False, since a simulation has only one group."""
         return False
 
@@ -71,7 +71,7 @@ class SimulatedLink:
 
     connecting = wants_to_write = is_corrupt = catching_up = watched = False
     unsent = b""
-    role = SimpleNamespace(ours=True)
+    role = SimpleNamespace(with_service=True)
 
     def __init__(self, name: str, number: int, carry: Callable[[SimulatedLink, bytes | None], None]) -> None:
         self.name = self.peer = name
@@ -155,7 +155,7 @@ class Line:
             SimulatedFinder(self._route),
             ttl_ms / 1000,
             connect=self._connect,
-            fresh=lambda: nonce(rng.randbytes(RANDOM_BYTES), self.machine_id, node),
+            new_nonce=lambda: nonce(rng.randbytes(RANDOM_BYTES), self.machine_id, node),
         )
 
     @property

@@ -138,7 +138,7 @@ class GuestLink(SimulatedLink):
     def _answer(self, message: Message) -> None:
         if self.insists and isinstance(message, BoundChallenge):
             self._send(Proof(message.proofs[0]))  # type: ignore[misc]
-            self._connector.satisfied = True
+            self._connector.trusts_acceptor = True
         else:
             Link._handshake(self, message)  # type: ignore[arg-type]
 

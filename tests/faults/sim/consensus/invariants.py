@@ -30,7 +30,7 @@ def consensus_is_sound(core: Paxos, disk: Mapping[int, Entry], promised: Ballot)
     assert leadership is None or candidacy is None, f"{own} is both leader and candidate"
     assert leadership is None or following is None, f"{own} is both leader and follower"
     assert core.ballot_in_force <= acceptor.promised, f"{own} knows a LEADS above its promise"
-    assert log.chosen <= core._known <= log.last, f"{own} knows of {core._known} in {log.chosen} to {log.last}"
+    assert log.chosen <= core._learned <= log.last, f"{own} knows of {core._learned} in {log.chosen} to {log.last}"
     assert core._is_member == (core.replica in core.configuration.ids)
     assert acceptor.promised_durably <= promised, f"{own} counts on a promise that is not on its disk"
     for slot in range(max(log.chosen, acceptor.durable - SLOTS) + 1, acceptor.durable + 1):
@@ -83,18 +83,22 @@ def _leadership_is_sound(core: Paxos) -> None:
     assert leadership.ballot == core._acceptor.promised, f"{own} leads below its promise"
     assert leadership.ballot.replica == core.replica
     assert leadership.last <= log.last, f"{own} has proposed {leadership.last}, and has {log.last}"
-    assert leadership.barrier in {0, leadership.last}, f"{own} has proposed beyond {leadership.barrier}"
-    assert not leadership.barrier or leadership.barrier > log.chosen
-    if leadership.barrier:
-        entry = log.get(leadership.barrier)
+    assert leadership.configuration_slot in {0, leadership.last}, (
+        f"{own} has proposed beyond {leadership.configuration_slot}"
+    )
+    assert not leadership.configuration_slot or leadership.configuration_slot > log.chosen
+    if leadership.configuration_slot:
+        entry = log.get(leadership.configuration_slot)
         changes = entry.kind == EntryKind.CONFIGURATION and core._changes_epoch(entry)
         assert changes, f"{own} proposes nothing beyond slot {entry.slot}, which changes no members"
-    assert leadership.leads_slot or leadership.barrier, f"{own} leads without a LEADS"
+    assert leadership.leads_slot or leadership.configuration_slot, f"{own} leads without a LEADS"
     assert not core.ready or core.ballot_in_force == leadership.ballot, f"{own} is ready, and its LEADS is not in force"
     for slot in range(log.chosen + 1, min(leadership.last, log.chosen + SLOTS) + 1):
         entry = log.get(slot)
         if entry.kind == EntryKind.CONFIGURATION and core._changes_epoch(entry):
-            assert leadership.barrier == slot, f"{own} has members to be chosen in slot {slot}, and goes on beyond"
+            assert leadership.configuration_slot == slot, (
+                f"{own} has members to be chosen in slot {slot}, and goes on beyond"
+            )
     assert leadership.followers.keys() | {core.replica} == set(core.configuration.ids)
     assert sum(leadership._window) == leadership._window_bytes
     rounds = core._confirmations
@@ -105,5 +109,5 @@ def _leadership_is_sound(core: Paxos) -> None:
     for member, follower in leadership.followers.items():
         assert max(follower.acked, follower.sent) <= leadership.last, f"{own}: {member} has what nobody has proposed"
         assert follower.beat <= leadership.heartbeat, f"{own}: {member} has answered what was not asked"
-        assert follower.told <= log.chosen
+        assert follower.commit_sent <= log.chosen
         assert len(follower.pages) <= leader.PAGES_IN_FLIGHT

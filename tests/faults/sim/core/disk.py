@@ -131,6 +131,11 @@ class SimulatedFile:
         self._disk = disk
         self._inode = inode
         self._life = disk.life
+        if not disk.replaces_open_files:
+            disk.open_files.add(self)
+
+    def keeps_open(self, inode: Inode | None) -> bool:
+        return self._inode is inode and self._life == self._disk.life
 
     def size(self) -> int:
         self._check()
@@ -181,7 +186,7 @@ class SimulatedFile:
         self._inode.drop_failed_writes(self._disk.rng)
 
     def close(self) -> None:
-        pass
+        self._disk.open_files.discard(self)
 
     def _check(self) -> None:
         assert self._life == self._disk.life, "a file that was opened before the end of its process is used after it"
@@ -200,6 +205,9 @@ class SimulatedDisk:
         """How many more writes and syncs succeed before one fails; None for no failure."""
         self.observer: Callable[[], None] | None = None
         """Called before each operation, for example to crash a clone at that point."""
+        self.replaces_open_files = True
+        """False gives it the rule of Windows, for which it tracks `open_files`."""
+        self.open_files: set[SimulatedFile] = set()
         self.operations = 0
         self.last_durable: tuple[Inode, int, int] | None = None
         """The file, offset and length of the last durable write."""
@@ -233,6 +241,8 @@ class SimulatedDisk:
         return SimulatedFile(self, inode)
 
     def rename(self, old: str, new: str) -> None:
+        if any(file.keeps_open(self._names.get(new)) for file in self.open_files):
+            raise PermissionError(errno.EACCES, f"{new} is open")
         self._change(NameChange(new, self._find(old), freed=old))
 
     def remove(self, name: str) -> None:

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A fake PostgreSQL: executes the statements of `replicas/daemon/database/tables.py`, and models failover."""
+"""A fake PostgreSQL: executes the statements of `replicas/daemon/database/statements.py`, and models failover."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from typing import Any
 
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.database.requests import (
     Append,
     Confirm,
@@ -18,7 +19,6 @@ from replicas.database.requests import (
     Take,
     Written,
 )
-from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos.values import Member
 from replicas.storage import SnapshotHeader
 

@@ -169,7 +169,7 @@ class Guard:
     def client_gone(self, connection: int) -> None:
         self._core.client_gone(connection)
 
-    def asked(self, connection: int, query: Query, body: bytes) -> None:
+    def on_query(self, connection: int, query: Query, body: bytes) -> None:
         raise AssertionError("a guest sent an operator's query")
 
     def on_replica_connected(self, connection: Any) -> None:

@@ -87,7 +87,7 @@ class ClassWorkers:
             if delay_us > SLOW_US:
                 kernel.seen["worker: it was slow"] += 1
                 running = process.running
-                kernel.at(SLOW_US, self._do, lambda core: core.worker_is_slow(number, *running, SLOW_US // 1000))
+                kernel.at(SLOW_US, self._do, lambda core: core.on_slow_worker(number, *running, SLOW_US // 1000))
                 self._simulation.hosts[self._node].last_fault_us = kernel.now_us + delay_us
             kernel.at(delay_us, self._answers, number, process, pack(said))
 

@@ -38,7 +38,7 @@ __all__ = ["Join", "MembershipProgram", "Objected"]
 KNOCK_US = 2_000_000
 """The idle time after which a link is probed."""
 DIAL_MS = (50, 1_000)
-"""The range of back-off for a refused link, as in `daemon/sockets/peers.py`."""
+"""The range of back-off for a refused link, as in `daemon/sockets/peer_dialer.py`."""
 
 
 class Objected(NamedTuple):
@@ -183,7 +183,7 @@ class MembershipProgram(MonitoredProgram):
         self._members_watch.members.overhear(self, core)
 
     def _admitted(self, admission: Admission) -> None:
-        """Handle the admission, like `Daemon.admitted`."""
+        """Handle the admission, like `Daemon.on_admitted`."""
         self._members_watch.members.admitted(admission.seeds)
         core = self.core
         if isinstance(core, Replica):

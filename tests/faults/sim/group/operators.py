@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["Command", "OperatorTask", "Steps"]
 
 AGAIN_US = 100_000
-"""The interval between queries while a change is in progress (`members.AGAIN_S`)."""
+"""The interval between queries while a change is in progress."""
 ANSWER_US = 1_500_000
 """The timeout for one replica. The real one is longer, but real replicas that are down usually refuse at once."""
 IN_VAIN_MAX = 12

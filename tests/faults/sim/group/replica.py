@@ -348,7 +348,7 @@ class GroupProgram:
         core = self.core
         assert core is not None
         assert not output.faults, output.faults
-        assert not output.outcome, output.outcome
+        assert not output.exit_reason, output.exit_reason
         self.faults += output.faults
         self.watched |= output.processes
         if output.to_workers:
@@ -373,7 +373,7 @@ class GroupProgram:
     def _cut_often(self, cutting: SnapshotTaker) -> None:
         """Trigger snapshots early, since a simulation never reaches the product's 50 000 entries."""
         if not cutting.busy and cutting._entries >= self._snapshot_every:
-            cutting.applied(10**9)
+            cutting.count_applied(10**9)
 
     def _snapshot(self, core: Replica, work: SnapshotWork) -> None:
         storage = self._storage

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The state audit never reports a divergence among correct replicas, under any faults.
 
-(tests/replicas/replica/test_auditor.py tests that a real divergence is found.)
+(tests/replicas/replica/audits/test_auditor.py tests that a real divergence is found.)
 """
 
 from __future__ import annotations
 
 import pytest
 
-from replicas.replica.auditor import Auditor
+from replicas.replica.audits.auditor import Auditor
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import AuditDigests
 from tests.faults.sim.group.simulation import Simulation
@@ -34,13 +34,13 @@ def simulation_of(seed: int) -> Simulation:
 def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The slots of all audit digests that replicas have received."""
     slots: list[int] = []
-    hears = Auditor.heard
+    hears = Auditor.on_account
 
     def noted(auditing: Auditor, source: int, account: AuditDigests) -> None:
         slots.append(account.slot)
         hears(auditing, source, account)
 
-    monkeypatch.setattr(Auditor, "heard", noted)
+    monkeypatch.setattr(Auditor, "on_account", noted)
     return slots
 
 

@@ -77,7 +77,7 @@ def test_secret_file_change_applies_to_handshake_in_progress(key: Key, then: Key
     assert isinstance(challenge, BoundChallenge)
     door.keys = then
     assert door.file.reload()
-    answer = door.say(connector.challenged(challenge))
+    answer = door.say(connector.answer_challenge(challenge))
     assert (answer is None) == door.wire.ended == bool(why)
     said = [(level, line.partition(": ")[2]) for level, line in door.complaints]
     assert said == ([(logging.INFO, why)] if why else []), "a refusal that the operator intended is not a warning"

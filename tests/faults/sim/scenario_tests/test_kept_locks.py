@@ -8,8 +8,9 @@ import random
 import pytest
 
 from dthreading.wire import messages as wire
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.test_checkers import Group
 from tests.faults.sim.runner import KEEPING, run_group
 from tests.replicas.machine.random_log import check

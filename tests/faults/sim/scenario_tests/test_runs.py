@@ -22,7 +22,14 @@ def test_what_cannot_be_kept_is_reported() -> None:
     assert simulation.kernel.seen["runs: a join was told of a loss"]
 
 
+def test_permanent_queue_becomes_temporary_only_without_a_backlog() -> None:
+    simulation = RunsSimulation(plan_of(5))
+    simulation.run()
+    assert simulation.kernel.seen["backlog stayed permanent"]
+    assert simulation.kernel.seen["queue became temporary when it was left"]
+
+
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", [2, 4, 8])
+@pytest.mark.parametrize("seed", [2, 4, 8, 10])
 def test_invariants_hold_under_faults(seed: int) -> None:
     RunsSimulation(plan_of(seed)).run()

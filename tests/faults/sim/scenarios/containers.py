@@ -13,7 +13,8 @@ from unittest import mock
 
 import dthreading
 from dthreading._client.containers import steps, turns
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.invariants.documented_errors import heard
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.scenarios import user_programs

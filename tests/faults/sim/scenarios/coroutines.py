@@ -17,8 +17,9 @@ from typing import Any, ClassVar, Final
 from unittest import mock
 
 from dthreading._client.calls import event_loops
-from dthreading.asyncio import _blocks
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from dthreading.asyncio import _blocks, _cancellation
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.machine_limits import Limits
 from tests.dthreading.asyncio.random_cancellation import Rounds
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import Program
@@ -128,5 +129,6 @@ class CoroutinesSimulation(ProgramsSimulation):
         with (
             mock.patch.multiple(event_loops, _unanswered=set(), logger=unheard),
             mock.patch.object(_blocks, "logger", unheard),
+            mock.patch.object(_cancellation, "logger", unheard),
         ):
             super().run()

@@ -97,7 +97,7 @@ class Server(GroupProgram):
         super().handle(output)
         core, host = self.core, self._simulation.hosts[self.replica]
         log = core.paxos
-        assert not log.outcome, log.outcome
+        assert not log.exit_reason, log.exit_reason
         if log.wants_snapshot:
             log.wants_snapshot = False
             core.request_snapshot()
@@ -140,7 +140,7 @@ class Server(GroupProgram):
 
     def _tell(self, answer: Any) -> None:
         def hear(core: Replica) -> None:
-            core.paxos.heard(answer)
+            core.paxos.on_answer(answer)
             core.check_leader()
 
         self._asked = False
@@ -162,7 +162,7 @@ class Server(GroupProgram):
             elif header.slot:
                 core.snapshot_installed(header.slot, header.configuration, header.chain, header.promised, self._load())
                 self._seen["database: a snapshot is loaded"] += 1
-            core.paxos.finished()
+            core.paxos.on_task_finished()
 
         if core is self.core:
             simulation.hosts[self.replica].do(done)

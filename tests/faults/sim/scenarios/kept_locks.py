@@ -22,7 +22,8 @@ from dthreading._client.primitives import kept_locks, locks, signals
 from dthreading._client.proxies import process_records
 from dthreading._client.proxies.holding import holds
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.machine_limits import Limits
 from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.sim.checkers.models.locks import Lock
 from tests.faults.sim.checkers.models.signals import Semaphore

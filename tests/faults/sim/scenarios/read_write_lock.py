@@ -10,7 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, ClassVar
 
 import dthreading
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.invariants.documented_errors import heard
 from tests.faults.sim.clients.programs import LOSSES, NEVER, Program
 from tests.faults.sim.scenarios import user_programs

@@ -14,12 +14,14 @@ from typing import Any, Final
 from unittest import mock
 
 from dthreading._client.session import calls
+from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.notes import Note
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Effects
 from replicas.machine.log_commands import Finish
 from replicas.objects import owners
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Entry
 from tests.faults.sim import injectors
 from tests.faults.sim.checkers import LogMonitor
@@ -132,6 +134,29 @@ class Runs(Workload):
             yield Sleep(rng.uniform(0, 2 * think_s))
 
 
+class Conversions(Runs):
+    """Each process also fills some named queues, and opens others as temporary, which it may shut down."""
+
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield from super().threads(client, rng, think_s)
+        yield self._open_queues(rng)
+
+    def _open_queues(self, rng: random.Random) -> Thread:
+        for number in rng.sample(range(12), 12):
+            if not self.scene.busy():
+                return
+            if rng.random() < 0.6:
+                jobs = calls.Target("simulated", f"jobs{number}", "Queue", (0, False), int(Lifetime.NAMED))
+                yield Ask(jobs, "put", (False, b"job %d" % self.scene.thread_number(), None), calls.PUT_NOWAIT)
+            else:
+                jobs = calls.Target("simulated", f"jobs{number}", "Queue", (0, False), int(Lifetime.AUTOMATIC))
+                jobs.flags = TEMPORARY
+                yield Ask(jobs, "qsize", (), calls.READ)
+                if rng.random() < 0.5:
+                    yield Ask(jobs, "shutdown", (False,), calls.PUT_NOWAIT)
+            yield Sleep(rng.uniform(0, 1))
+
+
 class RunsSimulation(Simulation):
     """A simulation whose processes come and go."""
 
@@ -143,7 +168,8 @@ class RunsSimulation(Simulation):
 
     def run(self) -> None:
         has_short_days = self.plan.seed % 4 in {0, 3}
-        self.workloads[USE] = Runs(self.scene, self.watch.began_us, has_short_days=has_short_days)
+        workload = Conversions if self.plan.seed % 5 == 0 else Runs
+        self.workloads[USE] = workload(self.scene, self.watch.began_us, has_short_days=has_short_days)
         self.later(3_000_000, self._disturb, self.kernel.rng("runs"))
         with mock.patch.object(owners, "UNUSED_US_MAX", SHORT_DAY_US if has_short_days else owners.UNUSED_US_MAX):
             super().run()

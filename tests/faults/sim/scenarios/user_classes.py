@@ -6,7 +6,8 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.machine_limits import Limits
 from tests.faults.sim.classes import VERSIONS, Version
 from tests.faults.sim.group.class_workers import ClassWorkers
 from tests.faults.sim.group.join_requests import Queries

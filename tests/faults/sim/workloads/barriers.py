@@ -6,8 +6,8 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from dthreading._client.primitives.signals import CHANGE_IN_ORDER
 from dthreading._client.session import calls
+from dthreading._client.session.calls import CHANGE_IN_ORDER
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.workloads.base import Scene, Workload, lives, repeat_until_done, target
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Workload for queues that are filled, mended and shut down in rounds: no worker ends while an item can come back."""
+"""Workload for queues that are filled, cleared and shut down in rounds: no worker ends while an item can come back."""
 
 from __future__ import annotations
 

@@ -18,10 +18,11 @@ import pytest
 
 from dthreading.wire.auth.keys import Key
 from dthreading.wire.group_ids import descends
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.database import saved_states
 from replicas.daemon.database.tables import FORMAT
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration
 from tests.cluster import ROOT, Cluster
 from tests.replicas.daemon.database.nemesis import DatabaseFire
@@ -44,7 +45,9 @@ def refusal(url: str, folder: Path) -> str:
     return done.stderr
 
 
-@pytest.mark.parametrize(("url", "why"), [("locks", "is no connection string"), ("host=a..b", "cannot be looked up")])
+@pytest.mark.parametrize(
+    ("url", "why"), [("locks", "is not a connection string"), ("host=a..b", "cannot be looked up")]
+)
 def test_invalid_database_url_is_rejected(url: str, why: str, tmp_path: Path) -> None:
     assert why in refusal(url, tmp_path)
 

@@ -33,7 +33,7 @@ class FakeTables:
         finally:
             self.events.put("close")
 
-    def beat(self, connection: None, replica: int) -> None:
+    def send_heartbeat(self, connection: None, replica: int) -> None:
         self.events.put(f"beat {replica}")
         if error := self.outcomes.get(timeout=TIMEOUT_S):
             raise error

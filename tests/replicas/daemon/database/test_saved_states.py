@@ -7,9 +7,9 @@ import psycopg
 import pytest
 
 from dthreading.wire.group_ids import descends
-from replicas.daemon.database import saved_states, tables
+from replicas.daemon.database import dialing, saved_states
 from replicas.daemon.database.tables import Tables
-from replicas.daemon.disk.snapshot_thread import restored
+from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.database.requests import Doubt, Save
 from replicas.machine.core import Machine
@@ -21,7 +21,7 @@ from tests.replicas.machine.harness import Bench, Client
 
 
 class FakeTables:
-    """One snapshot and the name of one secret. `make` first raises the given errors."""
+    """One snapshot and the name of one secret. `set_up` first raises the given errors."""
 
     name, group, secret, is_exposed, term = "locks", "", "", False, 1
 
@@ -29,17 +29,17 @@ class FakeTables:
         self.errors = list(errors)
         self.snapshot: tuple[bytes, bytes] | None = None
 
-    def make(self, address: str) -> bool:
+    def set_up(self, address: str) -> bool:
         if self.errors:
             raise self.errors.pop(0)
         return self.snapshot is not None
 
-    def found(self, header: SnapshotHeader, contents: bytes) -> bool:
+    def create_group(self, header: SnapshotHeader, contents: bytes) -> bool:
         self.snapshot = header.encode(), contents
         return True
 
     def save(self, term: int, replica: int, header: SnapshotHeader, contents: bytes, *, renews: bool) -> bool:
-        return term == self.term and self.found(header, contents)
+        return term == self.term and self.create_group(header, contents)
 
     def load(self) -> tuple[bytes, bytes] | None:
         return self.snapshot
@@ -48,14 +48,14 @@ class FakeTables:
         self.secret = self.secret or name
         return self.secret
 
-    def enter(self, address: str) -> int:
+    def register(self, address: str) -> int:
         return 7
 
 
 def enter(tables: FakeTables, *secret_names: str) -> str:
     """Starts a server, and returns the id of its group."""
     storage = MemoryStorage()
-    assert saved_states.enter(tables, storage, "one:7450", list(secret_names)) == 7
+    assert saved_states.join_group(tables, storage, "one:7450", list(secret_names)) == 7
     assert storage.snapshot.configuration.cluster == tables.group
     return tables.group
 
@@ -83,7 +83,7 @@ def test_server_needs_group_secret_among_its_own() -> None:
 def test_unreachable_database_is_awaited_and_each_reason_logged_once(
     logged: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(saved_states, "AGAIN_S", 0)
+    monkeypatch.setattr(saved_states, "RETRY_S", 0)
     enter(FakeTables(*map(psycopg.OperationalError, ("refused", "refused", "starting up"))))
     assert logged == [f"WARNING waiting for the database: {reason}" for reason in ("refused", "starting up")]
 
@@ -109,7 +109,7 @@ def test_save_ends_sessions_after_loss_and_renames_copied_group(bench: Bench, an
     tables, loaded = FakeTables(), MemoryStorage()
     header = saved_states.save(tables, snapshot_of(bench), 7, Save(tables.term, doubt))
     assert saved_states.load(tables, loaded) == header
-    assert list(restored(loaded).sessions) == ([] if doubt >= Doubt.LOSS else [ann.id])
+    assert list(restore_machine(loaded).sessions) == ([] if doubt >= Doubt.LOSS else [ann.id])
     assert descends(header.configuration.cluster, "g") == (doubt is Doubt.COPIED)
 
 
@@ -127,7 +127,7 @@ def test_raise_fence_floor_keeps_other_settings() -> None:
 def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
     """A starting server retries at the next host; a restore fails with a message."""
     said: list[str] = []
-    monkeypatch.setattr(tables, "SILENCE_S", 1)
+    monkeypatch.setattr(dialing, "SILENCE_S", 1)
     monkeypatch.setattr(saved_states.log, "warning", lambda text, *values: said.append(text % values))
     with BlackHole(postgres, b"INSERT INTO dthreading_snapshot") as black_hole:
         url = f"host={black_hole.host},{postgres.primary.data} user=postgres connect_timeout=60"
@@ -137,5 +137,5 @@ def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.M
         for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):
             black_hole.word = word
             said.clear()
-            assert saved_states.enter(Tables(url), MemoryStorage(), "here:1", [])
+            assert saved_states.join_group(Tables(url), MemoryStorage(), "here:1", [])
             assert "waiting for the database: it has not answered within 1 s" in said

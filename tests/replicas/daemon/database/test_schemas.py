@@ -20,7 +20,7 @@ pytestmark = pytest.mark.deep
 def enter(postgres: Postgres, search_path: str = "", address: str = "new:1") -> Tables:
     """Does what a starting server does."""
     tables = Tables(f"{postgres.url} options=-csearch_path={search_path}" if search_path else postgres.url)
-    saved_states.enter(tables, MemoryStorage(), address, [])
+    saved_states.join_group(tables, MemoryStorage(), address, [])
     return tables
 
 

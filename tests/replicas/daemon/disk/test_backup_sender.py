@@ -247,10 +247,10 @@ def test_backup_requires_access_to_all_namespaces() -> None:
     said: list[object] = []
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
     query = Query(1, "backup.begin", ())
-    backups.asked(1, query, cast("Replica", None), Rights(OPERATOR, ("shop",), "the grant 7c1e"))
+    backups.on_query(1, query, cast("Replica", None), Rights(OPERATOR, ("shop",), "the grant 7c1e"))
     assert said == [QueryAnswer(1, "the grant 7c1e is not for all namespaces")]
     with pytest.raises(ProtocolError):
-        backups.asked(1, query._replace(name="backup.next"), cast("Replica", None), Rights())
+        backups.on_query(1, query._replace(name="backup.next"), cast("Replica", None), Rights())
 
 
 def test_backup_refused_before_any_entry_is_applied() -> None:
@@ -258,7 +258,7 @@ def test_backup_refused_before_any_entry_is_applied() -> None:
     said: list[object] = []
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
     new = cast("Replica", SimpleNamespace(machine=SimpleNamespace(applied=0)))
-    backups.asked(1, Query(1, "backup.begin", ()), new, Rights())
+    backups.on_query(1, Query(1, "backup.begin", ()), new, Rights())
     assert said == [QueryAnswer(1, "nothing of the group's state has reached it yet")]
 
 

@@ -12,13 +12,13 @@ from dthreading.wire.group_ids import descends
 from replicas.daemon.disk.new_group import (
     FENCE_LEAP,
     SLOT_LEAP,
-    check_new,
     end_sessions,
     fence_floor,
     make_group,
     move_to_new_group,
+    require_empty,
 )
-from replicas.daemon.disk.snapshot_thread import restored
+from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import FatalError
 from replicas.paxos.values import Ballot, Member
 from replicas.replica.members.admission import Admission
@@ -39,13 +39,13 @@ def test_fence_floor_exceeds_last_fence_when_clock_is_behind() -> None:
     assert fence_floor(last, NOW_S) == fence_floor(last, 0) == last + FENCE_LEAP
 
 
-def test_check_new_accepts_only_missing_or_empty_directory(tmp_path: Path) -> None:
-    check_new(tmp_path)
-    check_new(tmp_path / "missing")
+def test_require_empty_accepts_only_missing_or_empty_directory(tmp_path: Path) -> None:
+    require_empty(tmp_path)
+    require_empty(tmp_path / "missing")
     (tmp_path / "file").touch()
     for path in (tmp_path, tmp_path / "file"):
         with pytest.raises(FatalError, match="is not empty"):
-            check_new(path)
+            require_empty(path)
 
 
 def test_end_sessions_releases_locks_and_keeps_items(bench: Bench, ann: Client, bob: Client) -> None:
@@ -80,4 +80,4 @@ def test_make_group_writes_directory_of_only_member(bench: Bench, ann: Client, t
         admission = Admission.decode(storage.identity.formation)
         assert admission.genesis.members == (Member(admission.replica, "one:7450", storage.identity.incarnation),)
         assert descends(admission.genesis.cluster, "old")
-        assert restored(storage).dump() == bench.machine.dump()
+        assert restore_machine(storage).dump() == bench.machine.dump()

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 import pytest
 
 from dthreading.errors import ProtocolError
-from replicas.daemon.disk.snapshot_thread import restored
+from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.machine.core import Machine
 from replicas.paxos.values import Configuration, Member
 from replicas.storage import MemoryStorage, SnapshotHeader
@@ -43,10 +43,10 @@ def test_gc_is_disabled_during_snapshot_load_and_then_restored(collects: bool, m
     before = gc.isenabled()
     try:
         (gc.enable if collects else gc.disable)()
-        assert restored(stored(whole, bench.machine.applied)).dump() == whole
+        assert restore_machine(stored(whole, bench.machine.applied)).dump() == whole
         assert gc.isenabled() == collects
         with pytest.raises(ProtocolError):
-            restored(stored(whole[:-1], bench.machine.applied))
+            restore_machine(stored(whole[:-1], bench.machine.applied))
         assert gc.isenabled() == collects
     finally:
         (gc.enable if before else gc.disable)()

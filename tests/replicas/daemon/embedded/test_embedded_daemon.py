@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.messages import Close, Ended, Lifetime
 from dthreading.wire.notes import Note
+from dthreading.wire.versions import EMBEDDED_VERSION
 from replicas.daemon.embedded.embedded_daemon import IDLE_POLL_S, EmbeddedDaemon
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
 from tests.replicas.daemon.harness import Running
@@ -77,7 +79,7 @@ def test_finished_run_does_not_prevent_idle_exit(
     client.abort()
     poll(embedded, 2 * IDLE_POLLS)
     assert not serving.done(), "the process that used it still runs"
-    monkeypatch.setattr(NamespaceUsers, "keep", lambda *_: False)
+    monkeypatch.setattr(NamespaceUsers, "must_keep", lambda *_: False)
     embedded.loop.until(lambda: poll(embedded, 1) or serving.done())
     assert embedded.daemon.core.machine.registry.objects
 
@@ -104,3 +106,11 @@ def test_ends_lists_unnamed_queues_with_items(embedded: Running) -> None:
 def test_home_with_invalid_arguments_disconnects(embedded: Running) -> None:
     with pytest.raises(ConnectionError):
         embedded.operator().query("home", "script.py")
+
+
+def test_optional_read_is_answered_without_an_upgrade(embedded: Running) -> None:
+    client = embedded.client()
+    cache = client.attach("Dict", "cache")
+    client.call(cache, "store", b"sa", b"m1", None)
+    assert client.call(cache, "values_at", pack_strings([b"sa", b"sb"])) == (b"m1", None)
+    assert embedded.daemon.core.machine.limits.machine_version == EMBEDDED_VERSION

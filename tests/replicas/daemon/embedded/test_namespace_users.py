@@ -45,48 +45,48 @@ def test_namespace_is_kept_by_forking_parent_but_not_its_launcher(
 ) -> None:
     programs = NamespaceUsers(grace_s=10)
     worker = said(program)
-    programs.uses(worker, "jobs", 0.0)
-    assert programs.ends(worker) == [], "its parent lives"
-    assert programs.keep("jobs", 0.0)
+    programs.add(worker, "jobs", 0.0)
+    assert programs.announce_exit(worker) == [], "its parent lives"
+    assert programs.must_keep("jobs", 0.0)
     program.communicate("go\n")
-    assert not programs.keep("jobs", 0.0), "we have started it, and live"
-    assert not programs.keep("jobs", 0.0), "nor is it forgotten whose it was"
+    assert not programs.must_keep("jobs", 0.0), "we have started it, and live"
+    assert not programs.must_keep("jobs", 0.0), "nor is it forgotten whose it was"
 
 
 def test_last_process_to_end_releases_namespace(program: subprocess.Popen[str]) -> None:
     programs = NamespaceUsers(grace_s=10)
     worker = said(program)
-    programs.uses(worker, "jobs", 0.0)
-    programs.uses(os.getpid(), "others", 0.0)
-    assert programs.ends(worker) == []
-    assert programs.ends(program.pid) == ["jobs"], "although it has used nothing of it itself"
+    programs.add(worker, "jobs", 0.0)
+    programs.add(os.getpid(), "others", 0.0)
+    assert programs.announce_exit(worker) == []
+    assert programs.announce_exit(program.pid) == ["jobs"], "although it has used nothing of it itself"
 
 
 def test_namespace_without_known_users_gets_grace_period() -> None:
     """This happens after the replica restarts, or when the processes are in another container."""
     programs = NamespaceUsers(grace_s=10)
-    programs.uses(0, "jobs", 0.0)
-    assert programs.keep("jobs", 100.0)
-    assert programs.keep("jobs", 109.9)
-    assert not programs.keep("jobs", 110.0)
+    programs.add(0, "jobs", 0.0)
+    assert programs.must_keep("jobs", 100.0)
+    assert programs.must_keep("jobs", 109.9)
+    assert not programs.must_keep("jobs", 110.0)
     programs.forget("jobs")
-    assert programs.keep("jobs", 200.0)
+    assert programs.must_keep("jobs", 200.0)
 
 
 def test_test_run_namespace_is_kept_by_runner_process() -> None:
     programs = NamespaceUsers(grace_s=0)
-    assert programs.keep(of_run("/shop", str(find(os.getpid()))), 0.0)
-    assert not programs.keep(of_run("/shop", f"{os.getpid()}.1"), 0.0), "another process had this number before"
+    assert programs.must_keep(of_run("/shop", str(find(os.getpid()))), 0.0)
+    assert not programs.must_keep(of_run("/shop", f"{os.getpid()}.1"), 0.0), "another process had this number before"
 
 
 def test_time_of_last_user_survives_a_sweep(program: subprocess.Popen[str]) -> None:
     programs = NamespaceUsers(grace_s=10)
     worker = said(program)
     for key in "jobs", "gone":
-        programs.uses(worker, key, 1.0)
-    programs.look(2.0)
+        programs.add(worker, key, 1.0)
+    programs.poll(2.0)
     program.communicate("go\n")
-    programs.look(3.0)
+    programs.poll(3.0)
     programs.sweep({"jobs"})
     assert (programs.last_seen_s("jobs"), programs.last_seen_s("gone")) == (2.0, None)
 
@@ -94,10 +94,10 @@ def test_time_of_last_user_survives_a_sweep(program: subprocess.Popen[str]) -> N
 def test_process_is_kept_by_its_forks(program: subprocess.Popen[str]) -> None:
     programs = NamespaceUsers(grace_s=0)
     worker, key = said(program), process_key("parent")
-    programs.uses(program.pid, key, 0.0)
+    programs.add(program.pid, key, 0.0)
     program.kill()
     program.wait()
-    assert programs.keep(key, 0.0)
+    assert programs.must_keep(key, 0.0)
     program.communicate("go\n")
     until(lambda: find(worker) is None)
-    assert not programs.keep(key, 0.0)
+    assert not programs.must_keep(key, 0.0)

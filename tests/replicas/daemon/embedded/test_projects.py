@@ -5,7 +5,6 @@ import pytest
 
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.daemon.embedded.projects import Projects
-from tests.client_files import write
 from tests.replicas.machine.harness import Bench
 
 
@@ -41,16 +40,3 @@ def test_chosen_namespaces_and_test_runs_cause_no_warning(other):
     bench = Bench()
     attach(bench.open(), other)
     assert Projects(bench.machine).warnings(wanted(bench.open(), "/two")) == []
-
-
-def test_only_a_single_object_of_a_former_project_moves(tmp_path):
-    for file in "manage.py", "commands/a.py", "tools/a.py", "other/requirements.txt":
-        write(tmp_path / file, "")
-    bench = Bench()
-    projects, old, new = Projects(bench.machine), bench.open(), bench.open()
-    attach(old, tmp_path / "other")
-    assert projects.former_namespace(wanted(new, tmp_path)) is None
-    attach(old, tmp_path / "commands")
-    assert projects.former_namespace(wanted(new, tmp_path)) == str(tmp_path / "commands")
-    attach(old, tmp_path / "tools")
-    assert projects.former_namespace(wanted(new, tmp_path)) is None

@@ -24,6 +24,7 @@ OPERATORS: dict[str, Callable[[float, float], Any]] = {
     "/": lambda a, b: a / b if b else math.nan,
     ">": lambda a, b: a > b,
     "<": lambda a, b: a < b,
+    "and": lambda a, _: a,
     "==": lambda a, b: a == b,
 }
 
@@ -91,6 +92,13 @@ class Looks:
                 return _selected(node, self._after)
             case promql.BinaryExpr():
                 return _combined(str(node.op), self._of(node.lhs), self._of(node.rhs))
+            case promql.AggregateExpr() if str(node.op) == "max":
+                groups = defaultdict(list)
+                for labels, value in self._of(node.expr).items():
+                    groups[frozenset((name, text) for name, text in labels if name in node.modifier.labels)].append(
+                        value
+                    )
+                return {labels: max(values) for labels, values in groups.items()}
             case promql.Call():
                 return self._called(node.func.name, node.args)
         raise AssertionError(node)
@@ -99,7 +107,7 @@ class Looks:
         match name:
             case "time":
                 return time.time()
-            case "rate" | "increase":
+            case "rate" | "increase" | "delta":
                 selector = arguments[0].vector_selector
                 before, after = _selected(selector, self._before), _selected(selector, self._after)
                 by = SPAN_S if name == "rate" else 1.0

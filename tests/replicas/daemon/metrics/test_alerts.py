@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from dthreading.commands.lookup import signature
+from dthreading.commands.manage.orders import signature
 from dthreading.testing import slow_disk
 from dthreading.wire.messages import Call, Close, Keepalive, Reply, Status, Wait, Waits
 from replicas.daemon.metrics.table import METRICS, PREFIX
@@ -120,9 +120,11 @@ def stuck_lock(group: Watched) -> None:
             )
         )
         group.until("DthreadingLongLine", before)
+        before = group.look()
+        raw.say(Call(raw.session, 110, 1, handle, "acquire", (True, 110), False))
         group.until("DthreadingStuckLock", before, 0.5)
         named = {dict(labels)["name"]: value for labels, value in group.look()["dthreading_object_line"].items()}
-        assert named["crowded"] == 109
+        assert named["crowded"] in {109, 110}  # a replica may not have counted the last waiter yet
         raw.call(handle, "release", None)
 
 
@@ -163,6 +165,7 @@ def neglected_queue(group: Watched) -> None:
         group.until("DthreadingBacklogWithoutConsumers", before, 0.5)
         assert any(group.seen[f"{PREFIX}oldest_item_seconds"].values())
         raw.call(handle, "get_many", True, 1, 1, 2)
+        group.until("DthreadingHungJob", before, 0.5)
         raw.call(handle, "end_block", 2, 0, False)
         raw.say(Close(raw.session))
         group.cluster.until(lambda: len(group.cluster.leader().ask("locks", "jobs")) == 1)

@@ -15,7 +15,7 @@ import pytest
 from replicas.daemon.metrics.endpoints import MISSING, Monitoring
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.listener import bind
+from replicas.daemon.sockets.bound_sockets import bind_service
 
 
 def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -39,4 +39,4 @@ def test_invalid_or_busy_metrics_address_is_refused() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = Address(*taken.getsockname())
         with pytest.raises(BadOptions, match=f"cannot serve --metrics at {address}: another process listens there"):
-            bind("--metrics", address)
+            bind_service("--metrics", address)

@@ -32,9 +32,8 @@ def test_metrics_document_lists_every_metric() -> None:
 
 def test_every_problem_kind_has_alert_and_documentation() -> None:
     (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
-    assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in problems.ProblemKind} <= {
-        rule["expr"] for rule in group["rules"]
-    }
+    queries = " ".join(rule["expr"] for rule in group["rules"])
+    assert set(re.findall(r'kind="(\w+)"', queries)) == set(problems.ProblemKind)
     assert [row[0] for row in rows("operations.md", "Problems that a replica reports")] == [
         code(kind) for kind in problems.ProblemKind
     ]

@@ -54,5 +54,5 @@ def test_renew_loads_replaced_file(tmp_path: Path) -> None:
     first = presented(certificate)
     authority.issue("replica")
     assert presented(certificate) == first
-    certificate.renew()
+    certificate.reload()
     assert file.read_bytes().startswith(x509.load_der_x509_certificate(presented(certificate)).public_bytes(PEM))

@@ -4,13 +4,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
 from dthreading.wire.messages import StackReply, StackRequest
-from replicas.daemon.page.overview import LISTED_MAX, PATIENCE_S, ROUND_S, Overview, PageQuery
+from replicas.daemon.page.overview import LISTED_MAX, Overview, PageQuery
+from replicas.daemon.page.round_cache import PATIENCE_S, ROUND_S
 from tests.replicas.daemon.harness import Running
 
 
@@ -92,4 +93,31 @@ def test_document_before_group_exists_raises_connection_error(forming: Running) 
     overview = Overview(forming.daemon, forming.health)
     with pytest.raises(ConnectionError, match="in no group yet"):
         document(forming, overview)
+    overview.close()
+
+
+def test_backlog_behind_hung_block_is_reported_until_it_moves(running: Running, overview: Overview) -> None:
+    client = running.client()
+    jobs = client.attach("Queue", "jobs", 0, False)
+    for _ in range(3):
+        client.call(jobs, "put", True, b"item")
+    client.call(jobs, "get_many", True, 1, 1, 2)
+    for _ in range(30):
+        running.loop.advance(0.5)
+    (problem,) = document(running, overview)["worries"]
+    assert "has 2 queued, and none was taken" in problem
+    client.call(jobs, "get_many", True, 1, 1, 3)
+    running.loop.advance(ROUND_S)
+    assert document(running, overview)["worries"] == []
+
+
+def test_nearly_used_quota_is_reported_to_its_namespace(start_daemon: Callable[..., Running]) -> None:
+    running = start_daemon("--queued-mb-max", "1")
+    client, overview = running.client(), Overview(running.daemon, running.health)
+    for name, size in ("mails", 1000), ("pages", 450_000):
+        client.call(client.attach("Queue", name, 0, False), "put", True, bytes(size))
+    (problem,) = document(running, overview)["worries"]
+    assert "queued_bytes_per_session_max" in problem
+    assert "'pages', 'mails'" in problem
+    assert document(running, overview, namespaces=("other",))["worries"] == []
     overview.close()

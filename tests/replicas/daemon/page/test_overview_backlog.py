@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import re
 
-from replicas.daemon.page.overview import LISTED_MAX, _queue_problems
+from replicas.daemon.page.overview import LISTED_MAX
+from replicas.daemon.page.sections import queue_problems
 from tests.cluster import Cluster
 from tests.dthreading.commands.harness import entry
 from tests.replicas.daemon.page.scenarios import address, holding, piled_up, seen, typed
@@ -29,7 +30,7 @@ def test_failed_items_and_backlog_without_consumers_are_pointed_out_once() -> No
 
     listed = [queue("a", failed=3), queue("a.failed", unserved_s=99), queue("b.failed"), queue("c", unserved_s=10)]
     listed += [queue("d", unserved_s=9, failed=0), entry("e", "JobQueue", **{"class": "shop.JobQueue"})]
-    assert _queue_problems(listed) == [
+    assert queue_problems(listed) == [
         "Queue 'a' of shop has 3 failed: `dthreading show a` says why",
         "Queue 'b' of shop has 3 failed: `dthreading show b` says why",
         "Queue 'c' of shop has 3 queued and no consumers: check that its workers run",

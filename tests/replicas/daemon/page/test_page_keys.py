@@ -9,7 +9,8 @@ import pytest
 
 from dthreading.wire.auth.grants import Grant, moment_of
 from dthreading.wire.auth.keys import Keys
-from replicas.daemon.page.page_keys import GOOD_S, TICKET_S, TICKETS_MAX, PageKeys
+from replicas.daemon.page.page_keys import KEY_VALID_S, TICKET_VALID_S, TICKETS_MAX, PageKeys
+from replicas.daemon.sockets.clients import ConnectionProof
 from replicas.daemon.sockets.credentials import Credentials
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -22,32 +23,32 @@ def credentials() -> Credentials:
 
 
 def made(credentials: Credentials, grant: Grant | None = None) -> str:
-    return PageKeys(credentials).make(credentials.keys.first, grant, "", ("shop*",), NOW_S)
+    return PageKeys(credentials).issue(ConnectionProof(credentials.keys.first, grant, ""), ("shop*",), NOW_S)
 
 
 def test_key_is_valid_on_any_replica_for_one_day(credentials: Credentials) -> None:
     key, other = made(credentials), PageKeys(Credentials(Keys.of(NEW, OLD)))
-    assert other.namespaces(key, NOW_S + GOOD_S - 1) == ("shop*",)
-    assert other.namespaces(key, NOW_S + GOOD_S) is None
+    assert other.verify(key, NOW_S + KEY_VALID_S - 1) == ("shop*",)
+    assert other.verify(key, NOW_S + KEY_VALID_S) is None
 
 
 def test_key_is_invalid_after_its_secret_is_removed(credentials: Credentials) -> None:
-    assert PageKeys(Credentials(Keys.of(NEW))).namespaces(made(credentials), NOW_S) is None
+    assert PageKeys(Credentials(Keys.of(NEW))).verify(made(credentials), NOW_S) is None
 
 
 def test_key_is_invalid_after_grant_expires_or_is_revoked(credentials: Credentials) -> None:
     keys, key = PageKeys(credentials), made(credentials, Grant("group", "ada", "operator", until="2030-01-01T01:00"))
-    assert keys.namespaces(key, NOW_S + 3599) is not None
-    assert keys.namespaces(key, NOW_S + 3600) is None
+    assert keys.verify(key, NOW_S + 3599) is not None
+    assert keys.verify(key, NOW_S + 3600) is None
     credentials.keys = credentials.keys._replace(revoked=frozenset({"ada"}))
-    assert keys.namespaces(key, NOW_S) is None
+    assert keys.verify(key, NOW_S) is None
 
 
 def test_key_without_secret_is_valid_only_in_issuing_process() -> None:
     keys = PageKeys(Credentials(None))
-    key = keys.make(None, None, "", (), NOW_S)
-    assert keys.namespaces(key, NOW_S) == ()
-    assert PageKeys(Credentials(None)).namespaces(key, NOW_S) is None
+    key = keys.issue(ConnectionProof(None, None, ""), (), NOW_S)
+    assert keys.verify(key, NOW_S) == ()
+    assert PageKeys(Credentials(None)).verify(key, NOW_S) is None
 
 
 def test_modified_key_is_rejected(credentials: Credentials) -> None:
@@ -55,11 +56,11 @@ def test_modified_key_is_rejected(credentials: Credentials) -> None:
     changed = [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))]
     changed += [data[:at] for at in range(len(data))]
     for text in ("a", "\xe4\xe4\xe4\xe4", *(base64.urlsafe_b64encode(one).decode() for one in changed)):
-        assert keys.namespaces(text, NOW_S) is None
+        assert keys.verify(text, NOW_S) is None
 
 
 def test_ticket_is_single_use_and_expires(credentials: Credentials) -> None:
     keys = PageKeys(credentials)
-    oldest, late, good, *_ = (keys.ticket("key", NOW_S) for _ in range(TICKETS_MAX + 1))
+    oldest, late, good, *_ = (keys.issue_ticket("key", NOW_S) for _ in range(TICKETS_MAX + 1))
     assert [keys.redeem(ticket, NOW_S) for ticket in (oldest, good, good)] == ["", "key", ""]
-    assert keys.redeem(late, NOW_S + TICKET_S) == ""
+    assert keys.redeem(late, NOW_S + TICKET_VALID_S) == ""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The queries `page`, `overview` and `trace`."""
+"""The queries `page` and `overview`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from replicas.daemon.page.page_service import PATTERNS_BYTES_MAX, RECORDINGS_MAX
+from replicas.daemon.page.page_service import PATTERNS_BYTES_MAX
 from replicas.daemon.settings.address import BadOptions
 from tests.replicas.daemon.harness import Running
 
@@ -43,36 +43,7 @@ def test_overview_query_filters_by_name(running: Running) -> None:
     assert [entry["name"] for entry in document["objects"]] == ["stock"]
 
 
-def test_trace_returns_changes_since_last_query(running: Running) -> None:
-    client, operator = running.client(), running.operator()
-    lock = client.attach("Lock", "orders")
-    assert operator.query("trace", "test", "orders")["changes"] == ()
-    client.call(lock, "release", client.call(lock, "acquire", True, 1))
-    began, ended = operator.query("trace", "test", "orders")["changes"]
-    assert (began["session"], began["waits"], began["span"]) == (client.session, False, ended["span"])
-    assert operator.query("trace", "test", "orders")["changes"] == ()
-
-
-def test_trace_over_limit_is_refused_until_another_ends(running: Running) -> None:
-    *operators, last = (running.operator() for _ in range(RECORDINGS_MAX + 1))
-    for operator in operators:
-        assert "changes" in operator.query("trace", "test", "orders")
-    assert "RECORDINGS_MAX" in last.query("trace", "test", "orders")["refused"]
-    operators[0].abort()
-    running.loop.until(lambda: len(running.daemon.clients) == RECORDINGS_MAX)
-    assert "changes" in last.query("trace", "test", "orders")
-
-
-def test_recording_stops_when_last_operator_disconnects(running: Running) -> None:
-    operator = running.operator()
-    operator.query("trace", "test", "orders")
-    assert running.daemon.core.after_entry is not None
-    operator.abort()
-    running.loop.until(lambda: not len(running.daemon.clients))
-    assert running.daemon.core.after_entry is None
-
-
-@pytest.mark.parametrize("query", [("page", 1), ("overview",), ("overview", 1), ("trace", "test")])
+@pytest.mark.parametrize("query", [("page", 1), ("overview",), ("overview", 1)])
 def test_invalid_arguments_disconnect_operator(running: Running, query: tuple[Any, ...]) -> None:
     with pytest.raises(ConnectionError):
         running.operator().query(*query)

@@ -15,7 +15,6 @@ from replicas.daemon.process.log_output import (
     LogLimiter,
     configure_logging,
     log,
-    notify_supervisor,
 )
 
 
@@ -74,11 +73,3 @@ def test_log_limiter_suppresses_repeats_from_one_host(caplog: pytest.LogCaptureF
     assert "10.0.0.4" in caplog.records[-1].getMessage()
     limiter.warn(1_000, "ended the connection from 10.0.0.3:40000: wrong secret")
     assert "10.0.0.3" in caplog.records[-1].getMessage()
-
-
-@pytest.mark.parametrize("path", ["", "relative", "/does/not/exist"])
-def test_notify_supervisor_ignores_missing_socket(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
-    if path:
-        monkeypatch.setenv("NOTIFY_SOCKET", path)
-    notify_supervisor("READY=1")

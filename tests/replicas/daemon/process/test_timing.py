@@ -42,14 +42,14 @@ def test_stopwatch_pauses_between_samples(loop: ManualLoop) -> None:
     stopwatch = Stopwatch(loop, runs=True)
     stopwatch.on_command(replica_with(b"put"), b"put")
     stopwatch.on_applied(replica_with())
-    assert not stopwatch.wants
+    assert not stopwatch.is_armed
     loop.advance(PAUSE_S)
-    assert stopwatch.wants
+    assert stopwatch.is_armed
 
 
 def test_stopwatch_skips_command_that_was_answered_at_once(loop: ManualLoop) -> None:
     stopwatch = Stopwatch(loop, runs=True)
     stopwatch.on_command(replica_with(), b"put")
     stopwatch.on_applied(replica_with())
-    assert stopwatch.wants
+    assert stopwatch.is_armed
     assert not any(stopwatch.took.counts)

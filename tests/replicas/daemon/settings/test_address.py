@@ -40,6 +40,6 @@ def test_address_beyond_loopback_is_not_local(text: str) -> None:
 
 
 def test_length_limit_counts_bytes() -> None:
-    assert Address.parse("büro:1", most=7).host == "büro"
+    assert Address.parse("büro:1", bytes_max=7).host == "büro"
     with pytest.raises(BadOptions, match="none is longer than 6 bytes"):
-        Address.parse("büro:1", most=6)
+        Address.parse("büro:1", bytes_max=6)

@@ -12,16 +12,16 @@ from replicas.daemon.settings.options import parse
 
 def test_dns_listen_defaults_to_replica_host() -> None:
     options = parse(["--listen", "127.0.0.2:7450", "--memory", "--domain", "Locks.Example.org."], {})
-    assert options.names is not None
-    assert (options.names.domain, str(options.names.listen)) == ("locks.example.org", "127.0.0.2:53")
-    assert parse(["--memory"], {}).names is None
+    assert options.dns is not None
+    assert (options.dns.domain, str(options.dns.listen)) == ("locks.example.org", "127.0.0.2:53")
+    assert parse(["--memory"], {}).dns is None
 
 
 def test_route53_disables_name_server_unless_dns_listen_is_set() -> None:
     options = parse(["--memory", "--route53", "locks.example.org"], {})
-    assert options.names == DomainOptions("locks.example.org", None, "locks.example.org")
+    assert options.dns == DomainOptions("locks.example.org", None, "locks.example.org")
     options = parse(["--memory", "--route53", "Z0123", "--domain", "a.org", "--dns-listen", "127.0.0.1:5353"], {})
-    assert options.names == DomainOptions("a.org", Address("127.0.0.1", 5353), "Z0123")
+    assert options.dns == DomainOptions("a.org", Address("127.0.0.1", 5353), "Z0123")
 
 
 @pytest.mark.parametrize(
@@ -29,12 +29,12 @@ def test_route53_disables_name_server_unless_dns_listen_is_set() -> None:
     [
         (["--dns-listen", "127.0.0.1:5353"], "--domain gives: it is missing"),
         (["--route53", "Z0123"], "say with --domain which name in it is ours"),
-        (["--domain", "a..b"], "is no DNS name"),
-        (["--domain", "."], "is no DNS name"),
-        (["--domain", "two words"], "is no DNS name"),
-        (["--domain", f"{'a' * 64}.org"], "is no DNS name"),
-        (["--domain", ".".join(["a" * 60] * 4)], "is no DNS name"),
-        (["--domain", "example.org", "--listen", "unix:/run/x"], "unix:/run/x is this machine's alone"),
+        (["--domain", "a..b"], "is not a DNS name"),
+        (["--domain", "."], "is not a DNS name"),
+        (["--domain", "two words"], "is not a DNS name"),
+        (["--domain", f"{'a' * 64}.org"], "is not a DNS name"),
+        (["--domain", ".".join(["a" * 60] * 4)], "is not a DNS name"),
+        (["--domain", "example.org", "--listen", "unix:/run/x"], "unix:/run/x is local to this machine"),
         (["--domain", "example.org", "--advertise", "one.Example.org:7450"], "nobody else would know its address"),
         (["--domain", "example.org", "--dns-listen", "53"], "is not an address"),
     ],

@@ -37,7 +37,7 @@ def test_config_file_errors_include_file_name(tmp_path: Path, text: str, message
 def test_config_file_with_byte_order_mark_is_accepted(tmp_path: Path) -> None:
     file = tmp_path / "replica.toml"
     file.write_bytes("\ufefflease = 3.0\r\n".encode())
-    assert parse(["--config", str(file)], {}).lease_s == 3
+    assert parse(["--config", str(file)], {}).linger_s == 3
 
 
 @pytest.mark.parametrize(
@@ -69,3 +69,11 @@ def test_value_is_converted_to_its_kind(kind: OptionType, given: object, expecte
 def test_option_that_is_not_given_is_none_so_that_file_applies() -> None:
     given = vars(parser().parse_args(["--log-json"]))
     assert [option.name for option in OPTIONS if given[option.key] is not None] == ["log-json"]
+
+
+@pytest.mark.parametrize(("key", "flag"), [("lease", "--linger"), ("linger", "--lease")])
+def test_linger_and_its_former_name_are_one_option(key: str, flag: str, tmp_path: Path) -> None:
+    file = tmp_path / "server.toml"
+    file.write_text(f"{key} = 3")
+    assert parse(["--config", str(file)], {}).linger_s == 3
+    assert parse(["--config", str(file), flag, "4"], {}).linger_s == 4

@@ -10,7 +10,7 @@ import pytest
 
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.credentials import credentials
+from replicas.daemon.sockets.credentials import load_credentials
 from tests.replicas.daemon.settings.example_groups import FAR, THREE
 
 
@@ -39,7 +39,7 @@ def test_command_line_overrides_file_and_file_overrides_defaults(tmp_path: Path)
     options = parse(["--config", str(file), "--listen", "127.0.0.1:7001"], {})
     assert options.replica == 1
     assert options.data_dir == Path("/somewhere")
-    assert options.lease_s == 3.0
+    assert options.linger_s == 3.0
     assert options.log_json
 
 
@@ -104,4 +104,4 @@ def test_missing_home_directory_error_names_option_to_set(monkeypatch: pytest.Mo
     with pytest.raises(BadOptions, match="no home directory: name one with --data-dir"):
         parse([], {})
     with pytest.raises(BadOptions, match="no home directory: name the secret's place with --secret-file"):
-        credentials(parse(["--data-dir", "/d"], {}))
+        load_credentials(parse(["--data-dir", "/d"], {}))

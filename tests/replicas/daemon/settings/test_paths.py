@@ -59,4 +59,4 @@ def test_file_accepts_usual_spellings(configured):
     )
     assert [member.port for member in options.cluster] == [1, 2, 3]
     assert (options.replica, options.memory, options.log_json, options.connections_max) == (1, True, False, 50)
-    assert (options.lease_s, options.heartbeat_ms, options.election_ms) == (60, 100, 1000)
+    assert (options.linger_s, options.heartbeat_ms, options.election_ms) == (60, 100, 1000)

@@ -16,6 +16,7 @@ from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Rejected, Welcome
 from dthreading.wire.sockets.unix_sockets import bindable_path
+from replicas.daemon.settings.address import ADDRESS_BYTES_MAX
 from replicas.daemon.sockets.admin_client import ANSWER_S, MemberClient
 from replicas.daemon.sockets.clients import QUERIES_MAX
 from replicas.daemon.sockets.streams import Server
@@ -53,6 +54,13 @@ def test_own_replica_is_asked_over_one_connection(running: Running, members: Mem
     assert len(running.daemon.clients) == 1
     members.close()
     running.loop.until(lambda: not len(running.daemon.clients))
+
+
+def test_own_replica_with_long_path_is_asked(running: Running) -> None:
+    """The embedded group's address may be longer than that of a member."""
+    own = "unix:/" + "x" * ADDRESS_BYTES_MAX
+    with contextlib.closing(MemberClient(own, running.daemon.clients, running.loop)) as members:
+        assert ask(running.loop, members, own, "status")["role"] == "leader"
 
 
 def test_other_member_is_dialed(running: Running, members: MemberClient, listening: socket.socket, other: str) -> None:

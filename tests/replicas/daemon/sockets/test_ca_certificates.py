@@ -77,7 +77,7 @@ def test_certificate_from_another_ca_is_refused(three: Cluster, authority: Autho
     other = Authority(tmp_path)
     refused = result_of(environment(three, authority, other.issue("ada"), DTHREADING_LEASE="2"))
     assert refused.startswith("NotAuthenticated")
-    assert "does not believe our certificate" in refused
+    assert "does not trust our certificate" in refused
 
 
 def test_client_refuses_untrusted_replica_certificate(three: Cluster, authority: Authority, tmp_path: Path) -> None:
@@ -85,7 +85,7 @@ def test_client_refuses_untrusted_replica_certificate(three: Cluster, authority:
     ada = authority.issue("ada")
     refused = result_of({**environment(three, authority, ada), "DTHREADING_TLS_CA": str(Authority(tmp_path).file)})
     assert refused.startswith("NotAuthenticated")
-    assert "its certificate is not believed" in refused
+    assert "its certificate is not trusted" in refused
 
 
 def test_status_command_requires_operator_certificate(three: Cluster, authority: Authority) -> None:

@@ -12,7 +12,7 @@ from dthreading.wire.auth.grants import Grant
 from dthreading.wire.auth.keys import Key, Keys
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.credentials import Credentials, Unencrypted, credentials
+from replicas.daemon.sockets.credentials import Credentials, Unencrypted, load_credentials
 from tests.replicas.daemon.certificate_authority import Authority
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -29,7 +29,9 @@ def write(path: Path, *lines: str) -> None:
 
 
 def load(secret_file: Path, *arguments: str) -> Credentials:
-    return credentials(parse(["--data-dir", f"{secret_file}.data", "--secret-file", str(secret_file), *arguments], {}))
+    return load_credentials(
+        parse(["--data-dir", f"{secret_file}.data", "--secret-file", str(secret_file), *arguments], {})
+    )
 
 
 def test_missing_secret_is_created_once(secret_file: Path) -> None:
@@ -97,11 +99,11 @@ def test_reload_of_unusable_file_keeps_keys_and_reports_error_until_it_is_mended
 def test_certificate_follows_first_secret_after_reload(secret_file: Path) -> None:
     write(secret_file, OLD.hex())
     loaded = load(secret_file)
-    before = loaded.shown(loaded.accept())
+    before = loaded.binding_of(loaded.new_server_channel())
     write(secret_file, NEW.hex(), OLD.hex())
     loaded.reload()
     fresh = Credentials(Keys.of(NEW))
-    assert loaded.shown(loaded.accept()) == fresh.shown(fresh.accept()) != before
+    assert loaded.binding_of(loaded.new_server_channel()) == fresh.binding_of(fresh.new_server_channel()) != before
 
 
 def test_secret_and_issued_certificate_are_both_tried_over_tcp(secret_file: Path, tmp_path: Path) -> None:
@@ -118,4 +120,4 @@ def test_secret_and_issued_certificate_are_both_tried_over_tcp(secret_file: Path
 @pytest.mark.parametrize("keys", [None, Keys(())])
 def test_accept_without_secret_raises_unencrypted(keys: Keys | None) -> None:
     with pytest.raises(Unencrypted, match="has no secret"):
-        Credentials(keys).accept()
+        Credentials(keys).new_server_channel()

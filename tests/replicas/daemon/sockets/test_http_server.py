@@ -22,7 +22,7 @@ def run_scenario(scenario: Callable[[Place], Awaitable[None]]) -> None:
     """Runs the scenario against a server with three pages, on the daemon's loop."""
 
     async def good(request: HttpRequest) -> Response:
-        return Response.of(HTTPStatus.OK, f"good {request.headers.get('accept', '')}")
+        return Response.text(HTTPStatus.OK, f"good {request.headers.get('accept', '')}")
 
     async def bad(_: HttpRequest) -> Response:
         raise RuntimeError("a bug of ours")
@@ -54,10 +54,10 @@ REQUESTS = {
     b"GET /good?from=here HTTP/1.0\r\n\r\n": (200, b"good \n"),
     b"HEAD /good HTTP/1.1\r\n\r\n": (200, b""),
     b"GET / HTTP/1.1\r\n\r\n": (404, b"there are /good, /bad\n"),
-    b"POST /good HTTP/1.1\r\nContent-Length: 60000\r\n\r\n" + bytes(60_000): (405, b"pages are read here: GET\n"),
-    b"GET http://elsewhere/good HTTP/1.1\r\n\r\n": (400, b"this is no request of HTTP/1.1\n"),
-    b"\x16\x03\x01\x02\x00\x01\r\n\r\n": (400, b"this is no request of HTTP/1.1\n"),
-    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n": (400, b"this is no request of HTTP/1.1\n"),
+    b"POST /good HTTP/1.1\r\nContent-Length: 60000\r\n\r\n" + bytes(60_000): (405, b"the method must be GET\n"),
+    b"GET http://elsewhere/good HTTP/1.1\r\n\r\n": (400, b"this is not an HTTP/1.1 request\n"),
+    b"\x16\x03\x01\x02\x00\x01\r\n\r\n": (400, b"this is not an HTTP/1.1 request\n"),
+    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n": (400, b"this is not an HTTP/1.1 request\n"),
     b"GET /good HTTP/1.1\r\nX: " + b"x" * 9000: (431, b"a request has 8192 bytes at most\n"),
 }
 

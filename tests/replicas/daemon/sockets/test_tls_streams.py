@@ -6,6 +6,7 @@ These cases run on one machine; the system tests with several machines cover the
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import select
 import socket
@@ -13,6 +14,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,8 +23,14 @@ from dthreading._client.calls.client import Client
 from dthreading._client.discovery import admin_client
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
 from dthreading._client.settings.config import Settings
+from dthreading.wire.auth import tls_channel
 from dthreading.wire.messages import Lifetime
+from replicas.daemon.settings.options import parse
+from replicas.daemon.sockets.connections import Connection, Outgoing, shared_buffer
+from replicas.daemon.sockets.credentials import load_credentials
+from replicas.daemon.sockets.tls_streams import Incoming
 from tests.cluster import Cluster
+from tests.replicas.daemon.certificate_authority import Authority
 
 LOCK = Target("test", "orders", "Lock", (), Lifetime.NAMED)
 
@@ -95,7 +103,7 @@ def test_connection_through_forwarded_port_is_encrypted(one: Cluster, relay: Rel
         assert b"orders" not in relay.carried
     finally:
         client.close()
-    one.until(lambda: "comes again encrypted" in one.nodes[0].log_text())
+    one.until(lambda: "reconnects with TLS" in one.nodes[0].log_text())
 
 
 PROGRAM = """
@@ -116,3 +124,53 @@ def test_large_item_round_trips_through_forwarded_port(one: Cluster, relay: Rela
 
 def test_admin_query_works_through_forwarded_port(one: Cluster, relay: Relay) -> None:
     assert admin_client.ask_any(settings(one, relay.address), "status", ())["role"] == "leader"
+
+
+class MemoryTransport(asyncio.Transport):
+    """The transport of an accepted connection, without a socket."""
+
+    def __init__(self, protocol: asyncio.BufferedProtocol) -> None:
+        super().__init__()
+        self._protocol = protocol
+        self.written = b""
+        self.is_aborted = False
+        protocol.connection_made(self)
+
+    def receive(self, data: bytes) -> None:
+        shared_buffer[: len(data)] = data
+        self._protocol.buffer_updated(len(data))
+
+    def set_protocol(self, protocol: Any) -> None:
+        self._protocol = protocol
+
+    def write(self, data: Any) -> None:
+        self.written += data
+
+    def abort(self) -> None:
+        self.is_aborted = True
+
+
+@pytest.mark.parametrize("replaced", ["nothing", "secret", "names"])
+def test_certificate_replaced_during_tls_handshake_ends_only_that_connection(tmp_path: Path, replaced: str) -> None:
+    arguments = [f"--data-dir={tmp_path / 'data'}", f"--secret-file={tmp_path / 'secret'}"]
+    if replaced == "names":  # a change of any of these files reloads the issued certificate
+        authority = Authority(tmp_path)
+        (tmp_path / "names").touch(0o600)
+        (tmp_path / "names").write_text("name=replica role=peer\n")
+        files = {"cert": authority.issue("replica"), "ca": authority.file, "names": tmp_path / "names"}
+        arguments += [f"--tls-{name}={path}" for name, path in files.items()]
+    credentials = load_credentials(parse(arguments, {}))
+    transport = MemoryTransport(Incoming(Connection(Outgoing(lambda _: None), 100), credentials))
+    client = tls_channel.dial(None, "localhost")
+    client.decrypt(b"")
+    transport.receive(client.pending_output())
+    client.decrypt(transport.written)
+
+    if replaced == "secret":
+        (tmp_path / "secret").write_text(f"{'1' * 64}\n\n")
+    elif replaced == "names":
+        (tmp_path / "names").write_text("name=replica role=peer\nname=other role=peer\n")
+    has_changed = replaced != "nothing"
+    assert bool(credentials.reload()) == has_changed
+    transport.receive(client.pending_output())
+    assert transport.is_aborted == has_changed

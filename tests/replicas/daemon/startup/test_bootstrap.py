@@ -43,10 +43,10 @@ class Recorder:
     def send(self, replica: int, status: FormationStatus) -> None:
         self.events.append(f"send {Phase(status.phase).name} to {replica}")
 
-    def formed(self, configuration: Configuration) -> None:
+    def on_formed(self, configuration: Configuration) -> None:
         self.events.append(f"formed {configuration.cluster}")
 
-    def refused(self, message: str) -> None:
+    def on_data_gone(self, message: str) -> None:
         self.events.append("refused")
 
     def disk_failed(self, error: Any) -> None:

@@ -21,12 +21,13 @@ from replicas.daemon.sockets.credentials import Credentials
 from replicas.daemon.sockets.streams import Server
 from replicas.daemon.startup.join_request import JoinRequest
 from replicas.replica.members import member_requests
+from replicas.replica.members.answers import wait
 
 
 class Handler:
     """A handler that these tests never expect to be called."""
 
-    def admitted(self, admission: object) -> None:
+    def on_admitted(self, admission: object) -> None:
         raise AssertionError("nobody was admitted")
 
     def fail(self, code: object, message: str) -> None:
@@ -103,7 +104,7 @@ def test_join_in_progress_is_not_reported_as_blocked(tmp_path: Path) -> None:
             loop=loop,
             handler=Handler(),
         )
-        join_request._take_answer(member_requests.wait("its address is another replica's"), options.join[0])
+        join_request._take_answer(wait("its address is another replica's"), options.join[0])
         assert "its address is another replica's" in join_request.hindrance
         join_request._take_answer(member_requests.BEGUN, options.join[0])
         assert not join_request.hindrance

@@ -11,9 +11,10 @@ from unittest.mock import Mock
 import pytest
 
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.remote import group_commands
+from replicas.installing.remote import monitor
 from replicas.installing.remote.group_commands import Group
-from replicas.installing.remote.remote_host import CommandResult, RemoteHost
+from replicas.installing.remote.remote_host import RemoteHost
+from replicas.installing.remote.remote_shell import CommandResult
 
 HOSTS = ["one", "two", "three"]
 
@@ -39,7 +40,12 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
     for host in HOSTS:
         facts = SimpleNamespace(is_running=host in looks[-1], version="1", files={})
         site = Mock(
-            address=host, advertised=host, error="", facts=facts, ask=ask, problems=Mock(side_effect=AcceptedError)
+            address=host,
+            advertised=host,
+            error="",
+            facts=facts,
+            run_dthreading=ask,
+            find_problems=Mock(side_effect=AcceptedError),
         )
         site.name = host
         sites.append(site)
@@ -48,7 +54,7 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
 
 @pytest.fixture(autouse=True)
 def _no_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group_commands, "POLL_S", 0)
+    monkeypatch.setattr(monitor, "POLL_S", 0)
     monkeypatch.setattr(RemoteHost, "refresh", Mock())
 
 
@@ -68,6 +74,6 @@ def test_replace_without_majority_is_refused_immediately(tmp_path: Path) -> None
 
 
 def test_replace_is_refused_when_election_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group_commands, "ELECTION_S", 0)
+    monkeypatch.setattr(monitor, "ELECTION_S", 0)
     with pytest.raises(BadOptions, match="the group does not serve"):
         replace_the_first({"two": None, "three": None}, folder=tmp_path)

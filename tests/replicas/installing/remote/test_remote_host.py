@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 
 from replicas.installing.remote.plan import read_plan
-from replicas.installing.remote.remote_host import SKEW_MAX_S, RemoteHost, json_in
+from replicas.installing.remote.remote_host import SKEW_MAX_S, RemoteHost
+from replicas.installing.remote.remote_shell import json_in
 from replicas.installing.remote.ssh import LOGIN_FAILED
 from replicas.installing.remote.survey import Facts, platform_tags
 from replicas.installing.steps import StepFailed
@@ -81,22 +82,22 @@ def test_json_in_skips_surrounding_output(output: str, expected: Any) -> None:
     [
         ((LOGIN_FAILED, b"a banner\nPermission denied"), "`ssh one` fails: Permission denied"),
         ((99, b""), "it has no Python of 3.11 or later: install one, or name `python`"),
-        ((0, b""), "`ssh one` finds: exit code 0"),
+        ((0, b""), "`ssh one` cannot inspect the host: exit code 0"),
     ],
 )
 def test_failed_refresh_is_only_problem_until_next_refresh(
     host: FakeHost, failure: tuple[int, bytes], error: str
 ) -> None:
     host.failure = failure
-    assert host.having().problems([]) == [error]
+    assert host.having().find_problems([]) == [error]
     host.failure = None
-    assert host.having().problems([]) == []
+    assert host.having().find_problems([]) == []
 
 
 @pytest.mark.parametrize("sign", [1, -1])
 def test_wrong_clock_is_problem(host: FakeHost, sign: int) -> None:
     host.clock_ahead_s = sign * 100 * SKEW_MAX_S
-    (problem,) = host.having().problems([])
+    (problem,) = host.having().find_problems([])
     assert problem.startswith("its clock is ")
 
 
@@ -104,16 +105,16 @@ def test_configure_writes_only_files_that_differ(host: FakeHost) -> None:
     remote = host.having()
     remote.configure({})
     assert host.files.keys() == {"secret", "server.toml", "bin/dthreading", "bin/dthreading-server", "version"}
-    assert not remote.differs
+    assert not remote.is_outdated
     host.commands.clear()
     host.secret_file.write_text("b" * 64)
-    assert remote.differs
+    assert remote.is_outdated
     remote.configure({})
     assert host.commands == ["write secret"]
 
 
 def test_configure_removes_only_other_bundles(host: FakeHost) -> None:
-    host.having(libraries=[host.having().bundle.name, "dthreading-old"]).configure({})
+    host.having(bundles=[host.having().bundle.name, "dthreading-old"]).configure({})
     assert host.commands[-1] == f"rm -rf {FOLDER}/lib/dthreading-old"
 
 
@@ -128,7 +129,7 @@ def test_start_with_systemd_enables_lingering_if_needed(host: FakeHost, lingers:
 
 
 def test_stop_without_systemd_uses_any_complete_bundle(host: FakeHost) -> None:
-    host.having(is_started=True, libraries=["dthreading-half.new", "dthreading-old"]).stop()
+    host.having(is_started=True, bundles=["dthreading-half.new", "dthreading-old"]).stop()
     (command,) = host.commands
     assert command.startswith(f"env PYTHONPATH={FOLDER}/lib/dthreading-old ")
     assert command.endswith(f".background stop {FOLDER}")

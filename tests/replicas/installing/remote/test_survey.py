@@ -42,7 +42,7 @@ def problems(
 @pytest.mark.parametrize("name", ["~/new", "new"])
 def test_facts_of_new_host_resolve_folder_and_create_nothing(folder: Path, name: str) -> None:
     found = facts(name)
-    assert (found.folder, found.files, found.libraries, found.options) == (str(folder.with_name("new")), {}, [], {})
+    assert (found.folder, found.files, found.bundles, found.options) == (str(folder.with_name("new")), {}, [], {})
     assert not any((found.has_data, found.has_systemd, found.is_started, found.is_running))
     assert not Path(found.folder).exists()
 
@@ -55,7 +55,7 @@ def test_facts_give_digest_of_secret_but_not_its_text(folder: Path) -> None:
     found = facts(folder)
     assert found.files["secret"] == hashlib.sha256(b"c0ffee").hexdigest()
     assert "'c0ffee'" not in repr(found)
-    assert (found.version, found.options, found.libraries) == ("1.2", {"zone": "north"}, ["dthreading-1f"])
+    assert (found.version, found.options, found.bundles) == ("1.2", {"zone": "north"}, ["dthreading-1f"])
     assert found.has_data
 
 
@@ -115,3 +115,14 @@ def test_port_in_use_is_problem_but_peer_that_refuses_is_not(folder: Path, nobod
         found = problems(folder, ((host, port), (host, 0)), ((host, int(nobody.rpartition(":")[2])),))
     (problem,) = [problem for problem in found if host in problem]
     assert problem.startswith(f"it cannot listen at {host}:{port} ")
+
+
+@pytest.mark.parametrize(("listed", "point"), [(b"/a\\040b", "/a b"), (b"/a\\134b", "/a\\b"), (b"/a\xe9", "/a\udce9")])
+def test_mount_is_found_whatever_its_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listed: bytes, point: str
+) -> None:
+    mounts = tmp_path / "mounts"
+    mounts.write_bytes(b"/dev/sda1 / ext4 rw 0 0\nnone " + listed + b" tmpfs rw,noexec 0 0\n")
+    monkeypatch.setattr(survey, "Path", lambda path: mounts if path == "/proc/self/mounts" else Path(path))
+    assert survey._mount_of(Path(point, "replica")) == {"tmpfs", "rw", "noexec"}
+    assert survey._mount_of(Path("/home")) == {"ext4", "rw"}

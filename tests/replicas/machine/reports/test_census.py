@@ -20,11 +20,11 @@ def test_wait_queue_stall_time_resets_when_head_changes(bench: Bench, ann: Clien
     first, _ = same.parked("acquire", True, 1), same.parked("acquire", True, 2)
     one = counted(bench, None, 100.0)
     two = counted(bench, one, 130.0)
-    assert [(line.call, line.length, line.still_s) for line in two.lines] == [("Lock.acquire", 2, 30.0)]
+    assert [(line.call, line.length, line.still_s) for line in two.wait_queues] == [("Lock.acquire", 2, 30.0)]
     assert two.holder(bench.object("a")) == "ann"
     lock.release(fence)
     assert first.outcome()
-    assert [(line.length, line.still_s) for line in counted(bench, two, 160.0).lines] == [(1, 0.0)]
+    assert [(line.length, line.still_s) for line in counted(bench, two, 160.0).wait_queues] == [(1, 0.0)]
 
 
 def test_census_skips_objects_removed_while_counting(bench: Bench, ann: Client) -> None:

@@ -9,8 +9,8 @@ from replicas.machine.reports.contents import ANSWER_BYTES
 from tests.replicas.machine.harness import client_of
 
 
-def test_answer_is_bounded() -> None:
-    client = client_of(5)
+def test_answer_is_bounded(served_version: int) -> None:
+    client = client_of(served_version)
     jobs = client.attach("Queue", "jobs", 0, False)
     for _ in range(CONTENTS_MAX + 1):
         jobs.put(True, bytes(2000))
@@ -19,8 +19,8 @@ def test_answer_is_bounded() -> None:
     assert sum(len(value) for _, value, _, _ in rows) <= ANSWER_BYTES
 
 
-def test_bad_arguments_raise_only_what_the_replica_refuses() -> None:
-    client = client_of(5)
+def test_bad_arguments_raise_only_what_the_replica_refuses(served_version: int) -> None:
+    client = client_of(served_version)
     client.attach("Queue", "jobs", 0, False).put(True, b"item")
     client.attach("Dict", "prices").store(b"sa", b"m1", None)
     client.attach("List", "empty").size()

@@ -7,9 +7,10 @@ import pytest
 
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Call, Recall
-from replicas.machine import log_commands
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Client
 
 TOKEN = 77
@@ -55,12 +56,12 @@ def test_calls_on_kept_lock_wait_for_give_back(bench: Bench, ann: Client, bob: C
     lock = ann.attach(kind, "a")
     fence = lock.keep(TOKEN)
     other = bob.attach(kind, "a")
-    assert not bench.machine.is_read(Call(bob.id, 9, 1, other.number, "locked", (), False))
+    assert not reads.is_read(bench.machine, Call(bob.id, 9, 1, other.number, "locked", (), False))
     read, late, tried = other.parked("locked"), other.parked("acquire", True, 1), other.parked("acquire", False, 2)
     late.withdraw()
     assert ann.heard.count(Recall(TOKEN)) == 1
     bench.machine = Machine.restore([bench.machine.dump()])
-    assert Recall(TOKEN) in bench.machine.answers(ann.id)
+    assert Recall(TOKEN) in bench.machine.sessions.answers(ann.id)
     lock.give_back(TOKEN, inside)
     assert (read.outcome(), bool(late.outcome()), tried.outcome()) == (bool(inside), not inside, False)
     assert other.holder() == ((ann.id, inside, fence, 1) if inside else (bob.id, 1, fence + 1, 1))
@@ -134,7 +135,7 @@ def test_permits_held_after_give_back_return_at_session_end(bench: Bench, ann: C
     other = bob.attach("BoundedSemaphore", "a", 3)
     read = other.parked("value")
     bench.machine = Machine.restore([bench.machine.dump()])
-    assert Recall(TOKEN) in bench.machine.answers(ann.id)
+    assert Recall(TOKEN) in bench.machine.sessions.answers(ann.id)
     permits.give_back(TOKEN, held)
     assert read.outcome() == 3 - held
     bench.expire(ann)

@@ -128,7 +128,7 @@ def test_random_transfers_deliver_each_item_once(seed: int) -> None:
         with suppress(ValueError):
             last.task_done()
     left = bench.object("q")
-    assert set(left.large_items) == {item for kept in left.deliveries.kept() for _, _, item, _ in kept}, (
-        "those whose tasks count as done"
-    )
-    assert left.large_items or left.usage.bytes == 0
+    assert set(left.contents.large_items) == {
+        item for kept in left.contents.deliveries.kept() for _, _, item, _ in kept
+    }, "those whose tasks count as done"
+    assert left.contents.large_items or left.usage.bytes == 0

@@ -9,11 +9,12 @@ import pytest
 
 from dthreading.errors import ClassMismatch
 from dthreading.wire.classes.program import Program
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define
-from replicas.objects.kinds.user_object import ROW_BYTES, ROW_ENTRIES, Ran
-from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
+from replicas.objects.kinds.user_object import Ran
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
 
 CLASS = "shop.Cart"
@@ -72,7 +73,7 @@ def test_ran_from_earlier_state_is_ignored(bench: Bench, cart: Handle) -> None:
     assert ran(bench, change=change((0, 0, b"first")))
     assert not ran(bench, step(CallOutcome.ANSWERED, pending), change=change((0, 5, b"second")), after=earlier)
     assert pending.waits
-    assert bench.object("cart").image == b"first"
+    assert bench.object("cart").pickled.image == b"first"
 
 
 def test_ran_is_ignored_entirely_if_one_caller_has_withdrawn(bench: Bench, cart: Handle) -> None:
@@ -97,8 +98,8 @@ def test_reset_discards_state_and_invalidates_ran_in_flight(bench: Bench, cart: 
 def test_change_patches_image_and_tables(bench: Bench, cart: Handle) -> None:
     ran(bench, change=change((0, 0, b"0123456789"), tables={1: {1: b"a", 2: b"b"}, 2: {1: b"c"}}))
     ran(bench, change=change((1, 3, b"abcd"), (8, 9, b""), tables={1: {1: None, 3: b"d"}, 2: None}))
-    assert bench.object("cart").image == b"0abcd345679"
-    assert bench.object("cart").tables == {1: {2: b"b", 3: b"d"}}
+    assert bench.object("cart").pickled.image == b"0abcd345679"
+    assert bench.object("cart").pickled.tables == {1: {2: b"b", 3: b"d"}}
 
 
 def test_split_change_takes_effect_with_last_part_also_after_restore(bench: Bench, cart: Handle) -> None:
@@ -107,14 +108,18 @@ def test_split_change_takes_effect_with_last_part_also_after_restore(bench: Benc
     assert not cart.is_made()
     bench.machine = Machine.restore([bench.machine.dump()])
     assert ran(bench, change=whole[4:], part=1)
-    assert bench.object("cart").image == b"state"
+    assert bench.object("cart").pickled.image == b"state"
 
 
 def test_snapshot_restores_state_of_several_rows(bench: Bench, cart: Handle) -> None:
     image, tables = bytes(ROW_BYTES) + b"end", {1: dict.fromkeys(range(ROW_ENTRIES + 1), b"entry"), 2: {}}
     ran(bench, change=change((0, 0, image), tables=tables))
     restored = Machine.restore([bench.machine.dump()]).find("n", "cart")
-    assert (restored.image, restored.tables, restored.state) == (image, tables, bench.object("cart").state)
+    assert (restored.pickled.image, restored.pickled.tables, restored.state) == (
+        image,
+        tables,
+        bench.object("cart").state,
+    )
 
 
 def test_end_of_callers_session_is_handled_exactly_once(bench: Bench, cart: Handle) -> None:

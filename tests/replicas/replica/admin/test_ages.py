@@ -11,8 +11,9 @@ import dthreading.queue
 from dthreading.testing.local import local_group
 from dthreading.wire.messages import Query
 from replicas.replica.admin import ages as ages_module
-from replicas.replica.admin.ages import LOOK_MS, SAMPLES_MAX, Ages
-from replicas.replica.admin.queries import Observer
+from replicas.replica.admin.ages import Ages
+from replicas.replica.admin.observer import Observer
+from replicas.replica.admin.timeline import SAMPLE_MS, SAMPLES_MAX
 
 YEAR_MS = 365 * 86_400_000
 
@@ -22,26 +23,26 @@ def test_age_is_bounded_by_adjacent_samples() -> None:
     ages = Ages()
     ages.due_ms = 1_000
     for now_ms, fence in (1_000, 5), (2_000, 5), (3_000, 8), (4_000, 8):
-        ages.sample(10 * fence, fence, 0, now_ms)
+        ages.sample(10 * fence, fence, 0, now_ms, {})
     assert ages.of_fence(8, 10_000) == (7_000, 8_000)
     assert ages.of_slot(61, 10_000) == (7_000, 8_000)
     assert ages.of_fence(5, 10_000) == (9_000, None)
-    assert ages.of_fence(5, 10_000).told() == {"for_s": 9.0, "or_longer": True}
-    assert ages.of_fence(8, 10_000).told() == {"for_s": 7.0}
+    assert ages.of_fence(5, 10_000).shown() == {"for_s": 9.0, "or_longer": True}
+    assert ages.of_fence(8, 10_000).shown() == {"for_s": 7.0}
     assert ages.of_fence(9, 4_100) == (0, 100), "since the last look"
 
 
 def test_age_range_widens_for_entries_applied_during_catch_up() -> None:
     """The replica hears nothing for a minute, or finds that it lacks entries, and then applies them."""
     ages = Ages()
-    ages.sample(10, 1, 10, 1_000)
-    ages.sample(10, 1, 50, 2_000)  # other replicas are ahead
-    ages.sample(40, 4, 50, 3_000)
-    ages.sample(40, 4, 50, 60_000)  # it has not heard a leader for a long time
-    ages.sample(50, 5, 50, 61_000)
+    ages.sample(10, 1, 10, 1_000, {})
+    ages.sample(10, 1, 50, 2_000, {})  # other replicas are ahead
+    ages.sample(40, 4, 50, 3_000, {})
+    ages.sample(40, 4, 50, 60_000, {})  # it has not heard a leader for a long time
+    ages.sample(50, 5, 50, 61_000, {})
     age = ages.of_fence(4, 62_000)
     assert age == (1_000, 60_000)
-    assert age.told() == {"for_s": 1.0, "or_longer": True}
+    assert age.shown() == {"for_s": 1.0, "or_longer": True}
 
 
 def test_samples_stay_bounded_and_accurate_over_years() -> None:
@@ -50,15 +51,15 @@ def test_samples_stay_bounded_and_accurate_over_years() -> None:
     while now_ms < 2 * YEAR_MS:
         step += 1
         now_ms += (
-            LOOK_MS if step < 5_000 else max(LOOK_MS, now_ms // 2_000)
+            SAMPLE_MS if step < 5_000 else max(SAMPLE_MS, now_ms // 2_000)
         )  # the longest interval that still thins out old samples
         ages.due_ms = now_ms
-        ages.sample(step, now_ms, 0, now_ms)
-        assert len(ages._samples) <= SAMPLES_MAX
+        ages.sample(step, now_ms, 0, now_ms, {})
+        assert len(ages._timeline._samples) <= SAMPLES_MAX
     for ago_ms in 10_000, 3_600_000, 40 * 86_400_000, YEAR_MS:
         least_ms, most_ms = ages.of_fence(now_ms - ago_ms, now_ms)
         assert least_ms <= ago_ms <= most_ms
-        assert most_ms - least_ms <= max(2 * LOOK_MS, now_ms // 1_000, ago_ms // 40)
+        assert most_ms - least_ms <= max(2 * SAMPLE_MS, now_ms // 1_000, ago_ms // 40)
 
 
 @pytest.fixture
@@ -78,7 +79,7 @@ class Watch:
         machine = self.group.machine
         for _ in range(seconds):
             self.ages.sample(machine.applied, machine.fence, 0, self.now_ms, machine.registry.numbers)
-            self.now_ms += LOOK_MS
+            self.now_ms += SAMPLE_MS
 
     def shown(self, name: str) -> dict:
         self.group.catch_up()

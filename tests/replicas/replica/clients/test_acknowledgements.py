@@ -68,7 +68,7 @@ def test_acknowledgement_is_flushed_before_close_or_keepalive(here: tuple[Group,
         group.replicas[number].client_gone(7)
     group.deliver_all()
     machine = group.replicas[number].machine
-    assert machine.unacknowledged(session, {0: 1}) == ()
+    assert machine.sessions.unacknowledged(session, {0: 1}) == ()
     assert items(group) == 0
 
 
@@ -92,7 +92,7 @@ def test_acknowledgements_of_one_client_share_one_entry(here: tuple[Group, int, 
         group.send(number, 7, wire.Acknowledge(session, ((call_slot, 2),)))
     group.pass_ms(2 * HOLD_MS + 40)
     assert applied(group) == before + 1
-    assert group.replicas[number].machine.unacknowledged(session, dict.fromkeys(range(2, 12), 2)) == ()
+    assert group.replicas[number].machine.sessions.unacknowledged(session, dict.fromkeys(range(2, 12), 2)) == ()
 
 
 def test_undo_after_acknowledgement_requeues_item(here: tuple[Group, int, int]) -> None:

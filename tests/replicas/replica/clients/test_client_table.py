@@ -11,7 +11,7 @@ def test_pending_commands_stay_ordered_until_applied() -> None:
     assert client_table.add(b"attach", 1)
     assert client_table.add(b"call", 1)
     assert list(client_table.pending) == [b"attach", b"call"]
-    assert client_table.applied(b"attach")[0] == 1
+    assert client_table.pop_applied(b"attach")[0] == 1
     assert list(client_table.pending) == [b"call"]
     assert client_table.link(1).pending == 1
 
@@ -22,53 +22,53 @@ def test_duplicate_pending_command_moves_to_newest_connection() -> None:
     client_table.add(b"resume", 1)
     assert not client_table.add(b"resume", 2)
     assert client_table.link(1).pending == 0
-    assert client_table.applied(b"resume")[0] == 2
+    assert client_table.pop_applied(b"resume")[0] == 2
 
 
 def test_commands_stay_pending_after_disconnect() -> None:
     client_table = ClientTable()
     client_table.add(b"call", 1)
-    assert client_table.gone(1) is not None
+    assert client_table.remove_connection(1) is not None
     assert list(client_table.pending) == [b"call"]
-    assert client_table.applied(b"call")[0] is None
-    assert client_table.gone(1) is None
+    assert client_table.pop_applied(b"call")[0] is None
+    assert client_table.remove_connection(1) is None
 
 
 def test_open_is_answered_on_newest_connection() -> None:
     client_table = ClientTable()
-    client_table.opening(1, b"n")
-    client_table.opening(2, b"n")
-    assert client_table.judged(b"n") == 2
-    assert client_table.judged(b"n") is None
-    assert client_table.judged(b"other") is None
+    client_table.record_open(1, b"n")
+    client_table.record_open(2, b"n")
+    assert client_table.take_opener(b"n") == 2
+    assert client_table.take_opener(b"n") is None
+    assert client_table.take_opener(b"other") is None
 
 
 def test_old_disconnect_keeps_open_of_newer_connection() -> None:
     """A reconnected client repeats its Open, and its old connection may end at any time."""
     client_table = ClientTable()
-    client_table.opening(1, b"n")
-    client_table.opening(2, b"n")
-    client_table.gone(1)
-    assert client_table.judged(b"n") == 2
+    client_table.record_open(1, b"n")
+    client_table.record_open(2, b"n")
+    client_table.remove_connection(1)
+    assert client_table.take_opener(b"n") == 2
 
 
 def test_disconnect_drops_pending_opens() -> None:
     """Otherwise the closed connection could be bound to a session and never be removed."""
     client_table = ClientTable()
-    client_table.opening(1, b"first")
-    client_table.opening(1, b"second")
-    client_table.gone(1)
-    assert client_table.judged(b"first") is None
-    assert client_table.judged(b"second") is None
+    client_table.record_open(1, b"first")
+    client_table.record_open(1, b"second")
+    client_table.remove_connection(1)
+    assert client_table.take_opener(b"first") is None
+    assert client_table.take_opener(b"second") is None
 
 
 def test_rebound_session_survives_old_disconnect() -> None:
     client_table = ClientTable()
     assert client_table.bind(1, 7) is None
     assert client_table.bind(2, 7) == 1
-    client_table.gone(1)
+    client_table.remove_connection(1)
     assert client_table.connection(7) == 2
-    client_table.ended(7)
+    client_table.unbind_session(7)
     assert client_table.connection(7) is None
     assert client_table.link(2).session is None
     assert client_table.sessions == ()

@@ -33,31 +33,33 @@ class Clients:
         client_table = self.client_table
         match word:
             case "opening":
-                client_table.opening(connection, nonce)
+                client_table.record_open(connection, nonce)
                 # A connection has one session, so only its last Open counts.
                 self.opening = {known: at for known, at in self.opening.items() if at != connection}
                 self.opening[nonce] = connection
             case "judged":
                 expected = self.opening.pop(nonce, None)
-                assert client_table.judged(nonce) == expected, "the reply goes to the sender, if it is still connected"
+                assert client_table.take_opener(nonce) == expected, (
+                    "the reply goes to the sender, if it is still connected"
+                )
             case "bind":
                 former = self.where.get(session)
                 assert client_table.bind(connection, session) == (former if former != connection else None)
                 self._is_at(session, connection)
             case "gone":
-                client_table.gone(connection)
+                client_table.remove_connection(connection)
                 self.connections[which], self.next = self.next, self.next + 1
                 self.where = {known: at for known, at in self.where.items() if at != connection}
                 self.opening = {known: at for known, at in self.opening.items() if at != connection}
             case "ended":
-                client_table.ended(session)
+                client_table.unbind_session(session)
                 self.where.pop(session, None)
             case "add":
                 assert client_table.add(nonce, connection) == (nonce not in self.pending)
                 self.pending[nonce] = connection
             case _ if nonce in self.pending:
                 sent = self.pending.pop(nonce)
-                found, _ = client_table.applied(nonce)
+                found, _ = client_table.pop_applied(nonce)
                 assert found == (sent if sent in self.connections else None)
 
     def _is_at(self, session: int, connection: int) -> None:

@@ -95,6 +95,15 @@ def test_release_with_waiter_is_proposed_immediately() -> None:
     assert two.heard(BOB, two.call_slots - 1) == [(Status.OK, two.fence + 1)]
 
 
+def test_release_with_waiter_is_answered_once_if_no_sync_is_awaited() -> None:
+    two = Two()
+    two.call(BOB, "acquire", True, 1)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    two.core.applies_before_sync = True
+    assert two.release() == [DONE]
+    assert two.call(BOB, "release", two.fence + 1, tell=True) == [EARLY]
+
+
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_lock_handover_takes_one_sync(kind: str) -> None:
     """The releasing client acquires again at once, before its release is in the log."""

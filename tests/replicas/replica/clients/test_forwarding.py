@@ -63,7 +63,7 @@ def test_commands_are_forwarded_in_order_within_size_limits(sizes: list[int]) ->
 def test_stalled_stream_restarts_with_all_pending_commands() -> None:
     client_table, forwarding = passing([b"one", b"two", b"three"])
     (first,) = forwarding.take()
-    assert forwarding.applied(b"two", RETRY_MS - 1)[0] == 1
+    assert forwarding.pop_applied(b"two", RETRY_MS - 1)[0] == 1
     forwarding.retry(2 * RETRY_MS - 2)
     assert not forwarding.unsent, "the stream makes progress"
     forwarding.retry(2 * RETRY_MS - 1)
@@ -72,7 +72,7 @@ def test_stalled_stream_restarts_with_all_pending_commands() -> None:
     assert again.number == 0
     assert again.stream > first.stream
     for body in (b"one", b"three"):
-        assert forwarding.applied(body, 2 * RETRY_MS)[0] == 1
+        assert forwarding.pop_applied(body, 2 * RETRY_MS)[0] == 1
     forwarding.retry(9 * RETRY_MS)
     assert not forwarding.unsent, "nothing is pending"
     assert not client_table.pending
@@ -99,14 +99,14 @@ def test_leader_accepts_stream_without_gaps_or_duplicates() -> None:
         for number in range(rng.randint(1, 6)):
             if rng.random() < 0.3:
                 continue
-            if streams.takes(source, Forward(stream, number, (b"x",))):
+            if streams.try_accept(source, Forward(stream, number, (b"x",))):
                 taken.setdefault((source, stream), []).append(number)
     assert sum(map(len, taken.values())) > 100
     assert all(numbers == list(range(len(numbers))) for numbers in taken.values())
-    assert not streams.takes(0, Forward(999, 1, (b"x",)))
-    assert streams.takes(1, Forward(1000, 0, (b"x",)))
+    assert not streams.try_accept(0, Forward(999, 1, (b"x",)))
+    assert streams.try_accept(1, Forward(1000, 0, (b"x",)))
     streams.clear()
-    assert not streams.takes(1, Forward(1000, 1, (b"x",))), "a new leadership restarts every stream"
+    assert not streams.try_accept(1, Forward(1000, 1, (b"x",))), "a new leadership restarts every stream"
 
 
 def test_leader_sends_missed_only_for_gaps() -> None:
@@ -114,7 +114,7 @@ def test_leader_sends_missed_only_for_gaps() -> None:
 
     def heard(stream: int, number: int) -> Missed | None:
         forward = Forward(stream, number, (b"x",))
-        return None if streams.takes(1, forward) else streams.gap(1, forward)
+        return None if streams.try_accept(1, forward) else streams.gap(1, forward)
 
     assert heard(5, 2) == Missed(5), "its beginning has not come"
     assert [heard(6, 0), heard(6, 1)] == [None, None]
@@ -143,7 +143,7 @@ def test_stream_restarts_after_gap_with_nothing_pending() -> None:
     """Otherwise the next command would follow the gap and be rejected too."""
     client_table, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
-    assert forwarding.applied(b"one", 1)[0] == 1
+    assert forwarding.pop_applied(b"one", 1)[0] == 1
     forwarding.missed(lost.stream)
     forwarding.retry(20)
     client_table.add(b"two", 1)

@@ -39,11 +39,11 @@ def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, 
                 lost = number
             case _ if taken > applied:
                 applied += 1
-                forwarding.applied(b"%d" % applied, now_ms)
+                forwarding.pop_applied(b"%d" % applied, now_ms)
         for forward in forwarding.take():
             if lost:
                 lost -= 1
-            elif streams.takes(1, forward):
+            elif streams.try_accept(1, forward):
                 words = [int(body) for body in forward.bodies]
                 first = words[0] if words else taken + 1
                 assert born < first <= taken + 1, f"{words} is taken after {taken} of the life since {born}"
@@ -54,7 +54,7 @@ def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, 
 def test_cleared_streams_reject_forward_in_mid_stream() -> None:
     """The earlier part of the stream may have been dropped with the previous leadership."""
     streams = Streams()
-    assert streams.takes(2, Forward(7, 0, (b"a",)))
+    assert streams.try_accept(2, Forward(7, 0, (b"a",)))
     streams.clear()
-    assert not streams.takes(2, Forward(7, 1, (b"b",)))
-    assert streams.takes(2, Forward(8, 0, (b"a", b"b")))
+    assert not streams.try_accept(2, Forward(7, 1, (b"b",)))
+    assert streams.try_accept(2, Forward(8, 0, (b"a", b"b")))

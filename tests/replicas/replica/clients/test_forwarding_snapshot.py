@@ -14,8 +14,8 @@ def test_skipped_command_is_forwarded_again_although_others_progress(is_applied_
     clients.add(b"old", None)
     clients.add(b"new", None)
     forwarding.state_replaced(0)
-    forwarding.applied(b"new", RETRY_MS - 1)
+    forwarding.pop_applied(b"new", RETRY_MS - 1)
     if is_applied_later:
-        forwarding.applied(b"old", RETRY_MS - 1)
+        forwarding.pop_applied(b"old", RETRY_MS - 1)
     forwarding.retry(RETRY_MS)
     assert [forward.bodies for forward in forwarding.take()] == ([] if is_applied_later else [(b"old",)])

@@ -15,9 +15,9 @@ ALL = 1000
 def test_lease_expires_once_at_its_deadline() -> None:
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=0, term_ms=100)
-    assert leases.due(99, ALL) == []
-    assert leases.due(100, ALL) == [1]
-    assert leases.due(1000, ALL) == []
+    assert leases.pop_due(99, ALL) == []
+    assert leases.pop_due(100, ALL) == [1]
+    assert leases.pop_due(1000, ALL) == []
     assert leases.left_ms(1, 1000) is None
 
 
@@ -25,8 +25,8 @@ def test_renew_never_shortens_deadline() -> None:
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=50, term_ms=100)
     leases.renew(1, heard_ms=0, term_ms=100)
-    assert leases.due(149, ALL) == []
-    assert leases.due(150, ALL) == [1]
+    assert leases.pop_due(149, ALL) == []
+    assert leases.pop_due(150, ALL) == [1]
 
 
 def test_extend_all_postpones_existing_deadlines() -> None:
@@ -34,11 +34,11 @@ def test_extend_all_postpones_existing_deadlines() -> None:
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=0, term_ms=100)
     leases.extend_all(1000)
-    assert leases.due(1099, ALL) == []
+    assert leases.pop_due(1099, ALL) == []
     leases.renew(2, heard_ms=1099, term_ms=100)
-    assert leases.due(1100, ALL) == [1]
+    assert leases.pop_due(1100, ALL) == [1]
     assert leases.left_ms(2, 1100) == 99
-    assert leases.due(1199, ALL) == [2]
+    assert leases.pop_due(1199, ALL) == [2]
 
 
 def test_dropped_lease_does_not_hide_new_shorter_one() -> None:
@@ -46,8 +46,8 @@ def test_dropped_lease_does_not_hide_new_shorter_one() -> None:
     leases.renew("a", heard_ms=0, term_ms=1000)
     leases.drop("a")
     leases.renew("a", heard_ms=0, term_ms=10)
-    assert leases.due(10, ALL) == ["a"]
-    assert leases.due(5000, ALL) == []
+    assert leases.pop_due(10, ALL) == ["a"]
+    assert leases.pop_due(5000, ALL) == []
 
 
 @given(
@@ -71,7 +71,7 @@ def test_leases_match_dict_model(steps: list[tuple[int, int, int, str]]) -> None
         else:
             due = {other for other, deadline in plain.items() if deadline <= now - slept}
             most = 1 + term % 4
-            found = leases.due(now, most)
+            found = leases.pop_due(now, most)
             assert set(found) <= due
             assert len(found) == len(set(found)) == min(most, len(due))
             for other in found:

@@ -19,13 +19,13 @@ def test_simultaneous_expiries_are_batched() -> None:
         replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard
     )
     late = group.now_ms + TTL_MS
-    assert leadership.expired(late - 1, 0) == []
-    assert len(leadership.expired(late, 0)) == ENDED_AT_ONCE
+    assert leadership.expire_due(late - 1, 0) == []
+    assert len(leadership.expire_due(late, 0)) == ENDED_AT_ONCE
     living = [session for session in sessions if leadership.serves(session)][::2]
     for session in living:
-        assert leadership.heard(PendingKeepalive(None, session, 1, late))
+        assert leadership.renew_lease(PendingKeepalive(None, session, 1, late))
     rest = 2 * ENDED_AT_ONCE + 50 - ENDED_AT_ONCE - len(living)
-    ended = [len(leadership.expired(late + 20 * look, 0)) for look in range(1, 4)]
+    ended = [len(leadership.expire_due(late + 20 * look, 0)) for look in range(1, 4)]
     assert ended == [rest, 0, 0]
     assert all(map(leadership.serves, living))
 
@@ -40,9 +40,9 @@ def test_leader_reads_keepalives_after_pause_before_expiring() -> None:
     heard, silent = group.open(leader, 1), group.open(leader, 2)
     leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     woken = group.now_ms + TTL_MS + 10 + 60_000
-    assert leadership.expired(woken, 60_000) == []
-    assert leadership.heard(PendingKeepalive(None, heard, 1, woken))
-    assert len(leadership.expired(woken + 20, 0)) == 1
+    assert leadership.expire_due(woken, 60_000) == []
+    assert leadership.renew_lease(PendingKeepalive(None, heard, 1, woken))
+    assert len(leadership.expire_due(woken + 20, 0)) == 1
     assert (leadership.serves(heard), leadership.serves(silent)) == (True, False)
 
 
@@ -62,7 +62,7 @@ def test_idle_namespace_resets_are_batched() -> None:
         group.send(leader, connection, wire.Close(session))
     assert len(replica.machine.registry.owners.idle) == ENDED_AT_ONCE + 1
     leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
-    assert [len(leadership.expired(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
+    assert [len(leadership.expire_due(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
 
 
 def test_session_silent_for_half_its_lease_counts_as_endangered() -> None:
@@ -75,7 +75,7 @@ def test_session_silent_for_half_its_lease_counts_as_endangered() -> None:
     half = group.now_ms + TTL_MS // 2
     assert leadership.count_in_jeopardy((heard, silent), half) == 0
     assert leadership.count_in_jeopardy((heard, silent), half + 1) == 2
-    assert leadership.heard(PendingKeepalive(None, heard, 1, half))
+    assert leadership.renew_lease(PendingKeepalive(None, heard, 1, half))
     assert leadership.count_in_jeopardy((heard, silent), half + 1) == 1
-    leadership.expired(half + 60_000, 60_000)
+    leadership.expire_due(half + 60_000, 60_000)
     assert leadership.count_in_jeopardy((heard, silent), half + 60_000) == 0

@@ -8,8 +8,8 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
-from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos import messages as paxos
 from replicas.paxos.values import Ballot
 from tests.replicas.replica.harness import Group, other_than

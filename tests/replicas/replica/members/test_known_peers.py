@@ -89,7 +89,7 @@ def test_removed_replica_is_told_only_after_change_completes() -> None:
         refusal = core.known_peers.refusal_reason(1, b"1", core.machine)
         if refusal is not None:
             seen.add(refusal.code)
-            over = core.paxos.chosen > core.known_peers.ruling_since
+            over = core.paxos.chosen > core.known_peers.configuration_slot
             assert (refusal.code == REMOVED) == over
             assert refusal.code in {REMOVED, LATER}
     assert REMOVED in seen

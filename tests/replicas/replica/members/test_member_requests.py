@@ -9,6 +9,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.machine.log_commands import Admit
+from replicas.replica.members.member_requests import DIGITS_MAX
 from replicas.replica.members.reconfiguration import PARTNER_MS
 from tests.replicas.replica.members.harness import group
 
@@ -53,6 +54,14 @@ def test_remove_that_would_lose_quorum_is_refused() -> None:
     assert made.members(leader) == tuple(sorted((leader, up)))
 
 
+def test_overlong_id_is_not_taken_for_its_first_digits() -> None:
+    made, leader = group(3)
+    follower = leader % 3 + 1
+    said = made.ask(leader, "remove", str(follower).zfill(DIGITS_MAX) + "7")
+    assert "there is no replica" in said["say"]
+    assert made.members(leader) == (1, 2, 3)
+
+
 def test_new_leader_defers_remove_until_reachability_is_known() -> None:
     made, leader = group(3)
     made.until_done(leader, "transfer", str(leader % 3 + 1), 0)
@@ -63,7 +72,7 @@ def test_new_leader_defers_remove_until_reachability_is_known() -> None:
         follower.beat = 0
     answer = made.ask(new, "remove", str(new))
     assert not answer.get("refused")
-    assert "looks who is there" in answer["say"]
+    assert "checking which members are up" in answer["say"]
 
 
 def test_replace_works_after_learner_was_promoted() -> None:
@@ -111,7 +120,7 @@ def test_member_is_replaced_only_once() -> None:
     made.deliver_all()
     assert not made.ask(leader, "replace", str(old), "a", b"a").get("refused"), "the first goes on"
     assert made.ask(leader, "replace", str(old), "b", b"b")["refused"]
-    new = core._members._reconfiguration._with(list(core.machine.roster.learners.values()))  # type: ignore[union-attr]
+    new = core._members._reconfiguration._members_with(list(core.machine.roster.learners.values()))  # type: ignore[union-attr]
     assert len(new) == 3
     assert 4 in new
 

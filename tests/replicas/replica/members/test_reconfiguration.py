@@ -10,7 +10,8 @@ from dthreading.wire import messages as wire
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
 from replicas.replica.members.admission import Admission
-from replicas.replica.members.reconfiguration import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, LearnerProgress
+from replicas.replica.members.learner_progress import NEAR_ENTRIES, LearnerProgress
+from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.members.harness import group
 
@@ -114,7 +115,7 @@ def test_learner_that_falls_behind_is_no_longer_caught_up() -> None:
     for number in range(NEAR_ENTRIES + 10):
         core._submit(b"%d" % number, None)
     made.pass_ms(PARTNER_MS + 1000)
-    assert changing.is_here(two, made.now_ms)
+    assert changing.is_reachable(two, made.now_ms)
     assert not changing.is_near(two, made.now_ms)
     assert made.members(leader) == (1,)
     made.held.clear()
@@ -132,7 +133,7 @@ def test_learner_loading_snapshot_is_not_caught_up() -> None:
     assert changing.is_near(two, made.now_ms)
     applied = made.replicas[two].machine.applied
     made.replicas[leader].on_peer_message(two, Learning(applied, 1_000, 1_000_000))
-    assert changing.is_here(two, made.now_ms)
+    assert changing.is_reachable(two, made.now_ms)
     assert not changing.is_near(two, made.now_ms)
 
 
@@ -214,7 +215,7 @@ def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
     changing = made.replicas[leader]._members._reconfiguration
     assert changing is not None
     third = ({1, 2, 3} - {leader, other}).pop()
-    new = changing._with(list(made.replicas[leader].machine.roster.learners.values()))
+    new = changing._members_with(list(made.replicas[leader].machine.roster.learners.values()))
     assert new.keys() == {third, 4, 5}
     assert changing.successors(new) == [third]
     assert other in changing.successors((1, 2, 3)), "it is there"

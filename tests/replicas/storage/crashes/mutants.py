@@ -78,41 +78,51 @@ MUTANTS: Final = (
             "write_durable: self._file.sync(); self._file.write(self._position, sectors)",
         ),
     ),
-    _mutant("a segment is named before its zeros are synced", "crashes", ("SegmentMaker.slice", "skips", "file sync")),
-    _mutant("a segment's name is not synced", "crashes", ("SegmentMaker.slice", "skips", "disk sync")),
+    _mutant(
+        "a segment is named before its zeros are synced", "crashes", ("SegmentMaker.zero_slice", "skips", "file sync")
+    ),
+    _mutant("a segment's name is not synced", "crashes", ("SegmentMaker.zero_slice", "skips", "disk sync")),
     _mutant("the identity is renamed before it is synced", "crashes", ("write_identity", "skips", "aside sync")),
     _mutant("the identity's name is not synced", "crashes", ("write_identity", "skips", "disk sync")),
-    _mutant("a snapshot is renamed before it is synced", "crashes", ("SnapshotFileWriter.close", "skips", "sync")),
-    _mutant("a snapshot's name is not synced", "crashes", ("Snapshots.put_in_place", "skips", "sync")),
+    _mutant(
+        "a snapshot is renamed before it is synced", "crashes", ("SnapshotFileWriter.finish_in_steps", "skips", "sync")
+    ),
+    _mutant("a snapshot's name is not synced", "crashes", ("Snapshots.rename_and_open", "skips", "sync")),
     _mutant(
         "segments are dropped before the snapshot is in place",
         "crashes",
         (
-            "SnapshotFileWriter.close",
+            "SnapshotFileWriter.finish_in_steps",
             "replaces",
             (
-                "put_in_place: yield from self._snapshots.installed(header); "
+                "put_in_place: yield from self._snapshots.clean_up(header); "
                 "self._snapshots.put_in_place(self._aside, header)"
             ),
         ),
     ),
-    _mutant("segments are dropped together, with no sync between", "crashes", ("WriteAheadLog.drop", "skips", "sync")),
+    _mutant(
+        "segments are dropped together, with no sync between", "crashes", ("WriteAheadLog.drop_oldest", "skips", "sync")
+    ),
     _mutant(
         "a segment is dropped that holds more than the snapshot",
         "crashes",
-        ("WriteAheadLog.drop", "false", "last_slot"),
+        ("WriteAheadLog.drop_oldest", "false", "last_slot"),
     ),
     _mutant("opening does not make the names durable that it found", "crashes", ("Storage.recover", "skips", "sync")),
     _mutant("opening does not make the batch durable that it found", "crashes", ("repair", "skips", "write_durable")),
-    _mutant("repair drops the newest whole batch", "crashes", ("repair", "replaces", "blank: _blank(file, position)")),
-    _mutant("repair leaves the torn tail", "crashes", ("repair", "skips", "blank")),
-    _mutant("repair does not sync its zeros", "crashes", ("blank", "skips", "sync")),
+    _mutant(
+        "repair drops the newest whole batch",
+        "crashes",
+        ("repair", "replaces", "zero_from: _zero_from(file, state.last_batch.position if state.last_batch else 0)"),
+    ),
+    _mutant("repair leaves the torn tail", "crashes", ("repair", "skips", "zero_from")),
+    _mutant("repair does not sync its zeros", "crashes", ("zero_from", "skips", "sync")),
     _mutant("repair removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
     _mutant("repair takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
     _mutant(
         "repair zeroes only where the torn tail begins",
         "crashes",
-        ("blank", "replaces", "reached: sectors = batches.reached(data)[:1]"),
+        ("zero_from", "replaces", "written_sectors: sectors = batches.written_sectors(data)[:1]"),
     ),
     _mutant(
         "the identity is written over itself",
@@ -124,7 +134,11 @@ MUTANTS: Final = (
         "crashes",
         ("Storage.receive_snapshot", "false", "former"),
     ),
-    _mutant("an older snapshot replaces a newer one", "crashes", ("SnapshotFileWriter.close", "false", "current slot")),
+    _mutant(
+        "an older snapshot replaces a newer one",
+        "crashes",
+        ("SnapshotFileWriter.finish_in_steps", "false", "current slot"),
+    ),
     _mutant(
         "a segment's last slot is that of its last batch",
         "crashes",
@@ -133,22 +147,22 @@ MUTANTS: Final = (
     _mutant(
         "a segment's last slot is that of its last batch, when it is read again",
         "crashes",
-        ("Reader.follow", "replaces", "last_slot: segment.last_slot = header.last"),
+        ("Reader.read_segment", "replaces", "last_slot: segment.last_slot = header.last"),
     ),
-    _mutant("the last segment is dropped, too", "crashes", ("WriteAheadLog.drop", "false", "len")),
+    _mutant("the last segment is dropped, too", "crashes", ("WriteAheadLog.drop_oldest", "false", "len")),
     _mutant(
         "a doubtful slot counts as chosen",
         "rot",
         ("durable", "replaces", "min: chosen = min(state.chosen, entries[-1].slot if entries else floor)"),
     ),
-    _mutant("a slot that was written again stays doubtful", "rot", ("LogState.keep", "skips", "discard")),
-    _mutant("a snapshot that is gone is not missed", "rot", ("durable", "false", "FIRST_INDEX")),
+    _mutant("a slot that was written again stays doubtful", "rot", ("LogState.apply", "skips", "discard")),
+    _mutant("a snapshot that is gone is not missed", "rot", ("find_gap", "false", "FIRST_INDEX")),
     _mutant(
         "repair drops what can be saved of a doubtful batch",
         "rot",
         ("replace_doubtful", "replaces", "encode_entry: saved = []"),
     ),
-    _mutant("a torn tail is taken for rot", "crashes", ("judge", "confuses", "TORN with ROT")),
+    _mutant("a torn tail is taken for rot", "crashes", ("classify", "confuses", "TORN with ROT")),
     _mutant(
         "the promise of older batches is forgotten",
         "crashes",
@@ -161,19 +175,21 @@ MUTANTS: Final = (
                 "previous=self._chain)"
             ),
         ),
-        ("LogState.keep", "replaces", "promised: self.promised = header.promised"),
+        ("LogState.apply", "replaces", "promised: self.promised = batch.header.promised"),
     ),
     _mutant("the promise of a snapshot is forgotten", "crashes", ("durable", "false", "header")),
     _mutant(
-        "a snapshot that was damaged on its way is taken", "crashes", ("SnapshotFileWriter.close", "false", "received")
+        "a snapshot that was damaged on its way is taken",
+        "crashes",
+        ("SnapshotFileWriter.finish_in_steps", "false", "received"),
     ),
     _mutant(
         "rot is taken for a torn tail",
         "rot",
         ("was_durable", "returns", "False"),
-        ("judge", "confuses", "ROT with TORN"),
+        ("classify", "confuses", "ROT with TORN"),
     ),
-    _mutant("a doubtful batch is taken for a torn one", "rot", ("judge", "confuses", "DOUBTFUL with TORN")),
+    _mutant("a doubtful batch is taken for a torn one", "rot", ("classify", "confuses", "DOUBTFUL with TORN")),
     _mutant(
         "a batch's checksum is not checked", "rot", ("read", "false", "chain"), ("read", "false", "stream HEADER_BYTES")
     ),
@@ -184,7 +200,7 @@ MUTANTS: Final = (
         ("decode_all", "false", "end"),
         ("decode_all", "false", "crc32"),
     ),
-    _mutant("a batch of another place or life is accepted", "rot", ("Reader.wanted_batch", "true", "place")),
+    _mutant("a batch of another place or life is accepted", "rot", ("Reader.next_batch_at", "true", "expected")),
     _mutant("a snapshot's contents are not checked", "rot", ("Snapshots.load", "false", "digest")),
     _mutant("a snapshot's header is not checked", "rot", ("read_header", "false", "crc32")),
     _mutant("the identity is not checked", "rot", ("read_identity", "false", "crc32")),

@@ -163,6 +163,10 @@ class RecordingDisk:
             inode.data = b""
         return RecordedFile(self, inode)
 
+    @property
+    def replaces_open_files(self) -> bool:
+        return True
+
     def rename(self, old: str, new: str) -> None:
         inode = self._find(old)
         self.record(Op("rename", inode.number, old, new=new))

@@ -4,15 +4,20 @@
 import multiprocessing.popen_spawn_posix  # noqa: F401 - the standard library still needs what Linux has
 import os
 import select
+import selectors
 import signal
 import socket
 import stat
 import sys
+import sysconfig
 import time
+import types
+
+import psutil  # noqa: F401 - it chooses its implementation at import
 
 ONLY_LINUX = {
-    os: "pidfd_open O_DIRECT fdatasync",
-    select: "epoll",
+    os: "pidfd_open memfd_create O_DIRECT fdatasync posix_fadvise getresuid",
+    select: "epoll EPOLLIN EPOLLOUT EPOLLHUP",
     socket: "SO_PEERCRED MSG_NOSIGNAL MSG_MORE TCP_INFO TCP_KEEPIDLE",
     time: "CLOCK_BOOTTIME",
 }
@@ -55,8 +60,47 @@ def play_windows():
     take_away(ONLY_POSIX)
 
 
+def refuse_proc(path):
+    """Raises if our packages ask for a path in /proc. psutil and the tests may."""
+    if not str(path).startswith("/proc"):
+        return
+    frame = sys._getframe()
+    while frame := frame.f_back:
+        package, _, _ = frame.f_globals.get("__name__", "").partition(".")
+        if package in {"psutil", "tests"}:
+            return
+        if package in {"dthreading", "replicas"}:
+            raise FileNotFoundError(2, "No such file or directory", path)
+
+
+def hide_proc():
+    def audit(event, arguments):
+        if event in {"open", "os.listdir", "os.scandir"}:
+            refuse_proc(arguments[0])
+
+    def guarded(function):
+        def call(path, **options):
+            refuse_proc(path)
+            return function(path, **options)
+
+        return call
+
+    sys.addaudithook(audit)
+    os.stat, os.lstat, os.readlink = map(guarded, (os.stat, os.lstat, os.readlink))
+
+
+def play_macos():
+    sysconfig.get_config_vars()  # the name of their module depends on the platform
+    sys.modules["_scproxy"] = types.SimpleNamespace(_get_proxy_settings=dict, _get_proxies=dict)  # for urllib
+    selectors.DefaultSelector = selectors.PollSelector
+    sys.platform = "darwin"
+
+
 take_away(ONLY_LINUX)
-if os.environ["PLAYED_SYSTEM"] == "Windows":
+hide_proc()
+if "WITHOUT_PSUTIL" in os.environ:
+    sys.modules["psutil"] = None
+if os.environ.get("PLAYED_SYSTEM") == "Windows":
     play_windows()  # `sys.platform` is unchanged, or the standard library would import Windows-only modules
 else:
-    sys.platform = "darwin"
+    play_macos()

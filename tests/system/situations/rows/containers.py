@@ -8,7 +8,7 @@ import dthreading
 from dthreading import asyncio
 from dthreading.managers import ManagedDict, ManagedLock
 from tests.system.situations.rows.locks import BRIEF_S, async_block, block
-from tests.system.situations.table import Row, Stopped, Use
+from tests.system.situations.table import Row, Stopped, Use, unnamed
 
 UNDONE, DONE = Stopped.UNDONE, Stopped.DONE
 A, B = {"a": 1}, {"b": [2]}
@@ -211,14 +211,6 @@ NAMELESS = {"shared": "a manager and its objects have no names"}
 
 
 UNNAMED = dict.fromkeys(("private", "temporary", "longest_name"), "its name is that of its variable")
-
-
-def unnamed(cls, name, *arguments):
-    """Make an object at the top level of a module, in a variable that no other has."""
-    variable, module = f"unnamed_{name.replace('-', '_')}", {**globals(), "cls": cls, "arguments": arguments}
-    exec(compile(f"{variable} = cls(*arguments)", __file__, "exec"), module)
-    assert module[variable].name.endswith(variable)
-    return module[variable]
 
 
 def task_row(cls, state, uses, *arguments, **keywords):

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model of a user's class rejects invalid histories and accepts the closest valid ones, as in test_locks.py."""
 
+import functools
+
 import pytest
 
-from dthreading.objects import caller, left, replicated, when
+from dthreading.objects import caller, left, named, replicated, when
 from dthreading.objects.ready import RateLimiter
+from dthreading.testing.history import History
 from dthreading.testing.history.models.replicated import name_of
 
 
@@ -24,6 +27,52 @@ class Seats:
     @left
     def _gone(self, who):
         self.free += self.taken.pop(who, 0)
+
+
+def passed_through(method):
+    @functools.wraps(method)
+    def wrapper(*args, **kwargs):
+        return method(*args, **kwargs)
+
+    return wrapper
+
+
+@replicated
+class Stock:
+    """Each method has another kind of signature, and returns how many are left."""
+
+    def __init__(self):
+        self.count = 5
+
+    @when(lambda self, n: self.count >= n)
+    def take(self, n=1):
+        self.count -= n
+        return self.count
+
+    @when(lambda self, *, n: self.count >= n)
+    def take_by_keyword(self, *, n=1):
+        return self.take(n)
+
+    @when(lambda self, n: self.count >= n)
+    @passed_through
+    def take_decorated(self, n):
+        return self.take(n)
+
+    def take_all(self, *amounts, **more):
+        return self.take(sum(amounts) + sum(more.values()))
+
+    def count_arguments(self, *arguments):
+        return len(arguments)
+
+    take_two = functools.partialmethod(take_all, 2)
+
+    @property
+    def pairs(self):
+        return self.count // 2
+
+    @pairs.setter
+    def pairs(self, pairs):
+        self.count = 2 * pairs
 
 
 @pytest.fixture
@@ -67,3 +116,47 @@ def test_left_method_runs_for_lost_session(seats, lost):
 def test_class_with_timer_is_refused():
     with pytest.raises(TypeError, match="@at"):
         name_of(RateLimiter)
+
+
+@pytest.mark.parametrize("answer", [4, 5])
+def test_omitted_argument_has_its_default(history_of, answer):
+    history = history_of("Object", name_of(Stock))
+    history.call("A", "take", gives=answer)
+    assert history.is_valid() is (answer == 4)
+
+
+@pytest.mark.parametrize("amounts", [(), (1,), (1, 2), (1, 1, 2)])
+def test_call_may_be_recorded_with_its_positional_arguments(history_of, amounts):
+    history = history_of("Object", name_of(Stock))
+    history.call("A", "take_all", *amounts, gives=5 - sum(amounts))
+    assert history.is_valid()
+
+
+@pytest.mark.parametrize("answer", [1, 2, 3])
+def test_lone_tuple_may_be_one_argument_or_all_of_them(history_of, answer):
+    history = history_of("Object", name_of(Stock))
+    history.call("A", "count_arguments", ("a", "b"), gives=answer)
+    assert history.is_valid() is (answer != 3)
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize(
+    "use",
+    [
+        pytest.param(lambda stock: stock.take(), id="default"),
+        pytest.param(lambda stock: stock.take_by_keyword(n=2), id="keyword-only"),
+        pytest.param(lambda stock: stock.take_decorated(2), id="decorated"),
+        pytest.param(lambda stock: stock.take_all(1, 1, other=1), id="variadic"),
+        pytest.param(lambda stock: stock.take_two(1), id="partialmethod"),
+        pytest.param(lambda stock: stock.pairs, id="get property"),
+        pytest.param(lambda stock: setattr(stock, "pairs", 1), id="set property"),
+        pytest.param(lambda stock: stock.count, id="get attribute"),
+        pytest.param(lambda stock: setattr(stock, "count", 3), id="set attribute"),
+    ],
+)
+def test_watched_call_is_explained(use):
+    history = History()
+    stock = history.watch(named("stock", Stock))
+    use(stock)
+    stock.take(1)
+    history.check()

@@ -50,7 +50,11 @@ class RoundChecker:
 
     def _overhear(self) -> None:
         core = self._core
-        on_client_message, on_peer_message, takes = core.on_client_message, core.on_peer_message, core._streams.takes
+        on_client_message, on_peer_message, takes = (
+            core.on_client_message,
+            core.on_peer_message,
+            core._streams.try_accept,
+        )
 
         def hears_client(connection: int, message: Any, body: bytes) -> None:
             if type(message) is wire.Keepalive:
@@ -82,7 +86,7 @@ class RoundChecker:
             return True
 
         core.on_client_message, core.on_peer_message = hears_client, hears_peer  # type: ignore[method-assign]
-        core._streams.takes = taken  # type: ignore[method-assign]
+        core._streams.try_accept = taken  # type: ignore[method-assign]
 
     def _ballots_in_force(self) -> None:
         """Reset the tables if the ballot has changed, since earlier answers no longer count."""

@@ -18,6 +18,14 @@ from dthreading.wire.messages import Attach, Lifetime
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.models.reference import Reference
 
+RETRY_OPTIONS = (2, 3, 4)
+"""The positions of `max_deliveries`, `retry_delay` and `retry_delay_max`, which are a queue's last arguments."""
+
+
+def all_arguments(arguments: tuple[Any, ...]) -> list[Any]:
+    """Return as many arguments as a queue may have, with None for the missing ones."""
+    return [*arguments, *[None] * (RETRY_OPTIONS[-1] + 1 - len(arguments))]
+
 
 class Raises(Exception):
     """The call raises the error with this code."""
@@ -184,25 +192,39 @@ class Model:
         if not attach.arguments:
             return True
         flags = self._flags(attach.handle)
-        own, others = ([*arguments, None, None][:3] for arguments in (self.arguments, attach.arguments))
-        edited = [own[at] if flags & handles.left_out(at) else others[at] for at in range(3)]
+        own, others = all_arguments(self.arguments), all_arguments(attach.arguments)
+        edited = [own[at] if flags & handles.left_out(at) else other for at, other in enumerate(others)]
         edited[0] = own[0] if edited[0] in self.given else edited[0]
         at_once = attach.lifetime == Lifetime.AUTOMATIC and not flags & handles.TEMPORARY
+        for at in RETRY_OPTIONS:
+            if edited[at] != own[at] and self.is_outdated(at, edited[at], attach.session):
+                self.reference.seen.append("retry option: an old process was ignored")
+                edited[at] = own[at]
         if edited[1:] != own[1:] and not flags & handles.EDITS:
             return False
-        if not at_once and any(edited[at] != own[at] and self.is_relied_on(at) for at in range(3)):
+        is_rolling = self.reference.machine_version >= 6
+        must_agree = (0, 1) if is_rolling else (0, 1, *RETRY_OPTIONS)
+        if not at_once and any(edited[at] != own[at] and self.is_relied_on(at) for at in must_agree):
             return False
+        for at in RETRY_OPTIONS:
+            if is_rolling and edited[at] != own[at]:
+                self.replaced(at, own[at], attach.session)
         if edited != own:
             self.reference.touched.add(self.key)
             if edited[0] != own[0]:
                 self.reference.seen.append("limit taken over")
                 self.taken_over(edited[0])
                 self.given = [edited[0]]
-            self.arguments = tuple(one for one in edited if one is not None)
-            self.edited()
+            self.set_arguments(edited)
             if edited[0] != own[0]:
                 self.limit_changed(edited[0])
         return True
+
+    def set_arguments(self, arguments: list[Any]) -> None:
+        """Adopt these arguments, without the Nones at their end."""
+        count = max(at for at, one in enumerate(arguments, 1) if one is not None)
+        self.arguments = tuple(arguments[:count])
+        self.edited()
 
     def _flags(self, handle: int) -> int:
         return handles.flags_of(handle) if self.reference.machine_version >= 5 else 0
@@ -215,6 +237,13 @@ class Model:
     def is_relied_on(self, position: int) -> bool:
         """Return whether that argument must stay as it is."""
         return not all(self.left_out(position))
+
+    def is_outdated(self, position: int, value: float | None, session: int) -> bool:
+        """Return whether a queue ignores that value of a retry option from that session."""
+        return False
+
+    def replaced(self, position: int, value: float | None, session: int) -> None:
+        """Note that the session replaces that value of a queue's retry option."""
 
     def edited(self) -> None:
         """Adopt the `arguments` after the limit."""

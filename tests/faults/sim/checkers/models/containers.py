@@ -4,16 +4,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import Any
 
 from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_strings
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.messages import Status
 from dthreading.wire.values import decode_item, encode_item
-from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Waiting
+from replicas.objects.kinds.containers.pages import PAGE_BYTES_MAX
+from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
 
 TICK_US = 250_000
-READS = {"size", "entry", "rows", "changed", "key_turn", "end_turn"}
+READS = {"size", "entry", "values_at", "rows", "changed", "key_turn", "end_turn"}
 
 
 @dataclass(eq=False)
@@ -58,6 +60,15 @@ class Dict(Model):
     def do_entry(self, _: Caller, place: bytes | int, with_value: bool) -> Any:
         found = self._find(place)
         return found and found.row(with_value)
+
+    def do_values_at(self, _: Caller, batch: bytes) -> tuple[bytes | None, ...]:
+        if self.reference.machine_version < 6:
+            self.reference.seen.append("container: too old to read many keys")
+            raise Raises("type")
+        self.reference.seen.append("container: many keys were read through the log")
+        values = [found and found.value for found in map(self._find, unpack_strings(batch, len(batch)))]
+        totals = accumulate(len(value or b"") for value in values)
+        return tuple(value for value, total in zip(values, totals, strict=True) if total <= PAGE_BYTES_MAX)
 
     def do_rows(self, _: Caller, start: int | None, stop: int | None, after: int, with_values: bool) -> Any:
         chosen = self.entries[start:stop]

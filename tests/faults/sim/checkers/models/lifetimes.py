@@ -10,6 +10,7 @@ from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import Note, note_in
 from replicas.objects import owners
 from tests.faults.sim.checkers.models.base import Model, Raises
+from tests.faults.sim.checkers.models.queues import SimpleQueue
 
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.models.reference import Reference
@@ -23,6 +24,8 @@ class Lifetimes:
         self.joined: dict[int, set[str]] = {}
         """By session, its runs and processes."""
         self.process: dict[int, str] = {}
+        self.began_us: dict[int, int] = {}
+        """By session, when its process began, according to its latest note about a queue whose options have changed."""
         self.outlived: set[int] = set()
         self.run: dict[Model, str] = {}
         self.kept: dict[Model, set[str]] = {}
@@ -90,12 +93,15 @@ class Lifetimes:
             process = self.process[session] = f"\0\0{note.process}"
             for key in (process, *[self.run[one] for one in self._objects(process) if one in self.run]):
                 self._join(session, key)
+        about = objects.get((attach.namespace, attach.name))
+        if isinstance(about, SimpleQueue) and about.former:
+            self.began_us[session] = self._reference.now_us - 1000 * note.age_ms
         if note.is_outlived:
             self.outlived.add(session)
         for token in note.ended.split():
             self.outlived -= {session} if token == note.process else set()
             self.end(f"\0\0{token}", is_loss=False)
-        if note.is_told:
+        if note.has_raised:
             self.losses.pop((self.process[session], attach.namespace, attach.name), None)
         elif attach.lifetime != Lifetime.PRIVATE:
             self._enter(session, attach, note)
@@ -111,13 +117,40 @@ class Lifetimes:
         self._enter(session, attach, Note(""))
         found = self._reference.objects.get((attach.namespace, attach.name))
         if flags_of(attach.handle) & TEMPORARY and found is not None and found.lifetime != Lifetime.AUTOMATIC:
-            run = self._run_for(*found.key)
-            for other, known in self._reference.sessions.items():
-                if run and found in known.handles.values():
-                    self._join(other, run)
+            self._join_users(found, self._run_for(*found.key))
         lost = self.losses.get((self.process.get(session, ""), attach.namespace, attach.name))
         if lost is not None and self._reference.objects.get(lost.key) is not lost:
             raise Raises("gone")
+
+    def _join_users(self, model: Model, run: str) -> None:
+        for session, known in self._reference.sessions.items():
+            if run and model in known.handles.values():
+                self._join(session, run)
+
+    def _has_backlog(self, model: Model) -> bool:
+        if self._reference.machine_version < 6 or not isinstance(model, SimpleQueue) or model.over:
+            return False
+        return any((model.items, model.tail, model.delayed, model.handed, model.at_work))
+
+    def asked_temporary(self, model: Model) -> None:
+        """Make an object temporary, unless it is a permanent queue with items."""
+        was_named = model.lifetime == Lifetime.NAMED
+        if was_named and self._has_backlog(model):
+            self._reference.seen.append("backlog stayed permanent")
+            return
+        model.is_temporary, model.lifetime = True, int(Lifetime.AUTOMATIC)
+        if was_named:
+            self.made(model)
+
+    def detaches(self, handle: int, model: object) -> None:
+        """Prepare for the end of an attachment."""
+        if self._reference.machine_version < 6 or not isinstance(model, Model) or model.gone:
+            return
+        if flags_of(handle) & TEMPORARY and model.lifetime == Lifetime.NAMED and not self._has_backlog(model):
+            self._reference.seen.append("queue became temporary when it was left")
+            self._reference.touched.add(model.key)
+            self._join_users(model, self._run_for(*model.key) or "\0".join(model.key))
+            self.asked_temporary(model)
 
     def made(self, model: Model) -> None:
         """Give an unnamed object to its run, if there is one."""

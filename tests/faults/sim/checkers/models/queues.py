@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from dthreading.wire.kinds.deliveries import retry_delay_us
-from tests.faults.sim.checkers.models.base import Caller, Model, Raises, Waiting
+from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, Caller, Model, Raises, Waiting, all_arguments
 
 
 @dataclass(eq=False, slots=True)
@@ -33,6 +33,15 @@ class Delayed:
     item: Any
     delay_us: int
     due_us: int | None = None
+
+
+@dataclass(eq=False, slots=True)
+class Replacement:
+    """The change of a retry option. Its time is the next reading of the clock."""
+
+    by_session: int
+    older_sessions: set[int]
+    at_us: int | None = None
 
 
 class SimpleQueue(Model):
@@ -65,6 +74,11 @@ class SimpleQueue(Model):
         self.lost = False
         """Whether tasks were lost while nobody waited in `join`."""
         self.dropped = False
+        self.former: dict[tuple[int, float | None], Replacement] = {}
+        """The replaced values of retry options, each with its position."""
+        self.failed_under: tuple[Any, ...] = ()
+        """The arguments that another queue had when its latest failed item came here."""
+        self.had_old_users = False
         self.getters = self.line()
         self.putters = self.line()
         self.joiners = self.line()
@@ -72,8 +86,36 @@ class SimpleQueue(Model):
     def is_relied_on(self, position: int) -> bool:
         return super().is_relied_on(position) or (position == 1 and bool(self.handed or any(self.at_work.values())))
 
+    def is_outdated(self, position: int, value: float | None, session: int) -> bool:
+        replacement = self.former.get((position, value))
+        if replacement is None or replacement.by_session == session:
+            return False
+        if session in replacement.older_sessions or replacement.at_us is None:
+            return True
+        began_us = self.reference.lifetimes.began_us.get(session)
+        return began_us is not None and began_us < replacement.at_us
+
+    def replaced(self, position: int, value: float | None, session: int) -> None:
+        self.former[position, value] = Replacement(session, set(self.reference.sessions))
+        self.had_old_users |= self.is_relied_on(position)
+
     def edited(self) -> None:
-        self.redelivers, self.max_deliveries = (*self.arguments, 0)[1:3]
+        self.redelivers, max_deliveries = all_arguments(self.arguments)[1:3]
+        self.max_deliveries = max_deliveries or 0
+
+    def _restore_options(self, former: tuple[Any, ...]) -> None:
+        """Adopt the `former` options that no program has given, unless one has set or removed `max_deliveries`."""
+        if not former or self.max_deliveries:
+            return
+        if self.is_relied_on(2) or any(position == 2 for position, _ in self.former):
+            self.reference.seen.append("retry option: a removed limit stayed removed")
+            return
+        self.reference.seen.append("retry option: restored with the failed items")
+        arguments = all_arguments(self.arguments)
+        for position in (1, *RETRY_OPTIONS):
+            if not arguments[position] and not self.is_relied_on(position):
+                arguments[position] = all_arguments(former)[position]
+        self.set_arguments(arguments)
 
     # --- the order of the kind
 
@@ -194,6 +236,8 @@ class SimpleQueue(Model):
         if not isinstance(failed, Queue):
             return 0
         self.reference.touched.add(key)
+        if self.reference.machine_version >= 6:
+            self._restore_options(failed.failed_under)
         count = len(failed.items) if most < 0 else min(most, len(failed.items))
         for _, number, body in failed._next_items(count):
             self._store(failed.priorities[number], body)
@@ -298,6 +342,9 @@ class SimpleQueue(Model):
 
     def time_passed(self) -> None:
         now_us = self.reference.now_us
+        for replacement in self.former.values():
+            if replacement.at_us is None:
+                replacement.at_us = now_us
         for one in self.delayed:
             one.due_us = one.due_us or now_us + one.delay_us
         due = sorted((one for one in self.delayed if one.due_us <= now_us), key=lambda one: (one.due_us, one.item[1]))
@@ -308,7 +355,7 @@ class SimpleQueue(Model):
         for one in due:
             if one.item[1] not in self.returns:
                 self.place(one.item)
-        self._back([one.item for one in due if one.item[1] in self.returns])
+        self._make_ready([one.item for one in due if one.item[1] in self.returns])
         self._end_getters()
         self._let_in()
 
@@ -375,7 +422,7 @@ class SimpleQueue(Model):
         if self.dropped:
             self._fewer(len(items))
             return
-        head, tail, failed = [], [], []
+        ready, failed = [], []
         for item in items:
             returns = self.returns.get(item[1], 0)
             if 0 < self.max_deliveries <= returns:
@@ -383,9 +430,15 @@ class SimpleQueue(Model):
             elif any(self.arguments[3:4]) and any(handed.item is item for handed in counted):
                 self.delayed.append(Delayed(item, retry_delay_us(item[1], returns, *self.arguments[3:])))
             else:
-                (tail if returns >= 3 else head).append(item)
+                ready.append(item)
         if failed:
             self._fail(failed)
+        self._make_ready(ready)
+
+    def _make_ready(self, items: list[Any]) -> None:
+        """Requeue items that have come back. A `max_deliveries` that was lowered during their delay fails none."""
+        head = [item for item in items if self.returns.get(item[1], 0) < 3]
+        tail = [item for item in items if item not in head]
         while head and self.getters and self.getters[0].caller.operation == "get":
             self._give([head.pop(0)])
         self.place_back(head)
@@ -406,6 +459,8 @@ class SimpleQueue(Model):
             reference.objects[key] = Queue(reference, key, (0, False), self.lifetime)
         reference.touched.add(key)
         failed = reference.objects[key]
+        if reference.machine_version >= 5:
+            failed.failed_under = self.arguments
         for priority, _, body in items:
             failed.priorities[failed.puts + 1] = priority
             failed._in(None, body)
@@ -499,7 +554,7 @@ class SimpleQueue(Model):
     def initial(self) -> bool:
         nobody = not self._occupied() and not self.handed and not self.at_work
         as_made = not self.counts or self.maxsize == self.arguments[0]
-        return nobody and as_made and not self.unfinished and not self.over
+        return nobody and as_made and not self.unfinished and not self.over and not self.had_old_users
 
     def view(self) -> tuple[Any, ...]:
         return (self._size(), (self._occupied(), self.maxsize, self.unfinished, self.over))

@@ -17,7 +17,7 @@ from unittest import mock
 
 from dthreading.wire.classes import marks
 from dthreading.wire.messages import Status
-from replicas.classes.class_loader import Loaded
+from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
 from replicas.classes.worker_messages import AT, LEFT, CallOutcome
@@ -216,17 +216,17 @@ class Object(Model):
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
         """Return the view of the stored image, as the next worker would load it."""
-        if not shown.image:
+        if not shown.pickled.image:
             return (None,)
         image = Image(_loaded(self.arguments[0], shown.written_by[0]))
-        image.load(shown.image, shown.tables)
-        return (DATA.dumps(image.me.sight()),)
+        image.load(shown.pickled.image, shown.pickled.tables)
+        return (DATA.dumps(image.user_object.sight()),)
 
 
 @cache
-def _loaded(name: str, number: int) -> Loaded:
+def _loaded(name: str, number: int) -> LoadedProgram:
     version = next(version for version in VERSIONS if (version.name, version.number) == (name, number))
-    return Loaded(version.program, Clock(lambda: 0.0), dates=False)
+    return LoadedProgram(version.program, Clock(lambda: 0.0), dates=False)
 
 
 def ran(reference: Reference, entry: log_commands.Ran) -> None:

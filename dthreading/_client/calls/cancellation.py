@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Defers the cancellation of an asyncio task whose call has taken effect, so that the call's result is not lost."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import weakref
+from typing import Any, Final, NamedTuple
+
+from dthreading._client.calls.loop_wakeups import running_loop
+from dthreading._client.process.coroutines import is_from_anyio, require_loop
+
+__all__ = ["DeferredCancel", "deferred_tasks"]
+
+deferred_tasks: Final[weakref.WeakSet[asyncio.Task[object]]] = weakref.WeakSet()
+"""The tasks whose cancellation is yet to be delivered again."""
+
+
+class DeferredCancel:
+    """Defers the cancellation of an await that can no longer be undone. The task continues, and is cancelled at its
+    next await, unless it is uncancelled before, as at the end of an `asyncio.timeout` block.
+
+    `cancel()` on a task that awaits this one is only passed down. So if this task finishes before another await, the
+    outer task gets the result, and is cancelled at its own next await.
+    """
+
+    __slots__ = ("_awaiting", "_cancellations_before", "_task")
+
+    def __init__(self) -> None:
+        task = asyncio.current_task(running_loop() or require_loop())
+        self._task = task
+        self._cancellations_before = 0 if task is None else task.cancelling()
+        self._awaiting = _awaiting(task)
+
+    def postpone(self, cancelled: asyncio.CancelledError) -> None:
+        """Schedules the caught cancellation to be delivered again, unless it comes from anyio, which repeats it."""
+        if is_from_anyio(cancelled):
+            return
+        if self._task is None:
+            raise cancelled
+        # If `cancel()` was called before the await began, the saved count already includes this cancellation.
+        before = min(self._cancellations_before, self._task.cancelling() - 1)
+        deferred_tasks.add(self._task)
+        self._task.get_loop().call_soon(_cancel_again, cancelled, self._task, before)
+        for waiter, cancellations, awaited in self._awaiting:
+            if waiter.cancelling() > cancellations:
+                deferred_tasks.add(waiter)
+                awaited.add_done_callback(functools.partial(_cancel_again, cancelled, waiter, cancellations))
+
+
+def _cancel_again(
+    cancelled: asyncio.CancelledError,
+    task: asyncio.Task[object],
+    cancellations_before: int,
+    awaited: asyncio.Task[object] | None = None,
+) -> None:
+    """Delivers a deferred cancellation, unless `task` was uncancelled. `awaited` is the task that it waited for."""
+    deferred_tasks.discard(task)
+    if awaited is not None and awaited.cancelled():  # `task` gets that cancellation instead
+        return
+    if not task.done() and task.cancelling() > cancellations_before:
+        task.uncancel()  # so that the repeated request is not counted twice
+        task.cancel(*cancelled.args[:1])  # with its message, if it had one
+
+
+class _AwaitingTask(NamedTuple):
+    """The task `waiter` awaits the task `awaited`, and had this many cancellation requests when the call began."""
+
+    waiter: asyncio.Task[object]
+    cancellations: int
+    awaited: asyncio.Task[object]
+
+
+def _awaiting(task: asyncio.Task[object] | None) -> list[_AwaitingTask]:
+    """The tasks that await `task`, directly or not."""
+    if task is None:
+        return []
+    awaiting = []
+    tasks = [task]
+    for awaited in tasks:  # breadth first: the loop appends to this list
+        for callback, _ in getattr(awaited, "_callbacks", None) or ():  # asyncio has no public API for this
+            waiter: Any = getattr(callback, "__self__", None)
+            if getattr(waiter, "_fut_waiter", None) is awaited:
+                tasks.append(waiter)
+                awaiting.append(_AwaitingTask(waiter, waiter.cancelling(), awaited))
+    return awaiting

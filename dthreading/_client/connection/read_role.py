@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The *read role*: the right to read from one connection. The module `reader` decides who has it when."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.session.calls import PendingCall
+    from dthreading._system.os_calls import Poller
+
+__all__ = ["ReadRole"]
+
+
+class ReadRole:
+    """Which thread has the role. The service thread, which creates this, has it first."""
+
+    __slots__ = ("acquisitions", "awaited", "is_mine", "lock", "reader", "spare_polls", "with_service")
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        """Held by the thread that has the role. It is never reentered, but only an RLock knows its owner."""
+        self.is_mine: Callable[[], bool] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001 - as Condition
+        """Whether the calling thread has the role, in an outer call."""
+        self.lock.acquire()
+        self.with_service = True
+        """Whether the service thread has the role."""
+        self.awaited = False
+        """A coroutine has made a call since the last answer. Coroutines never read for themselves."""
+        self.reader: PendingCall | None = None
+        """The call whose thread has the role, if any."""
+        self.acquisitions = 0
+        """Counts how often callers have taken the role, so that the service thread can detect progress."""
+        self.spare_polls: deque[Poller] = deque()
+        """Poll objects for callers. One is removed while in use, since a call may be nested in another's poll."""
+
+    def take(self) -> bool:
+        """Takes the role for the service thread. False: a caller has it."""
+        if not self.with_service:
+            self.with_service = self.lock.acquire(blocking=False)
+        return self.with_service
+
+    def leave(self) -> None:
+        """Releases the service thread's role to callers."""
+        self.with_service = False
+        self.lock.release()

@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The operations of Dict and Namespace, for threads and coroutines.
+
+Each is a generator of calls to the group (see `steps`). It reports to `nested` which entries it has replaced or
+removed, since the program may still hold their values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from dthreading._client.containers import nested, steps, turns, values
+from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.steps import Row, Steps
+
+__all__ = ["Keyed"]
+
+V = TypeVar("V")
+
+
+def _default_for(key: object, default: V) -> V:
+    """Returns the default for a missing key. Raises KeyError if there is none."""
+    if default is MISSING:
+        raise KeyError(key)
+    return default
+
+
+class Keyed(Container):
+    """A container whose entries are found by key."""
+
+    def _proxy_encode_pairs(self, pairs: Mapping[Any, object]) -> list[bytes]:
+        """A batch for `steps.update`, in which encoded keys and values alternate."""
+        steps.check_size(len(pairs))
+        batch: list[bytes] = []
+        for key, value in pairs.items():
+            batch += self._proxy_key(key), self._proxy_encode_value(value)
+        return batch
+
+    def _proxy_take_serializer(self, keywords: dict[str, Any]) -> None:
+        """Takes `serializer=` out of a constructor's keywords. Anything else of that name is an entry."""
+        if values.is_serializer(keywords.get("serializer")):
+            self._proxy_serializer = keywords.pop("serializer")
+
+    def _proxy_lookup(self, key: object, default: object = MISSING) -> Steps[Any]:
+        value = yield from self._proxy_get(self._proxy_key(key))
+        if value is MISSING:
+            return _default_for(key, default)
+        return value
+
+    def _proxy_delete(self, key: object) -> Steps[None]:
+        removed = yield from steps.delete(self._proxy_key(key))
+        if removed is None:
+            raise KeyError(key)
+        nested.release(self, [removed])
+
+    def _proxy_pop(self, key: object, default: object) -> Steps[Any]:
+        row = yield from self._proxy_pop_row(self._proxy_key(key))
+        if row is None:
+            return _default_for(key, default)
+        return self._proxy_load_removed(row)
+
+    def _proxy_popitem(self) -> Steps[tuple[Any, Any]]:
+        row = yield from self._proxy_pop_row(-1)
+        if row is None:
+            raise KeyError("popitem(): dictionary is empty")
+        return self._proxy_decode_key(row.key), self._proxy_load_removed(row)
+
+    def _proxy_setdefault(self, key: object, default: object) -> Steps[Any]:
+        def value_or_default(row: Row | None) -> bytes:
+            if row is None:
+                return self._proxy_encode_value(default)
+            return row.value
+
+        place = self._proxy_key(key)
+        yield from self._proxy_write_inserted(place)
+        row = yield from turns.modify(place, value_or_default)
+        return nested.load(self, row)
+
+    def _proxy_update(self, pairs: Mapping[Any, object]) -> Steps[None]:
+        strings = self._proxy_encode_pairs(pairs)
+        yield from steps.update(strings)
+        if nested.has_values(self):
+            for key, body, value in zip(strings[::2], strings[1::2], pairs.values(), strict=True):
+                nested.note_stored(self, Row(key, body, steps.UNKNOWN_VERSION, steps.UNKNOWN_VERSION), value)
+
+    def _proxy_change_key(self, key: object, function: Callable[[Any], object], default: object) -> Steps[Any]:
+        return self._proxy_change(self._proxy_key(key), function, lambda: _default_for(key, default))
+
+    def _proxy_keys(self) -> Steps[list[Any]]:
+        rows, _ = yield from steps.snapshot(with_values=False)
+        return [self._proxy_decode_key(row.key) for row in rows]
+
+    def _proxy_items(self) -> Steps[Iterator[tuple[Any, Any]]]:
+        rows = yield from self._proxy_rows()
+        return ((self._proxy_decode_key(row.key), nested.load(self, row)) for row in rows)
+
+    def _proxy_copy(self) -> Steps[dict[Any, Any]]:
+        rows = yield from self._proxy_rows()
+        return {self._proxy_decode_key(row.key): self._proxy_decode(row.value) for row in rows}

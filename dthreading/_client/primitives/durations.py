@@ -1,0 +1,16 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Durations, which a program gives as seconds or as a `timedelta`."""
+
+from datetime import timedelta
+from typing import TypeAlias
+
+__all__ = ["Duration", "in_seconds"]
+
+Duration: TypeAlias = float | timedelta
+
+
+def in_seconds(duration: Duration) -> float:
+    """Returns the seconds of a `timedelta`. Anything else is returned as it is, for the caller to check."""
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    return duration

@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Passes extra arguments through a subclass's `put` or `get` to the methods of the base class.
+
+If a subclass overrides those methods, `put_many(delay=...)` and `with task()` call them for each item. An override has
+no parameter for the delay or the `task()` block, so these travel in a context variable.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from dthreading._client.queues.tasks import Block
+
+__all__ = ["CallContext", "context_of"]
+
+_contexts: Final[ContextVar[tuple[CallContext, ...]]] = ContextVar("dthreading.queue_calls", default=())
+
+
+class CallContext:
+    """Applies to the caller's puts and gets on one queue, from `begin` until `queue` is set to None.
+
+    The caller ends it with that assignment, in a `finally` clause. A KeyboardInterrupt could keep a method such as
+    `__exit__` from running, but not an assignment.
+    """
+
+    queue: object = None
+
+    def __init__(self, delay_us: int = 0, block: Block | None = None) -> None:
+        self.delay_us = delay_us
+        self.block = block
+
+    def begin(self, queue: object) -> None:
+        """Makes this the innermost context of the queue, and drops the contexts that have ended."""
+        if self.delay_us or self.block is not None:
+            self.queue = queue
+            outer = [context for context in _contexts.get() if context.queue is not None]
+            _contexts.set((self, *outer))
+
+
+_PLAIN: Final = CallContext()
+
+
+def context_of(queue: object) -> CallContext:
+    """The innermost context that applies to that queue, or else one without a delay or block."""
+    for context in _contexts.get():
+        if context.queue is queue:
+            return context
+    return _PLAIN

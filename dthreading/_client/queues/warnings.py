@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Warns, once for each `redeliver=True` queue, when a plain `task_done()` may acknowledge the wrong item.
+
+`task_done()` does not say which item is done. With redelivery that matters: if the process dies, a finished item could
+be delivered again, and an unfinished one be lost.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import traceback
+from typing import TYPE_CHECKING, Final
+
+from dthreading._client.process.logger import in_background, logger
+from dthreading._client.process.thread_ids import places
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dthreading._client.proxies.holding.permits_and_tasks import Taken
+    from dthreading._client.session.calls import Target
+
+__all__ = ["caller_place", "check_task_done", "redelivers", "thread_gave_back", "thread_took", "warn_of_ended_taker"]
+
+_warned: Final[set[object]] = set()
+"""The (namespace, name) of each queue that has had its warning.
+
+A program may make countless private queues, so for those the key is the "file:line" in the warning.
+"""
+
+
+def redelivers(target: Target) -> bool:
+    """Whether that queue was made with `redeliver=True`."""
+    _, redeliver, *_ = target.arguments  # in the order of `QueueOptions`
+    return bool(redeliver)
+
+
+def caller_place() -> str:
+    """The program's innermost line, as "file:line"."""
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))  # noqa: SLF001 - as `warnings` does
+    return next(iter(places(frames)), "?")
+
+
+def _warn(target: Target, place: str, problem: str) -> None:
+    key: object = (target.namespace, target.name)
+    if target.lifetime == Lifetime.PRIVATE:
+        key = place
+    if key not in _warned:
+        _warned.add(key)
+        logger.warning(
+            "%s: %s has redeliver=True, and %s. `with queue.task() as item:` acknowledges exactly its own item, and"
+            " returns it after an error or a cancellation", place, target, problem,
+        )  # fmt: skip
+
+
+def check_task_done(target: Target, n: int, choices: int, *, is_cancelled: bool = False) -> None:
+    """Warns if a `task_done(n)` may mark an unfinished item as done. It could mean any of `choices` items."""
+    error = sys.exception()  # set if `task_done` is called in a `finally` or `except` clause
+    is_exiting = error is not None and not isinstance(error, (Exception, GeneratorExit))
+    if is_cancelled or is_exiting:
+        problem = "task_done() runs during a cancellation or an exit, so an unfinished item may count as done"
+        _warn(target, caller_place(), problem)
+    elif choices > n:
+        problem = f"task_done() has to guess which of {choices} items is done; it acknowledges the oldest"
+        _warn(target, caller_place(), problem)
+
+
+def warn_of_ended_taker(target: Target, place: str, taker: str) -> None:
+    """Warns that a thread or task has ended with an item that it took at `place`."""
+    problem = f"a {taker} has ended without task_done() for the item that it took here, which stays taken"
+    _warn(target, place, problem + " until another calls task_done() or the process ends")
+
+
+class _UnfinishedItems:
+    """Counts one thread's unfinished items of one queue, and warns if the thread ends with some.
+
+    Only the thread's local data refers to this object, so `__del__` runs when the thread ends.
+    """
+
+    def __init__(self, target: Target, taken: Taken) -> None:
+        self.target = target
+        self.taken = taken
+        self.count = 0
+        self.session = 0
+        self.place = caller_place()
+        self.process = os.getpid()
+
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        # At interpreter shutdown the items are redelivered anyway, and in a forked child they are the parent's.
+        if self.count <= 0 or is_finalizing() or self.process != os.getpid():
+            return
+        if self.taken.has(self.session):  # otherwise another thread has called `task_done` for them
+            with in_background():  # this thread is being torn down, and must not run log handlers
+                warn_of_ended_taker(self.target, self.place, "thread")
+
+
+class _Own(threading.local):
+    def __init__(self) -> None:
+        self.items: dict[Taken, _UnfinishedItems] = {}
+
+
+_own: Final = _Own()
+
+
+def thread_took(target: Target, taken: Taken, session: int, n: int) -> None:
+    """Notes that the calling thread has taken `n` items."""
+    items = _own.items.get(taken)
+    if items is None:
+        items = _own.items.setdefault(taken, _UnfinishedItems(target, taken))
+    items.count += n
+    items.session = session
+
+
+def thread_gave_back(taken: Taken, n: int) -> None:
+    """Notes a `task_done(n)` of the calling thread."""
+    if (items := _own.items.get(taken)) is not None:
+        items.count -= n
+        if items.count <= 0:
+            del _own.items[taken]

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Maps a file into memory without keeping a descriptor.
+
+A program may close all descriptors that it does not know (see `os_calls.Descriptor`). Before Python 3.13, an `mmap`
+object always keeps one, and would later close whichever file has that number by then.
+"""
+
+# ruff: noqa: PTH116 - a client does not import `pathlib`, which is slow
+
+import mmap
+import os
+import sys
+import weakref
+from typing import Final
+
+from dthreading._system.platforms import BINARY
+
+__all__ = ["map_for_reading"]
+
+_MAP_FAILED: Final = -1
+
+
+def map_for_reading(path: bytes, size: int) -> memoryview:
+    """Returns a read-only view of a file, which shows the writes of other processes.
+
+    The file is unmapped when the last view of it is collected.
+
+    Raises:
+        OSError: the file has another size, or cannot be mapped.
+
+    """
+    if os.stat(path).st_size != size:  # before it is opened, which could disturb a pipe or a device
+        raise OSError(f"{os.fsdecode(path)} does not have {size} bytes")
+    descriptor = os.open(path, os.O_RDONLY | BINARY)
+    try:
+        return _map(descriptor, size)
+    finally:
+        os.close(descriptor)
+
+
+if sys.platform == "win32":
+
+    def _map(descriptor: int, size: int) -> memoryview:
+        return memoryview(mmap.mmap(descriptor, size, access=mmap.ACCESS_READ))  # it keeps only a handle
+
+elif sys.version_info >= (3, 13):
+
+    def _map(descriptor: int, size: int) -> memoryview:
+        return memoryview(mmap.mmap(descriptor, size, access=mmap.ACCESS_READ, trackfd=False))
+
+else:
+    from ctypes import CDLL, c_int, c_long, c_size_t, c_ssize_t, c_ubyte, c_void_p, get_errno
+
+    def _map(descriptor: int, size: int) -> memoryview:
+        libc = CDLL(None, use_errno=True)
+        libc.mmap.argtypes = c_void_p, c_size_t, c_int, c_int, c_int, c_long
+        libc.mmap.restype = c_ssize_t
+        address = libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
+        if address == _MAP_FAILED:
+            raise OSError(get_errno(), os.strerror(get_errno()))
+        memory = (c_ubyte * size).from_address(address)
+        unmap = weakref.finalize(memory, libc.munmap, c_void_p(address), c_size_t(size))
+        unmap.atexit = False  # exit handlers and daemon threads may still read the memory
+        return memoryview(memory).cast("B").toreadonly()

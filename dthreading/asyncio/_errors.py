@@ -1,0 +1,31 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The exceptions of asyncio's objects, which differ from those of threads. Private objects import this module too."""
+
+import asyncio
+import contextlib
+import queue
+import threading
+from collections.abc import Iterator
+from typing import Final
+
+from dthreading.errors import ShutDown
+
+__all__ = ["SHUT_DOWN", "as_asyncio"]
+
+SHUT_DOWN: Final[type[Exception]] = getattr(asyncio, "QueueShutDown", ShutDown)
+"""asyncio has an exception of its own only from Python 3.13 on."""
+
+
+@contextlib.contextmanager
+def as_asyncio() -> Iterator[None]:
+    """Replaces an exception of `threading` or `queue` by that of asyncio."""
+    try:
+        yield
+    except queue.Empty as error:
+        raise asyncio.QueueEmpty(*error.args) from None
+    except queue.Full as error:
+        raise asyncio.QueueFull(*error.args) from None
+    except ShutDown as error:
+        raise SHUT_DOWN(*error.args) from None
+    except threading.BrokenBarrierError as error:
+        raise asyncio.BrokenBarrierError(*error.args) from None

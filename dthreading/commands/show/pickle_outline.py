@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Describes a pickle by following its opcodes. Nothing that it names is imported or called."""
+
+from __future__ import annotations
+
+import datetime as dt
+import pickletools
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import cycle
+from typing import Final
+
+__all__ = ["outline"]
+
+TEXT_MAX: Final = 4000
+DEPTH_MAX: Final = 12
+"""Limits of the text. A small pickle may contain itself, or repeat one value a billion times."""
+
+_CHANGING: Final = frozenset({"ADDITEMS", "APPEND", "APPENDS", "BUILD", "SETITEM", "SETITEMS"})
+"""The opcodes that add their other operands to the first."""
+
+_CALLING: Final = frozenset({"NEWOBJ", "NEWOBJ_EX", "REDUCE"})
+"""The opcodes that call their first operand with the arguments in the second."""
+
+_FACTORIES: Final = ("builtins.getattr", "copyreg.", "dthreading.wire.")
+"""Prefixes of the names of functions that rebuild an object. Their first argument, its class, is shown instead."""
+
+_CONSTANTS: Final = {"NONE": None, "NEWTRUE": True, "NEWFALSE": False}
+_BRACKETS: Final = {"dict": ("{", "}"), "set": ("{", "}"), "list": ("[", "]"), "tuple": ("(", ")")}
+_TIMES: Final[dict[str, Callable[..., object]]] = {
+    "datetime.date": dt.date,
+    "datetime.time": dt.time,
+    "datetime.datetime": dt.datetime,
+}
+_DAMAGED: Final = (TypeError, ValueError, IndexError, OverflowError)
+"""What a truncated or malformed pickle can raise here. The outline then has what was read until that point."""
+
+_NO_VALUE: Final = ...
+"""The value of a node that consists of parts. None cannot serve, since a pickle may contain it."""
+
+
+@dataclass
+class _Node:
+    """Stands for an object on the unpickler's stack."""
+
+    kind: str
+    """The name of the object's class; "type" if the object is itself a class or function."""
+    parts: list[_Node] = field(default_factory=list)
+    """Its elements, or its constructor's arguments and its state. A dict's keys and values alternate."""
+    value: object = _NO_VALUE
+    """The number, string or constant itself, or the name of a class."""
+
+
+def outline(pickle: bytes) -> tuple[str, str]:
+    """Returns the class of the outermost object, and its readable contents."""
+    root = _parse(pickle)
+    if root.kind == "type":
+        return str(root.value), ""
+    text = ""
+    with suppress(*_DAMAGED):
+        for piece in _pieces(root, DEPTH_MAX):
+            text += piece
+            if len(text) > TEXT_MAX:
+                return root.kind, f"{text[:TEXT_MAX]}..."
+    return root.kind, text
+
+
+def _parse(pickle: bytes) -> _Node:
+    """Runs the opcodes on a stack of nodes, and returns the outermost object."""
+    stack: list[_Node] = []
+    memo: list[_Node] = []
+    marks: list[int] = []
+    with suppress(*_DAMAGED):
+        for code, argument, _ in pickletools.genops(pickle):
+            if code.name == "STOP":
+                return stack[0]
+            if code.name == "MARK":
+                marks.append(len(stack))
+            elif code.name == "MEMOIZE":
+                memo.append(stack[-1])
+            elif code.name in {"BINGET", "LONG_BINGET"}:
+                stack.append(memo[argument or 0])  # these opcodes always have an argument, though its type allows None
+            else:
+                # Any other opcode replaces its operands with its results, as `pickletools` describes them.
+                start = _find_operands(code, len(stack), marks)
+                stack[start:] = [_result(code.name, after.name, argument, stack[start:]) for after in code.stack_after]
+    return _class_of_truncated(stack, marks)
+
+
+def _find_operands(code: pickletools.OpcodeInfo, stack_size: int, marks: list[int]) -> int:
+    """Returns where the opcode's operands begin on the stack. Pops the last mark if the opcode consumes it."""
+    if pickletools.markobject not in code.stack_before:
+        return stack_size - len(code.stack_before)
+    operands_below_mark = code.stack_before.index(pickletools.markobject)
+    return marks.pop() - operands_below_mark
+
+
+def _class_of_truncated(stack: list[_Node], marks: list[int]) -> _Node:
+    """The class of the outermost object of a pickle that ends early: replicas send only the start of a large value.
+
+    The object or its class is at the bottom of the stack, unless a mark is there: a long tuple follows its elements.
+    """
+    if not stack or 0 in marks:
+        return _Node("type", value="object")
+    if stack[0].kind == "type":
+        return stack[0]
+    return _Node("type", value=stack[0].kind)
+
+
+def _result(code: str, kind: str, argument: object, operands: list[_Node]) -> _Node:
+    """The node that an opcode leaves on the stack. `kind` is its type according to `pickletools`."""
+    if code in _CHANGING:
+        changed, *added = operands
+        changed.parts += added
+        return changed
+    if code == "STACK_GLOBAL":
+        module, name = operands
+        return _Node("type", value=f"{module.value}.{name.value}"[:TEXT_MAX])
+    if code in _CALLING:
+        called, arguments, *_ = operands
+        parts = arguments.parts[:TEXT_MAX]
+        is_factory = str(called.value).startswith(_FACTORIES)
+        if is_factory and parts and isinstance(parts[0].value, str):
+            called, *parts = parts
+        return _Node(str(called.value), parts)
+    if argument is not None:
+        return _Node(type(argument).__name__, value=argument)
+    return _Node(kind, operands, _CONSTANTS.get(code, _NO_VALUE))
+
+
+def _pieces(node: _Node, depth: int) -> Iterator[str]:
+    """Yields the node's text lazily, so that the caller can stop when it has enough."""
+    if node.value is not _NO_VALUE:
+        yield repr(node.value)
+        return
+    if not depth:
+        yield "..."
+        return
+    _, _, class_name = node.kind.rpartition(".")
+    opening, closing = _BRACKETS.get(node.kind, (f"{class_name}(", ")"))
+    separators = cycle([", "])
+    if node.kind == "dict":
+        separators = cycle([": ", ", "])
+    yield opening
+    for index, part in enumerate(_readable_parts(node)):
+        if index:
+            yield next(separators)
+        yield from _pieces(part, depth - 1)
+    if node.kind == "tuple" and len(node.parts) == 1:
+        yield ","
+    yield closing
+
+
+def _readable_parts(node: _Node) -> list[_Node]:
+    """Replaces the packed state of a UUID, date or time with its usual text."""
+    # A UUID's state is the dict {"int": number}. A date or time is made from bytes, and perhaps a time zone.
+    match node.parts:
+        case [_Node(parts=[_Node(value="int"), _Node(value=int(number)), *_])] if node.kind == "uuid.UUID":
+            return [_Node("str", value=str(uuid.UUID(int=number)))]
+        case [_Node(value=bytes(state)), *zone] if node.kind in _TIMES:
+            return [_Node("str", value=str(_TIMES[node.kind](state))), *zone]
+    return node.parts

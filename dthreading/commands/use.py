@@ -1,0 +1,156 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading use`: writes the client's servers, namespace and credentials to `client.toml`."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import stat
+from pathlib import Path
+from typing import Final
+
+from dthreading._client.discovery.client_credentials import read_key
+from dthreading._client.settings import client_file, config
+from dthreading._system.spellings import expanded
+from dthreading.commands.client_file_editor import format_entry, remove_keys, set_keys
+from dthreading.commands.failures import CommandRefused
+from dthreading.commands.printing import escaped, print_error, say
+from dthreading.commands.subcommands import Subcommands
+from dthreading.errors import NotAuthenticated
+
+__all__ = ["add_parser"]
+
+ABOUT: Final = "save the servers for this user's programs in client.toml"
+
+CREDENTIALS: Final[tuple[str, ...]] = ("secret", "tls_cert", "tls_key", "tls_ca")
+OPTIONS: Final = ("servers", "namespace", *CREDENTIALS)
+
+
+def add_parser(commands: Subcommands) -> None:
+    """Registers the subcommand."""
+    epilog = "An option that is left out is taken from its variable, if that is set. The file's other lines stay."
+    parser = commands.add_parser("use", help=ABOUT, description=ABOUT, epilog=epilog)
+    action = parser.add_mutually_exclusive_group(required=True)
+    action.add_argument("servers", nargs="?", metavar="SERVERS", help="HOST:PORT,..., unix:/PATH or a DNS name")
+    action.add_argument(
+        "--undo", action="store_true", help="remove the servers, namespace and credentials from the file"
+    )
+    parser.add_argument("--system", action="store_true", help=f"for all users: write {client_file.SYSTEM_FILE}")
+    parser.add_argument("--namespace", metavar="TEXT", help="the scope in which names are shared")
+    parser.add_argument("--secret-file", dest="secret", metavar="FILE", help="the group's secret, or a grant")
+    parser.add_argument("--tls-cert", metavar="FILE", help="a certificate (PEM), in place of the secret")
+    parser.add_argument("--tls-key", metavar="FILE", help="its key, if that is in a separate file")
+    parser.add_argument("--tls-ca", metavar="FILE", help="the authority for the replicas' certificates")
+    parser.set_defaults(run=_run)
+
+
+def _run(arguments: argparse.Namespace) -> int:
+    path = _file_to_write(is_system=arguments.system)
+    typed = {name: getattr(arguments, name) for name in OPTIONS}
+    if arguments.undo:
+        if any(value is not None for value in typed.values()):
+            raise CommandRefused("--undo removes all that `use` writes, so it takes no option but --system")
+        _undo(path, is_system=arguments.system)
+        return 0
+    options = _with_variables(typed)
+    # The existing files are left out, so that this command can replace a bad value in them.
+    settings = config.parse(
+        {name: client_file.RawSetting(key, options.get(name)) for name, key in client_file.KEYS.items()}
+    )
+    new = _values_to_write(options, settings)
+    set_keys(path, new, is_system=arguments.system)
+    say(f"Wrote {path}:")
+    for key, value in new.items():
+        if value is not None:
+            say(f"    {format_entry(key, value)}")
+    for warning in (*_reasons_ignored(path, options), *_credential_warnings(path, settings)):
+        print_error(f"dthreading: {escaped(warning)}")
+    return 0
+
+
+def _with_variables(typed: dict[str, str | None]) -> dict[str, str]:
+    """The options that were typed, completed from the environment. After --secret-file, no credential is added."""
+    variables = {name: os.environ.get(config.VARIABLES[name]) for name in (*typed, "nameservers")}
+    if typed["secret"]:
+        variables |= dict.fromkeys(CREDENTIALS)
+    options = {name: value for name, value in variables.items() if value}
+    return options | {name: value for name, value in typed.items() if value is not None}
+
+
+def _undo(path: Path, *, is_system: bool) -> None:
+    keys = [client_file.KEYS[name] for name in (*OPTIONS, "nameservers")]
+    had_group = remove_keys(path, keys, is_system=is_system)
+    if had_group:
+        say(f"Removed the group from {path}.")
+    else:
+        say(f"{path} names no group.")
+    say("`dthreading config` shows which group programs use now.")
+
+
+def _file_to_write(*, is_system: bool) -> Path:
+    if is_system:
+        return Path(client_file.SYSTEM_FILE)
+    if os.environ.get(client_file.FILE_VARIABLE):
+        return Path(client_file.files()[0]).absolute()
+    path = client_file.user_file(os.environ)
+    if path is None:
+        raise CommandRefused("this user has no home: set HOME, or give --system")
+    return Path(path).absolute()
+
+
+def _values_to_write(options: dict[str, str], settings: config.Settings) -> dict[str, str | None]:
+    """The new values by key. None removes a key: new credentials replace all the old ones."""
+    values: dict[str, str | None] = {**options, "servers": ",".join(settings.servers)}
+    if any(options.get(name) for name in CREDENTIALS):
+        for name in CREDENTIALS:
+            values[name] = None
+            if file := options.get(name):
+                values[name] = str(Path(expanded(file)).absolute())
+    return {key: values[name] for name, key in client_file.KEYS.items() if name in values}
+
+
+def _reasons_ignored(path: Path, options: dict[str, str]) -> list[str]:
+    """The reasons why some programs will not use what was written."""
+    warnings = []
+    if os.environ.get(config.SERVERS_VARIABLE, options["servers"]) != options["servers"]:
+        warnings.append(f"{config.SERVERS_VARIABLE} is set here, and overrides the file: unset it")
+    default_user_file = client_file.user_file({"HOME": os.environ.get("HOME", "")})
+    if str(path) == client_file.SYSTEM_FILE:
+        if not path.parent.stat().st_mode & stat.S_IXOTH:
+            warnings.append(f"other users cannot enter {path.parent}, so their programs cannot read the file")
+    elif str(path) != default_user_file:
+        variable = client_file.FILE_VARIABLE if os.environ.get(client_file.FILE_VARIABLE) else "XDG_CONFIG_HOME"
+        warnings.append(f"cron and systemd do not pass {variable} on: set it there too, or give --system")
+    return warnings
+
+
+def _credential_warnings(path: Path, settings: config.Settings) -> list[str]:
+    """Why programs could not use the credentials. These are not errors: the files may be copied to the host later."""
+    written = client_file.read(str(path))
+    files = {name: written[name].given for name in CREDENTIALS if name in written and written[name].given}
+    warnings = [
+        f"{file} does not exist or cannot be read, so programs will fail"
+        for file in files.values()
+        if not os.access(file, os.R_OK) or Path(file).is_dir()
+    ]
+    if warnings:
+        return warnings
+    return _secret_warnings(path, settings, files)
+
+
+def _secret_warnings(path: Path, settings: config.Settings, files: dict[str, str]) -> list[str]:
+    """Checks the secret that programs will use, if any. `files` has the paths of the credentials that `path` names."""
+    is_system = str(path) == client_file.SYSTEM_FILE
+    is_tcp = not settings.servers[0].startswith("unix:")
+    has_system_file = is_system or os.path.lexists(client_file.SYSTEM_FILE)
+    # A Unix socket needs no secret, and the system's file may name other credentials.
+    uses_default_secret = is_tcp and not files and not has_system_file
+    if "secret" not in files and not uses_default_secret:
+        return []
+    try:
+        read_key(files.get("secret"))
+    except NotAuthenticated as error:
+        return [str(error)]
+    if is_system and not Path(files["secret"]).stat().st_mode & stat.S_IRGRP:
+        return [f"only its owner may read {files['secret']}: give it a group of the programs' users, and mode 640"]
+    return []

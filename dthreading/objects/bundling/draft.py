@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program while it is bundled: the statements so far, and what each of their names means.
+
+The *worker* is the process beside the leader that will run these statements.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from dthreading.objects.bundling.class_attributes import ClassSource, computed_attributes
+from dthreading.objects.bundling.own_modules import is_in_every_worker, package_of
+from dthreading.wire.classes.data import DataCodec, NotPlain
+from dthreading.wire.classes.program import Part
+from dthreading.wire.classes.syntax_trees import Refusal, encode_tree
+
+__all__ = ["Draft", "GlobalName"]
+
+
+class GlobalName(NamedTuple):
+    """A name at the top of a module, as a worker has it."""
+
+    module: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.module}.{self.name}"
+
+
+class Draft:
+    """The statements of one program. Their order and form decide its digest, so they must not change."""
+
+    def __init__(self) -> None:
+        self.parts: list[Part] = []
+        self.classes: dict[str, type] = {}
+        """The classes whose instances may be passed and returned, and the sentinels, by their dotted names."""
+        self.packages: set[str] = set()
+        """The packages that a worker needs beyond the standard library."""
+        self.definitions: dict[int, GlobalName] = {}
+        """The name of each bundled class, function and sentinel, by its id."""
+        self.bound: dict[GlobalName, object] = {}
+        """The value of each name."""
+        self.closure_names: set[GlobalName] = set()
+        """The names that were closure variables."""
+        self.class_sources: list[ClassSource] = []
+        """The classes whose attributes may be computed."""
+        self._set_up: list[Part] = []
+        self._keep_alive: list[object] = []
+        """References that keep the ids in `definitions` from being reused."""
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Undoes the block's statements and bindings if it raises Refusal."""
+        parts = self.parts.copy()
+        classes = self.classes.copy()
+        definitions = self.definitions.copy()
+        bound = self.bound.copy()
+        closure_names = self.closure_names.copy()
+        class_sources = self.class_sources.copy()
+        try:
+            yield
+        except Refusal:
+            self.parts = parts
+            self.classes = classes
+            self.definitions = definitions
+            self.bound = bound
+            self.closure_names = closure_names
+            self.class_sources = class_sources
+            raise
+
+    def define(self, name: GlobalName, target: object) -> None:
+        """Records that the program defines this class, function or sentinel under that name."""
+        self._keep_alive.append(target)
+        self.definitions[id(target)] = name
+        self.bound[name] = target
+
+    def append(self, part: Part) -> None:
+        """Appends a statement of the user's, unless it is there already as set-up."""
+        if part not in self._set_up or part not in self.parts:
+            self.parts.append(part)
+
+    def append_set_up(self, part: Part) -> None:
+        """Appends a statement that modifies a value after it is made.
+
+        It may also be needed as a definition: a decorated function that the class calls. It must run only once, and in
+        the order of the set-up, so it replaces an earlier copy and excludes a later one.
+        """
+        self._set_up.append(part)
+        self.parts = [other for other in self.parts if other != part]
+        self.parts.append(part)
+
+    def bind(self, name: GlobalName, value: object, statement: ast.stmt) -> None:
+        """Appends a generated statement that binds the name to `value`."""
+        self._keep_alive.append(value)
+        self.bound[name] = value
+        statement.lineno = 1
+        self.parts.append(Part(name.module, encode_tree(statement)))
+
+    def assign(self, name: GlobalName, value: object, expression: ast.expr) -> None:
+        """Binds the name to `value` by an assignment of `expression`."""
+        self.bind(name, value, ast.Assign([ast.Name(name.name, ast.Store())], expression))
+
+    def import_from(self, name: GlobalName, value: object, original: GlobalName) -> None:
+        """Binds the name to `value` by importing `original`."""
+        self.bind(name, value, ast.ImportFrom(original.module, [ast.alias(original.name, name.name)], level=0))
+
+    def add_class(self, name: str, cls: type) -> None:
+        """Adds the class and its nested classes to `classes`."""
+        self.classes[name] = cls
+        for inner_name, inner in vars(cls).items():
+            if isinstance(inner, type) and inner.__qualname__ == f"{cls.__qualname__}.{inner_name}":
+                self.add_class(f"{name}.{inner_name}", inner)
+
+    def require(self, module: str) -> None:
+        """Records that a worker has to import this module."""
+        if not is_in_every_worker(module):
+            self.packages.add(package_of(module))
+
+    def encode_constants(self) -> dict[str, bytes]:
+        """The computed class attributes that are plain data, by their dotted names."""
+        codec = DataCodec(self.classes)
+        class_names = {cls: name for name, cls in self.classes.items()}
+        constants = {}
+        for source in self.class_sources:
+            for name, value in computed_attributes(source):
+                with contextlib.suppress(NotPlain):
+                    constants[f"{class_names[source.cls]}.{name}"] = codec.dumps(value, exactly=True)
+        return constants

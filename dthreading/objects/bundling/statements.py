@@ -1,0 +1,171 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the statements of a file, or of a notebook's cell, that bind a name or change its value."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from itertools import chain
+from typing import Final
+
+from dthreading.objects.bundling.source_files import FILES_CACHED, cells_of, is_cell, lines_of, parse
+
+__all__ = [
+    "MUTATORS",
+    "assigned_attributes",
+    "assigned_names",
+    "binding_of",
+    "cell_binding",
+    "changed_by",
+    "is_changed",
+    "rebound_in",
+    "registered_with",
+    "set_up_of",
+]
+
+MUTATORS: Final = frozenset({
+    "add", "append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert",
+    "intersection_update", "move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault",
+    "sort", "subtract", "symmetric_difference_update", "update",
+})  # fmt: skip
+"""Methods of Python's own containers that change them."""
+
+
+def binding_of(name: str, file: str) -> ast.stmt | None:
+    """The last top-level statement of that file that binds the name. The caller may modify the tree."""
+    for statement in reversed([*_top_level(parse(file).body)]):
+        binding = _as_binding(statement, name)
+        if binding is not None:
+            return binding
+    return None
+
+
+def _as_binding(statement: ast.stmt, name: str) -> ast.stmt | None:
+    """The statement, reduced to what binds the name; None if it does not bind it."""
+    match statement:
+        case ast.FunctionDef() if statement.name == name:
+            return statement
+        case ast.Assign(targets=targets) if any(node.id == name for node in assigned_names(*targets)):
+            for node in assigned_names(*targets):
+                if node.id != name:
+                    node.id = "$"  # a throwaway name, since the original one may have been rebound later
+            return statement
+        case ast.AnnAssign(target=ast.Name(id=bound_name), value=ast.expr() as value) if bound_name == name:
+            return ast.copy_location(ast.Assign([statement.target], value), statement)
+        case ast.ImportFrom(names=aliases):
+            for alias in reversed(aliases):
+                if (alias.asname or alias.name) == name:
+                    return ast.copy_location(ast.ImportFrom(statement.module, [alias], statement.level), statement)
+    return None
+
+
+def cell_binding(name: str, file: str, names: Mapping[str, object]) -> str:
+    """If the file is a notebook's cell, the latest cell that binds the name; else the file."""
+    if is_cell(file):
+        for cell in cells_of(names):
+            if binding_of(name, cell) is not None:
+                return cell
+    return file
+
+
+def assigned_names(*trees: ast.AST) -> list[ast.Name]:
+    """The names that these trees assign to."""
+    nodes = [node for tree in trees for node in ast.walk(tree)]
+    return [node for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+
+
+def assigned_attributes(*trees: ast.AST) -> set[str]:
+    """The attributes that these trees assign to, of whatever object."""
+    nodes = [node for tree in trees for node in ast.walk(tree)]
+    return {node.attr for node in nodes if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)}
+
+
+def registered_with(name: str, file: str) -> list[ast.stmt]:
+    """The functions at the top of that file that are decorated with `@name.register`."""
+    functions = []
+    for statement in _top_level(parse(file).body):
+        decorators = map(ast.unparse, getattr(statement, "decorator_list", ()))
+        if any(decorator.startswith(f"{name}.register") for decorator in decorators):
+            functions.append(statement)
+    return functions
+
+
+def set_up_of(name: str, file: str) -> list[ast.stmt]:
+    """The top-level statements of that file that modify what has this name: `name.add(1)`, `name.tax = 7`, and
+    functions under `@name.route`. The caller may modify the trees.
+    """
+    return [statement for statement in parse(file).body if _sets_up(statement, name)]
+
+
+def _sets_up(statement: ast.stmt, name: str) -> bool:
+    match statement:
+        case ast.For(body=body, orelse=rest) | ast.If(body=body, orelse=rest):
+            # A block under `if __name__ == "__main__"` is the program itself, and not set-up.
+            return "__name__" not in ast.unparse(statement) and any(_sets_up(inner, name) for inner in body + rest)
+        case (
+            ast.Expr(value=ast.Call(func=first))
+            | ast.Assign(targets=[first])
+            | ast.AugAssign(target=first)
+            | ast.FunctionDef(decorator_list=[first, *_])
+        ):
+            return ast.unparse(first).startswith((f"{name}.", f"{name}["))
+    return False
+
+
+def _top_level(body: list[ast.stmt]) -> Iterator[ast.stmt]:
+    """Yields the statements, including those inside `if`, `try` and `with`.
+
+    An `else` branch comes before the body, so a search for the last binding of a name prefers the body.
+    """
+    for statement in body:
+        yield statement
+        if isinstance(statement, ast.If | ast.Try | ast.With):
+            yield from _top_level([*getattr(statement, "orelse", ()), *statement.body])
+
+
+def is_changed(name: str, file: str) -> bool:
+    """Whether any code in that file mutates the container with this name."""
+    return name in _changed_in(lines_of(file))
+
+
+def rebound_in(file: str) -> frozenset[str]:
+    """The names that the file declares `global`."""
+    return _rebound_in(lines_of(file))
+
+
+@lru_cache(FILES_CACHED)
+def _rebound_in(lines: tuple[str, ...]) -> frozenset[str]:
+    names = (node.names for node in ast.walk(ast.parse("".join(lines))) if isinstance(node, ast.Global))
+    return frozenset(chain.from_iterable(names))
+
+
+@lru_cache(FILES_CACHED)
+def _changed_in(lines: tuple[str, ...]) -> frozenset[str]:
+    return changed_by(ast.parse("".join(lines)))
+
+
+def changed_by(tree: ast.AST) -> frozenset[str]:
+    """The names of the containers that this code mutates."""
+    names: set[str] = set()
+    for node in ast.walk(tree):
+        match node:
+            case (
+                ast.Subscript(value=owner, ctx=ast.Store() | ast.Del())
+                | ast.AugAssign(target=owner)
+                | ast.Call(func=ast.Attribute(value=owner, attr=("__setitem__" | "__delitem__")))
+            ):
+                names.add(_last_name(owner))
+            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in MUTATORS:
+                names.add(_last_name(owner))
+    return frozenset(names)
+
+
+def _last_name(node: ast.expr) -> str:
+    """`prices` for `shop.prices[day]`; "" if there is no name."""
+    while isinstance(node, ast.Subscript):
+        node = node.value
+    match node:
+        case ast.Name(id=name) | ast.Attribute(attr=name):
+            return name
+    return ""

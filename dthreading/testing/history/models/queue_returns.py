@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which taken items come back to a queue's model, and where they go.
+
+When a session ends, items that it had taken return to the head of the queue:
+
+- always, the item of a get whose caller never received the answer;
+- always, the items of an open block;
+- with redelivery, every item that was not reported done;
+- without, possibly any item whose receipt the group need not know of. It learns of that with the next call on the same
+  call slot, which only the client knows, and at the latest with a `task_done()` of the same thread.
+
+Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost. If none
+is waiting, a later one may.
+
+An item that has come back three times goes to the tail, and one that has used up `max_deliveries` leaves the queue. The
+failure of a block certainly counts as a return. The end of a session may, if the group knew of the receipt.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import chain, product
+from typing import Final
+
+from dthreading.testing.history.models.model import Calls
+from dthreading.testing.history.models.queue_order import Order
+from dthreading.testing.history.models.queue_state import Delayed, QueueState, Returned, TakenItem, with_return_count
+from dthreading.testing.history.recorded import UNDO, Call, Outcome, freeze
+
+__all__ = ["Gets", "ReturnRules"]
+
+RETURNS_TO_TAIL: Final = 3
+"""After this many returns an item goes to the tail, so that it does not hold up the other items."""
+
+
+class _Place(Enum):
+    """Where an item goes when it comes back."""
+
+    HEAD = auto()
+    TAIL = auto()
+    DELAYED = auto()
+    FAILED = auto()
+
+
+class Gets:
+    """What a history shows of its gets. Calls are identified by their numbers, and items are frozen."""
+
+    def __init__(self, calls: Calls) -> None:
+        gets = [call for call in calls if call.operation in {"get", "get_many", "tasks"}]
+        returned = [call for call in gets if call.outcome is Outcome.RETURNED]
+        self.items = {call.number: freeze(call.value) for call in returned if call.operation == "get"}
+        """The item that each `get` returned."""
+        self.batches = {call.number: [*map(freeze, call.value)] for call in returned if call.operation != "get"}
+        """The items that each `get_many` or `tasks` returned."""
+        self.unanswered = frozenset(call.number for call in gets if not call.is_settled)
+        self.abandoned = frozenset(call.after for call in calls if call.operation == UNDO)
+        counts = Counter(chain(self.items.values(), *self.batches.values()))
+        self.received_again = frozenset(item for item, count in counts.items() if count > 1)
+        """The items that several gets returned, and which have therefore probably come back."""
+
+
+@dataclass(frozen=True)
+class ReturnRules:
+    """The rules of one queue, which follow from its order and its options."""
+
+    order: Order
+    redelivers: bool
+    max_deliveries: int
+    """0 for no limit."""
+    retry_delay: float
+    """The shortest delay of a retry."""
+
+    def after_session(self, state: QueueState, session: str, gets: Gets) -> Iterator[QueueState]:
+        """Yields a state for each choice of which of the session's items return. Its other tasks are lost."""
+        own, rest = state.split_taken(lambda taken: taken.session == session)
+        in_progress = max(0, state.unfinished - state.occupied - state.in_blocks)
+        for returning in self._choices(own, gets):
+            # Another session may have called task_done() for some of these items. So no more than `in_progress` of
+            # the items outside blocks are redelivered or lost, and the oldest count as done.
+            outside_blocks = [taken for taken in returning if taken.block is None]
+            done = []
+            if self.redelivers:
+                done = outside_blocks[: max(0, len(outside_blocks) - in_progress)]
+            kept = [taken for taken in returning if not any(taken is other for other in done)]
+            lost = min(len(own) - len(returning), max(0, in_progress - len(outside_blocks)))
+            for following in self.give_back(rest, [self.count_return(taken, is_certain=False) for taken in kept]):
+                yield _lose_tasks(following, lost)
+
+    def count_return(self, taken: TakenItem, *, is_certain: bool) -> object:
+        """Returns the entry with one more return counted: in both bounds if `is_certain`, else in the upper bound."""
+        if taken.block is None and not self.redelivers:
+            return taken.entry
+        former = with_return_count(self.order.item_of(taken.entry))
+        least = former.least + 1 if is_certain else former.least
+        return self.order.with_item(taken.entry, Returned(former.item, least, former.most + 1))
+
+    def _choices(self, own: list[TakenItem], gets: Gets) -> Iterator[list[TakenItem]]:
+        """Yields each subset of an ended session's items that may return to the queue, the most likely first.
+
+        Trying all subsets would take exponential time. But items that no get received again are interchangeable, so for
+        a run of adjacent such items only its prefixes are tried.
+        """
+        runs: list[list[list[TakenItem]]] = []  # for each run of items, the alternatives of which ones return
+        interchangeable = None  # the latest run of interchangeable items
+        for taken in own:
+            if self.redelivers or taken.block is not None or taken.number in gets.unanswered:
+                runs.append([[taken]])  # it certainly returns
+            elif taken.arrived:
+                runs.append([[]])  # it certainly does not
+            elif self.order.item_of(taken.entry) in gets.received_again:
+                runs.append([[taken], []])  # it probably does
+            elif self.order.returned_items_stay_adjacent and interchangeable and runs[-1] is interchangeable:
+                interchangeable.append([*interchangeable[-1], taken])
+            else:
+                interchangeable = [[], [taken]]
+                runs.append(interchangeable)
+        for choice in product(*runs):
+            yield [taken for run in choice for taken in run]
+
+    def give_back(self, state: QueueState, entries: list[object], end: Call | None = None) -> Iterator[QueueState]:
+        """Yields each possible state after the entries have come back. `end` is the call that ended their block."""
+        if state.discards:
+            yield state.with_finished(len(entries))
+            return
+        for places in product(*map(self._places, entries)):
+            by_place: dict[_Place, list[object]] = {place: [] for place in _Place}
+            for entry, place in zip(entries, places, strict=True):
+                by_place[place].append(entry)
+            following = self.order.push_front(state, by_place[_Place.HEAD])
+            following = self.order.push_last(following, by_place[_Place.TAIL])
+            retries = [Delayed.since(end, self.retry_delay, entry) for entry in by_place[_Place.DELAYED]]
+            following = following._replace(delayed=(*state.delayed, *retries))
+            yield following.with_finished(len(by_place[_Place.FAILED]))
+
+    def _places(self, entry: object) -> Iterable[_Place]:
+        """Returns where an entry may go, for each count of returns within its bounds, the highest first."""
+        counted = with_return_count(self.order.item_of(entry))
+        return dict.fromkeys(map(self._place_after, range(counted.most, counted.least - 1, -1)))
+
+    def _place_after(self, returns: int) -> _Place:
+        if 0 < self.max_deliveries <= returns:
+            return _Place.FAILED
+        if returns and self.retry_delay:
+            return _Place.DELAYED
+        if returns >= RETURNS_TO_TAIL:
+            return _Place.TAIL
+        return _Place.HEAD
+
+
+def _lose_tasks(state: QueueState, lost: int) -> QueueState:
+    """The state after so many tasks were lost with their session."""
+    if not lost:
+        return state
+    state = state._replace(unfinished=state.unfinished - lost, has_lost=state.has_lost or not state.joiners)
+    return state._replace(joiners=frozenset(), failed_joins=state.failed_joins | state.joiners)

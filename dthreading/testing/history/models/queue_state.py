@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The state of a queue's model, and the records in it.
+
+An *entry* is an item as a state stores it: hashable, wrapped in `Returned` once it has come back, and with its sort key
+in a PriorityQueue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from dthreading.testing.history.recorded import Call
+
+__all__ = ["Delayed", "QueueState", "Returned", "TakenItem", "with_return_count"]
+
+CLOCK_RATE: Final = 0.98
+"""The fraction of a delay that must have passed on a client's clock, which may run slower than the group's."""
+
+
+@dataclass(frozen=True, slots=True)
+class Returned:
+    """An item that has come back, with the bounds of how often the group has counted that."""
+
+    item: object
+    least: int = 0
+    most: int = 0
+
+
+def with_return_count(item: object) -> Returned:
+    """The item with its count of returns, which is zero for one that has never come back."""
+    if type(item) is Returned:
+        return item
+    return Returned(item)
+
+
+class TakenItem(NamedTuple):
+    """An entry that is taken and not reported done. Kept only if it may come back."""
+
+    session: str
+    thread: str
+    number: int
+    """The number of the call that took the entry."""
+    entry: object
+    arrived: bool = False
+    """The group certainly knows that the getter received it."""
+    block: tuple[str, int] | None = None
+    """The process and the number of the block that has it."""
+
+
+class Delayed(NamedTuple):
+    """A delayed entry. It is unavailable before the time `until` on the clock of `process`, if these are known."""
+
+    entry: object
+    process: str = ""
+    until: float = 0
+
+    @classmethod
+    def since(cls, call: Call | None, seconds: float, entry: object) -> Delayed:
+        """The entry with a delay that this call has started."""
+        if call is None or call.at is None:
+            return cls(entry)
+        return cls(entry, call.process, call.at + seconds * CLOCK_RATE)
+
+    def is_early_for(self, call: Call) -> bool:
+        """Whether the call has certainly returned before the delay was over."""
+        if call.process != self.process or not call.is_settled or not call.returned_at:
+            return False
+        return call.returned_at < self.until
+
+
+class QueueState(NamedTuple):
+    """A queue's state."""
+
+    items: tuple[Any, ...]
+    """The entries that are available, except for those in `tail`."""
+    maxsize: int
+    unfinished: int
+    is_shutdown: bool
+    discards: bool
+    """Whether the shutdown was immediate, so that items that come back are dropped."""
+    taken: tuple[TakenItem, ...]
+    joiners: frozenset[int]
+    """The waiting joins that will raise TasksLost; they move to `failed_joins` when tasks are lost."""
+    failed_joins: frozenset[int]
+    tail: tuple[object, ...] = ()
+    """The entries that come when there are no others, in a queue that is not FIFO."""
+    has_lost: bool = False
+    """Whether tasks were lost that a later join may report."""
+    delayed: tuple[Delayed, ...] = ()
+
+    @property
+    def size(self) -> int:
+        """The number of entries that are certainly available."""
+        return len(self.items) + len(self.tail)
+
+    @property
+    def occupied(self) -> int:
+        """The number of entries that count towards `maxsize`."""
+        return self.size + len(self.delayed)
+
+    @property
+    def in_blocks(self) -> int:
+        """The number of entries that open `with tasks()` blocks hold."""
+        return sum(taken.block is not None for taken in self.taken)
+
+    @property
+    def is_full(self) -> bool:
+        return 0 < self.maxsize <= self.occupied
+
+    def cleared(self) -> QueueState:
+        """Returns the state without any entries. Their tasks count as finished."""
+        return self._replace(items=(), tail=(), delayed=()).with_finished(self.occupied)
+
+    def with_finished(self, tasks: int) -> QueueState:
+        """Returns the state with that many fewer unfinished tasks."""
+        return self._replace(unfinished=max(0, self.unfinished - tasks))
+
+    def split_taken(self, is_chosen: Callable[[TakenItem], bool]) -> tuple[list[TakenItem], QueueState]:
+        """Returns the chosen items of `taken`, and the state without them."""
+        chosen = [taken for taken in self.taken if is_chosen(taken)]
+        others = [taken for taken in self.taken if not is_chosen(taken)]
+        return chosen, self._replace(taken=tuple(others))

@@ -1,0 +1,247 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds, describes and releases what a test still holds or waits for when it ends.
+
+An object is known by its *subject*, "KIND NAME", as in a replica's list of sessions.
+"""
+
+# ruff: noqa: SLF001 - this is about the insides of the process's client and of its records of holds
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from dthreading._client.calls import runtime
+from dthreading._client.calls.client import Client
+from dthreading._client.kinds import Family, kinds_of
+from dthreading._client.proxies import process_records
+from dthreading._client.proxies.holding.holds import Holds
+from dthreading._client.proxies.holding.levels import Levels
+from dthreading._client.proxies.holding.permits_and_tasks import Taken
+from dthreading._client.session.calls import CHANGE, RELEASE, Target
+from dthreading._client.settings import config
+from dthreading._system.platforms import IS_LINUX
+from dthreading._system.processes import find
+from dthreading.errors import DThreadingError
+from dthreading.testing.groups import ask_each
+from dthreading.wire.admin.answers import ShownSession
+from dthreading.wire.kinds.queue_options import QueueOptions
+
+__all__ = ["Leftovers"]
+
+CLEAN_UP_S: Final = 1.0
+"""What is still held after this long counts as a leftover: some replicas learn of a release a moment later."""
+
+POLL_S: Final = 0.02
+
+HELD: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
+"""The kinds that must be released. A call to an object of a user's class holds nothing."""
+
+SEMAPHORES: Final = kinds_of(Family.SEMAPHORE)
+
+QUEUES: Final = kinds_of(Family.QUEUE)
+"""Most programs never call task_done(), which is harmless unless the queue redelivers."""
+
+KEPT_SUFFIX: Final = " (kept)"
+"""Ends the subject of a lock that a program has released, and that its client keeps for the next acquire."""
+
+
+class Leftover(NamedTuple):
+    """A hold or a wait that outlasts its test."""
+
+    session: int
+    subject: str
+    is_hold: bool
+
+
+class CallSite(NamedTuple):
+    """The target of a call, and the user's source line that made it."""
+
+    target: Target
+    line: str
+
+
+class Leftovers:
+    """The leftovers of this process and of its descendants, in the current namespace."""
+
+    def __init__(self) -> None:
+        self.call_sites: dict[str, CallSite] = {}
+        """By subject, the latest call that could wait or take something."""
+        self.reported: set[Leftover] = set()
+        """The leftovers that were already reported or ignored."""
+        self._last_report: set[Leftover] = set()
+        self._grant_lines: dict[str, str] = {}
+        """By subject, the line of the latest call that was granted something."""
+        self._redelivering: set[str] = set()
+        """The queues that redeliver items without a task_done()."""
+
+    def note_call(self, subject: str, target: Target, line: str) -> None:
+        """Records a call that may wait or take something."""
+        self.call_sites[subject] = CallSite(target, line)
+        if target.kind in QUEUES:
+            options = QueueOptions(*target.arguments)
+            if options.redeliver or options.max_deliveries:
+                self._redelivering.add(subject)
+
+    def note_grant(self, subject: str, line: str) -> None:
+        """Records that the call at that line has taken something."""
+        self._grant_lines[subject] = line
+
+    def clear(self) -> None:
+        """Forgets the namespace that the process is leaving."""
+        self.call_sites.clear()
+        self._grant_lines.clear()
+        self._redelivering.clear()
+        self.reported.clear()
+
+    def report(self, namespace: str, *, has_called: bool) -> list[str]:
+        """Returns a message for each new leftover. `has_called`: this process itself has used the namespace."""
+        deadline = time.monotonic() + CLEAN_UP_S
+        while True:
+            messages = self._find(namespace, has_called=has_called)
+            if not messages or time.monotonic() >= deadline:
+                break
+            time.sleep(POLL_S)
+        self.reported.update(messages)
+        self._last_report = set(messages)
+        return list(messages.values())
+
+    def ignore(self, namespace: str, *, has_called: bool) -> None:
+        """Excludes all present holds and waits from later reports."""
+        self.reported.update(self._find(namespace, has_called=has_called))
+
+    def release(self) -> bool:
+        """Releases the locks and permits of the last report, and ends the sessions of descendants in it.
+
+        Returns whether this process should end its own session too: it has waits or items left, and nothing that
+        must be kept, such as a fixture's lock.
+        """
+        client = runtime.client()
+        own = {leftover for leftover in self._last_report if leftover.session == client.session}
+        settings = config.current()
+        for session in {leftover.session for leftover in self._last_report - own}:
+            ask_each(settings, settings.servers, "end", (session, "the end of a test"), CLEAN_UP_S)
+        targets = {subject: call.target for subject, call in self.call_sites.items() if call.target.kind in HELD}
+        holds = {leftover for leftover in own if leftover.is_hold and leftover.subject in targets}
+        for hold in holds:
+            with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
+                _release(client, targets[hold.subject])
+        self.reported -= holds
+        must_keep = any(leftover.session == client.session for leftover in self.reported - own)
+        return bool(own - holds) and not must_keep
+
+    def _find(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
+        """Returns the leftovers that are not reported yet, each with its message."""
+        if not has_called and not _has_children():
+            return {}
+        process_records.stop_keeping()  # the group would show a kept lock as held
+        client = runtime._clients.get(runtime._CLIENT)
+        session = None if client is None else client._service.session
+        messages: dict[Leftover, str] = {}
+        for row in _list_sessions(client):
+            if session is not None and row["session"] == session.id:
+                for leftover, description in self._leftovers_of(row):
+                    messages[leftover] = f"this test still {description}{self._since(leftover)}"
+            elif row["namespace"] == namespace and _is_descendant(row["label"]):
+                for leftover, description in self._leftovers_of(row):
+                    if not leftover.subject.endswith(KEPT_SUFFIX):
+                        messages[leftover] = f"{row['label']}, which it has started, still {description}"
+        return {leftover: message for leftover, message in messages.items() if leftover not in self.reported}
+
+    def _leftovers_of(self, row: ShownSession) -> Iterator[tuple[Leftover, str]]:
+        """Yields the leftovers of one session, each with its description."""
+        for subject in row["holds"]:
+            hold = Leftover(row["session"], subject, is_hold=True)
+            kind, _, _ = subject.partition(" ")
+            if kind in HELD:
+                yield hold, f"holds {subject}"
+            elif subject in self._redelivering:
+                yield hold, f"has an item of {subject} without task_done()"
+        for subject in row["waits"]:
+            yield Leftover(row["session"], subject, is_hold=False), f"waits for {subject}"
+
+    def _since(self, leftover: Leftover) -> str:
+        """The end of a message, which names the responsible source line if that is known."""
+        line = ""
+        if leftover.is_hold and leftover.subject in self._grant_lines:
+            line = self._grant_lines[leftover.subject]
+        elif leftover.subject in self.call_sites:
+            line = self.call_sites[leftover.subject].line
+        if not line:
+            return ""
+        return f", since {line}"
+
+
+def _list_sessions(client: Client | None) -> Sequence[ShownSession]:
+    """The group's sessions; none if no replica answers."""
+    link = None if client is None else client._service.dialer.link
+    settings = config.current()
+    if link is not None:  # that replica has answered our calls, so it knows them all; others may be behind
+        settings = settings._replace(servers=(link.name, *settings.servers))
+    answers = ask_each(settings, settings.servers, "sessions", (), CLEAN_UP_S)
+    return next((answer for answer in answers if answer is not None), ())
+
+
+def _release(client: Client, target: Target) -> None:
+    """Releases all that this process holds of a lock or semaphore, from any thread, with or without a proxy."""
+    copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
+    if target.kind in SEMAPHORES:
+        _release_permits(client, copy, process_records.record_of(Taken, target))
+    elif target.kind == "ReadWriteLock":
+        _release_levels(client, copy, process_records.record_of(Levels, target))
+    else:
+        _release_holds(client, copy, process_records.record_of(Holds, target))
+
+
+def _release_permits(client: Client, target: Target, taken: Taken) -> None:
+    taken._count_handed()
+    permits = max(1, taken._counts.get(client.session, 0))
+    client.call(target, "release", (permits,), CHANGE)
+    taken.forget_all()
+
+
+def _release_levels(client: Client, target: Target, record: Levels) -> None:
+    held = {level for levels in list(record.by_thread.values()) for level in levels}
+    record.forget_all()
+    for level in held:
+        if level.session == client.session:
+            client.call(target, "release", (level.fence,), RELEASE)
+
+
+def _release_holds(client: Client, target: Target, holds: Holds) -> None:
+    for thread, hold in list(holds._by_thread.items()):
+        holds.forget(hold)
+        if hold.session != client.session:
+            continue
+        if target.kind == "RLock":
+            client.call(target, "release_save", (thread, hold.fence), RELEASE)
+        else:
+            client.call(target, "release", (hold.fence,), RELEASE)
+
+
+def _has_children() -> bool:
+    if not IS_LINUX:  # `waitid` may be missing, so the group is asked
+        return True
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return True
+
+
+def _is_descendant(label: str) -> bool:
+    """Whether a session's label, which ends with HOST:PID, is that of a process that this one has started."""
+    _, _, address = label.rpartition(" ")
+    host, _, pid = address.rpartition(":")
+    if host != socket.gethostname() or not pid.isdecimal():
+        return False
+    process = find(int(pid))
+    while process is not None:
+        process = find(process.parent)
+        if process is not None and process.pid == os.getpid():
+            return True
+    return False

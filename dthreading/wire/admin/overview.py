@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The JSON document that the page and `dthreading top` show, and the answer to the query "page"."""
+
+from __future__ import annotations
+
+from typing import NotRequired, TypedDict
+
+from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownParty, ShownSession
+from dthreading.wire.admin.deadlocks import ShownDeadlock
+from dthreading.wire.admin.status import ShownEvent
+
+__all__ = ["OverviewDocument", "OverviewMember", "OverviewObject", "PageAddress"]
+
+
+class OverviewDocument(TypedDict):
+    """What one viewer may see of the group."""
+
+    at: float
+    """When it was made, in seconds since 1970."""
+    group: str
+    served_by: str
+    """The replica that has made the document."""
+    namespaces: tuple[str, ...]
+    """Patterns of the namespaces that the viewer may see; empty: all."""
+    totals: dict[str, int]
+    members: list[OverviewMember]
+    deadlocks: list[ShownDeadlock]
+    worries: list[str]
+    """The text of each current `Problem`. The key is part of the released format."""
+    objects: list[OverviewObject]
+    is_cut: bool
+    """Whether there may be more objects than are listed."""
+    endangered: list[ShownSession]
+    """The sessions that have been silent for half their lease."""
+    events: list[ShownEvent]
+
+
+class OverviewMember(TypedDict):
+    """A member of the group."""
+
+    replica: int
+    address: str
+    role: str
+    behind: int | None
+    """The chosen entries that it has yet to apply; None if unknown."""
+    zone: str
+    version: str
+
+
+class OverviewObject(ObjectName):
+    """A lock, queue or other object. The entries of a `chain` have none of the optional fields."""
+
+    waiting: int
+    """The number of waiters, of which `waiters` lists only the first."""
+    fault: str | None
+    state: str
+    """The fields that are specific to the object's kind, as text."""
+    backlog: dict[str, int]
+    oldest: ShownAge
+    is_kept: bool
+    holders: list[ShownParty]
+    waiters: list[ShownParty]
+    is_stuck: NotRequired[bool]
+    """Whether it is shown in detail because its holders keep others waiting."""
+    is_open: NotRequired[bool]
+    """Whether it is shown in detail because the viewer has chosen it."""
+    is_deadlocked: NotRequired[bool]
+    chain: NotRequired[list[OverviewObject]]
+    """If it is shown in detail: the objects that its holder waits for."""
+
+
+class PageAddress(TypedDict, total=False):
+    """How a browser gets to the page. It is empty if the replica serves none."""
+
+    url: str
+    key: str
+    """The credential with which a browser reads the page."""
+    ticket: str
+    """A token that a browser can exchange for the key, once."""
+    fingerprint: str
+    """The fingerprint of the page's certificate if it is self-signed; else ""."""
+    refused: str
+    """Why no key is issued. If present, it is the only field."""

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The answers to the requests "members.*" and "objects.*", which are repeated until they are done or refused."""
+
+from typing import NotRequired, Required, TypedDict
+
+__all__ = ["RequestAnswer", "ShownClass", "ShownMember"]
+
+
+class ShownMember(TypedDict):
+    """A member, or a learner that is to become one."""
+
+    replica: int
+    address: str
+    role: str
+    state: str
+    replaces: NotRequired[int]
+    """The id of the member whose place a learner takes."""
+
+
+class ShownClass(TypedDict):
+    """A user's class, with the number of its objects."""
+
+    name: str
+    version: int
+    namespace: str
+    objects: int
+
+
+class RequestAnswer(TypedDict, total=False):
+    """The progress of a request.
+
+    The comments name the requests whose answers have each group of fields. The keys are part of the protocol.
+    """
+
+    done: Required[bool]
+    say: Required[str]
+    """A sentence that describes the progress or the refusal to the operator."""
+    refused: bool
+    """The request will not be carried out, and nothing was changed."""
+    elsewhere: bool
+    """This replica cannot answer for the group, but another may."""
+
+    # "members.*"
+    servers: list[str]
+    leader: int
+
+    # "members.list"
+    cluster: str
+    epoch: int
+    """The number of the group's configuration, which grows when its members change."""
+    chosen: int
+    members: list[ShownMember]
+
+    # "members.join", which has `epoch` too
+    begun: bool
+    """The admission is under way, and needs no operator."""
+    admission: bytes
+    """The encoded `Admission`, which gives the new replica its id and the members' addresses."""
+    removed: bool
+    """The request is refused because the replica has been removed from the group."""
+
+    # "objects.list"
+    classes: list[ShownClass]
+
+    # "objects.constants"
+    names: list[str]
+    """The constants that have other values in the group's class."""

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Encodes what a method has returned or raised, within the limit of an answer."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, MappingView
+from typing import Any, Final, TypeAlias
+
+from dthreading.wire.classes.data import SCALARS, Iterated, NotPlain
+from dthreading.wire.limits import COMMAND_BYTES_MAX
+from replicas.classes.batch import OpenBatch
+from replicas.classes.class_loader import LoadedProgram
+from replicas.classes.images import CallRefused
+
+__all__ = ["ANSWER_BYTES_MAX", "AnswerEncoder", "EncodedError"]
+
+ANSWER_BYTES_MAX: Final = COMMAND_BYTES_MAX // 2 + 64 * 1024
+"""The largest answer: it shares an entry of the log with a part of a change."""
+
+EncodedError: TypeAlias = tuple[str, bytes, str, int]
+"""An error for a caller: the name of its class, its details, and the module and line that raised it."""
+
+
+class AnswerEncoder:
+    """Encodes values of the program `loaded`, and counts their size towards `batch`.
+
+    A value that is too large, or cannot be sent, raises `CallRefused`.
+    """
+
+    def __init__(self, loaded: LoadedProgram, batch: OpenBatch) -> None:
+        self._loaded = loaded
+        self._codec = loaded.codec
+        self._batch = batch
+
+    def encode_result(self, result: Any) -> bytes:
+        """Encodes a return value."""
+        # Iterators and views refer to the state, so their items are sent. The user's own iterators are instances.
+        if type(result) not in SCALARS:
+            if hasattr(result, "__next__") and id(type(result)) not in self._loaded.names:
+                result = Iterated(result)
+            elif isinstance(result, MappingView):
+                result = list(result)  # type: ignore[call-overload]
+        return self._encode(self._codec.dumps_answer, result)
+
+    def encode_first(self, elements: list[object]) -> bytes:
+        """Encodes as many of the first elements as fit into an answer, and at least one."""
+        return self._encode(self._dump_first, elements)
+
+    def encode_arguments(self, values: list[object]) -> bytes:
+        """Encodes the arguments with which `then` redirects a call."""
+        return self._encode(self._codec.dumps, values)
+
+    def encode_error(self, error: BaseException) -> EncodedError:
+        """Encodes an error. One such as SystemExit becomes a RuntimeError, so that it does not end the caller."""
+        module, line = self._loaded.place_of(error)
+        if not isinstance(error, Exception):
+            error = RuntimeError(f"a method of {self._loaded.cls.__name__} has raised {error!r}")
+        name, details = self._codec.dumps_error(error, ANSWER_BYTES_MAX)
+        self._batch.add_bytes(len(details))
+        return name, details, module, line
+
+    def _dump_first(self, elements: list[object]) -> bytes:
+        data = self._codec.dumps_answer(elements)
+        if len(data) <= ANSWER_BYTES_MAX:
+            return data
+
+        def size_of(count: int) -> int:
+            return len(self._codec.dumps_answer(elements[:count]))
+
+        count = bisect_right(range(1, len(elements)), ANSWER_BYTES_MAX, key=size_of)
+        return self._codec.dumps_answer(elements[: max(count, 1)])
+
+    def _encode(self, dumps: Callable[[Any], bytes], value: object) -> bytes:
+        try:
+            data = dumps(value)
+        except NotPlain as error:
+            raise CallRefused("type", f"{self._loaded.cls.__name__}: {error}") from None
+        if len(data) > ANSWER_BYTES_MAX:
+            why = f"an answer of {len(data)} bytes; ANSWER_BYTES_MAX = {ANSWER_BYTES_MAX} is the limit"
+            raise CallRefused("limit", why)
+        self._batch.add_bytes(len(data))
+        return data

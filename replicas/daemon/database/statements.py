@@ -1,0 +1,195 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The prepared statements that carry out the log's requests: their SQL, their parameters, and the rows of a read.
+
+`replicas/database/requests.py` defines the requests, and `tables.py` the tables.
+"""
+
+# ruff: noqa: S608 - statements are put together of constants, and values are parameters
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import psycopg
+from psycopg import pq
+
+from replicas.database.requests import (
+    Append,
+    Confirm,
+    DatabaseRequest,
+    Doubt,
+    EntryBatch,
+    Found,
+    Location,
+    Read,
+    Take,
+)
+from replicas.paxos.values import Member
+
+if TYPE_CHECKING:
+    from psycopg.pq.abc import PGresult
+
+
+__all__ = ["IS_CONNECTED", "STATEMENTS", "BoundStatement", "bind_request", "parse_read"]
+
+# Has a row if the server `s` is still connected.
+IS_CONNECTED: Final = """
+    SELECT FROM pg_stat_get_activity(s.backend)
+    WHERE application_name = s.process AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
+_SYNCHRONOUS: Final = "(current_setting('synchronous_standby_names') <> '')"
+
+_TERM: Final = "id = $1::text AND term = $2::bigint"
+
+# The term is checked by locking the group's row (FOR SHARE). Updating it would pile up row versions during a long
+# backup. The lock is written to the WAL, so its commit waits for the standby. The check also fails if synchronous
+# replication was switched on or off, which makes the leader take a new term.
+_IN_TERM: Final = f"FROM dthreading_group WHERE {_TERM} AND synchronous = {_SYNCHRONOUS}"
+# The batch begins directly after the snapshot or a stored batch.
+_FOLLOWS_LOG: Final = "(slot = $3::bigint - 1 OR EXISTS (SELECT FROM dthreading_log WHERE last = $3::bigint - 1))"
+_INSERT: Final = "INSERT INTO dthreading_log SELECT $4::bigint, $3::bigint, $5::bigint, $6::bytea"
+
+BUSY_S: Final = 3
+"""For this long a running statement of the leader counts as a sign of life. No longer, since a backend that waits for a
+standby outlives its client.
+"""
+
+READ_BATCHES: Final = 512
+READ_BYTES: Final = 1024 * 1024
+"""A read ends with the batch that reaches either limit, since all of it is applied in one iteration."""
+
+STATEMENTS: Final = {
+    # $2 term, $3 first slot, $4 last slot, $5 chain, $6 entries.
+    "append": f"{_INSERT} {_IN_TERM} AND {_FOLLOWS_LOG} FOR SHARE",
+    # Like "append", for a leader's first batch, which also clears the doubt.
+    "begin": f"""
+        WITH begun AS (UPDATE dthreading_group SET doubt = 0 WHERE {_TERM} AND {_FOLLOWS_LOG} RETURNING 1)
+        {_INSERT} FROM begun""",
+    # $2 term.
+    "confirm": f"SELECT {_IN_TERM} FOR SHARE",
+    # $2 former term, $3 new term, $4 leader, $5 doubt, $6 system, $7 timeline.
+    "take": f"""
+        UPDATE dthreading_group SET term = $3::bigint, leader = $4::integer, doubt = greatest(doubt, $5::integer),
+            system = $6::text, timeline = $7::text, synchronous = {_SYNCHRONOUS}
+        WHERE {_TERM}""",
+    # $2 the slot to read after, $3 the reader's id. Each row is a kind, an array of numbers, bytes, and a sort key:
+    #   0, the group: [term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy] as in `Found`,
+    #      and four lines with its id, system, timeline and the table's oid;
+    #   1, a connected server: [id, machine version], and its address;
+    #   2, a batch: [first, last, chain], and its entries.
+    "read": f"""
+        SELECT 0, ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
+                g.slot, greatest(l.last, g.slot), CASE WHEN l.last > g.slot THEN l.chain ELSE g.chain END,
+                CASE WHEN g.id = $1::text AND g.leader = $3::integer THEN nextval('dthreading_beat')
+                    ELSE (SELECT last_value * is_called::integer FROM dthreading_beat) END,
+                (SELECT count(*) FROM dthreading_server s WHERE s.id = g.leader AND EXISTS (
+                    {IS_CONNECTED} AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
+                    AND state_change > now() - interval '{BUSY_S} s'))]::text,
+            convert_to(concat_ws(E'\\n', g.id, g.system, g.timeline, g.tableoid), 'UTF8'), 0::bigint AS place
+        FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true
+        UNION ALL
+        SELECT 1, ARRAY[id, version]::text, convert_to(address, 'UTF8'), id
+        FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})
+        UNION ALL
+        SELECT 2, ARRAY[first, last, chain]::text, entries, last FROM (
+            SELECT *, sum(octet_length(entries)) OVER (ORDER BY last) - octet_length(entries) AS before
+            FROM dthreading_log WHERE last > $2::bigint ORDER BY last LIMIT {READ_BATCHES}
+        ) l WHERE before < {READ_BYTES}
+        ORDER BY 1, place""",
+}
+"""The requests of `replicas.database.requests`: each is one statement, and so one transaction. The first
+parameter is the id of the group.
+"""
+
+# The kinds of rows that the statement "read" returns, in this order.
+_GROUP_ROW: Final = 0
+_SERVER_ROW: Final = 1
+_BATCH_ROW: Final = 2
+
+
+class _Row(NamedTuple):
+    """A row of the statement "read"."""
+
+    kind: int
+    numbers: list[int]
+    data: bytes
+
+
+class BoundStatement(NamedTuple):
+    """The arguments with which libpq executes a prepared statement."""
+
+    name: bytes
+    parameters: list[bytes]
+    formats: list[int]
+
+
+def bind_request(request: DatabaseRequest, group: str, replica: int, here: Location) -> BoundStatement:
+    """Chooses the statement for a request that `replica` of `group` sends to the database at `here`."""
+    match request:
+        case Append(term, batch, begins):
+            return _bind(b"begin" if begins else b"append", group, term, *batch)
+        case Confirm(term):
+            return _bind(b"confirm", group, term)
+        case Read(after):
+            return _bind(b"read", group, after, replica)
+        case Take(former, term, leader, doubt):
+            return _bind(b"take", group, former, term, leader, int(doubt), here.system, here.timeline)
+        case _:
+            raise AssertionError(request)
+
+
+def _bind(name: bytes, *values: int | str | bytes) -> BoundStatement:
+    statement = BoundStatement(b"dthreading_" + name, parameters=[], formats=[])
+    for value in values:
+        if isinstance(value, bytes):
+            statement.parameters.append(value)
+            statement.formats.append(pq.Format.BINARY)
+        else:
+            statement.parameters.append(str(value).encode())
+            statement.formats.append(pq.Format.TEXT)
+    return statement
+
+
+def parse_read(result: PGresult, here: Location) -> Found:
+    """Converts the rows of the statement "read". `here` is the location of the database that has sent them."""
+    rows = [_parse_row(result, index) for index in range(result.ntuples)]
+    if not rows or rows[0].kind != _GROUP_ROW:
+        raise psycopg.OperationalError("the table dthreading_group is empty")
+    group_row, *other_rows = rows
+    servers = []
+    batches = []
+    for row in other_rows:
+        if row.kind == _SERVER_ROW:
+            server, machine_version = row.numbers
+            servers.append((Member(server, row.data.decode(), incarnation=b""), machine_version))
+        elif row.kind == _BATCH_ROW:
+            first_slot, last_slot, batch_chain = row.numbers
+            batches.append(EntryBatch(first_slot, last_slot, batch_chain, row.data))
+    term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy = group_row.numbers
+    group, system, timeline, table = group_row.data.decode().split("\n")
+    # The location ends with the table's oid, which changes if a dump is restored under this connection.
+    if not here.system.endswith(f"/{table}"):
+        raise psycopg.OperationalError("its tables were replaced")
+    return Found(
+        group=group,
+        term=term,
+        leader=leader,
+        beat=beat,
+        busy=bool(busy),
+        doubt=Doubt(doubt),
+        recorded=Location(system, timeline),
+        here=here,
+        synchronous=bool(synchronous),
+        waits=bool(waits),
+        servers=tuple(servers),
+        snapshot=snapshot,
+        last=last,
+        chain=chain,
+        batches=tuple(batches),
+    )
+
+
+def _parse_row(result: PGresult, index: int) -> _Row:
+    """Decodes a row's columns: a binary integer, an array as text such as `{1,2}`, and bytes."""
+    kind, array, data = (bytes(result.get_value(index, column) or b"") for column in range(len(_Row._fields)))
+    numbers = [int(number) for number in array.strip(b"{}").split(b",")]
+    return _Row(int.from_bytes(kind), numbers, data)

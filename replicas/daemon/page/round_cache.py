@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Shares the work for the overview among its viewers.
+
+Time is divided into *rounds* of a few seconds. Within a round, the task for each key is started only once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Hashable
+from typing import Any, Final, TypeVar
+
+__all__ = ["RoundCache"]
+
+ROUND_S: Final = 2.0
+ROUND_S_MAX: Final = 20.0
+"""The bounds of a round's length, which grows with the last round's work: many viewers must not slow clients down."""
+
+WORK_PER_S: Final = 20
+"""The budget of work, in queries per second. It amounts to less than a hundredth of a core."""
+
+IDLE_S: Final = 10.0
+"""How long after the last round the cache counts as idle."""
+
+PATIENCE_S: Final = 0.3
+"""How long `latest_results` waits for programs and other members. Later answers are used in the next round."""
+
+K = TypeVar("K", bound=Hashable)
+T = TypeVar("T")
+
+
+class RoundCache:
+    """The tasks of this round and the last one, by key. `on_idle` is called when no further round has begun."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, on_idle: Callable[[], None]) -> None:
+        self._loop = loop
+        self._on_idle = on_idle
+        self._tasks: dict[Hashable, asyncio.Task[Any]] = {}
+        self._last_tasks: dict[Hashable, asyncio.Task[Any]] = {}
+        self._work = 0
+        """The cost of this round's tasks, in queries."""
+        self._ends_s = 0.0
+        self._idle_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def remaining_s(self) -> float:
+        """The time until this round is over; negative afterwards."""
+        return self._ends_s - self._loop.time()
+
+    def begin_round_if_due(self) -> None:
+        """Begins the next round if this one is over. The more work this one had, the longer the next lasts."""
+        if self.remaining_s > 0:
+            return
+        length_s = min(max(ROUND_S, self._work / WORK_PER_S), ROUND_S_MAX)
+        self._last_tasks = self._tasks
+        self._tasks = {}
+        self._work = 0
+        self._ends_s = self._loop.time() + length_s
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        self._idle_timer = self._loop.call_later(length_s + IDLE_S, self._on_idle)
+
+    def clear(self) -> None:
+        """Forgets all tasks, without cancelling them."""
+        self._tasks = {}
+        self._last_tasks = {}
+        self._work = 0
+
+    def once(self, key: Hashable, make: Callable[[], Coroutine[object, None, T]], *, work: int = 1) -> asyncio.Task[T]:
+        """Returns this round's task for `key`. If there is none, it is started, and costs as much as `work` queries."""
+        if key not in self._tasks:
+            task = self._loop.create_task(make())
+            task.add_done_callback(_retrieve_exception)
+            self._tasks[key] = task
+            self._work += work
+        return self._tasks[key]
+
+    async def latest_results(self, tasks: dict[K, asyncio.Task[T]]) -> dict[K, T]:
+        """Waits briefly for tasks of `once`, and returns their results by the same keys.
+
+        An unfinished task is represented by its result of the last round, if any, so that a stalled member delays
+        nobody.
+        """
+        if waiting := [task for task in tasks.values() if not task.done()]:
+            await asyncio.wait(waiting, timeout=PATIENCE_S)
+        results = {}
+        for key, task in tasks.items():
+            last = self._last_tasks.get(key)
+            if task.done():
+                results[key] = task.result()
+            elif last is not None and last.done():
+                results[key] = last.result()
+        return results
+
+
+def _retrieve_exception(task: asyncio.Task[object]) -> None:
+    """Marks the task's exception as retrieved, or it would end the replica. Awaiters still get it."""
+    if not task.cancelled():
+        task.exception()

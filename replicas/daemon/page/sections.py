@@ -1,0 +1,178 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Turns the members' answers into the sections of the overview: objects, deadlocks, problems and members. No I/O.
+
+An object is *stuck* if its holders keep somebody waiting, and *open* if the viewer has selected it. Both are shown with
+their *chain*: the object that the holder waits for, the one that its holder waits for, and so on.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dthreading.wire.admin.answers import ShownObject, ShownParty
+from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait
+from dthreading.wire.admin.listing import (
+    backlog_of,
+    chain_of,
+    holders_of,
+    is_stalled,
+    is_unserved,
+    key_of,
+    own_line,
+    state_of,
+)
+from dthreading.wire.admin.overview import OverviewMember, OverviewObject
+from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
+from dthreading.wire.admin.status import ReplicaStatus, ShownEvent
+from dthreading.wire.auth.rights import Rights
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+
+__all__ = ["is_visible", "listed_objects", "member_problems", "members", "queue_problems", "visible_deadlocks"]
+
+STUCK_MAX: Final = 3
+"""The most objects with blocked waiters that are shown in detail."""
+
+STUCK_S: Final = 1
+"""How long the first waiter must have waited before its object counts as stuck."""
+
+
+def is_visible(event: ShownEvent, rights: Rights) -> bool:
+    """Whether the viewer may see the event. An event without a namespace may mention any object."""
+    if not rights.namespaces or event["kind"] == "election":
+        return True
+    return bool(event["namespace"]) and not rights.forbids_namespace(event["namespace"])
+
+
+def visible_deadlocks(deadlocks: Sequence[ShownDeadlock], rights: Rights) -> Iterator[ShownDeadlock]:
+    """The deadlocks that touch the viewer's namespaces. Waits in other namespaces show only whom they wait for."""
+    for deadlock in deadlocks:
+        waits = [_visible_wait(wait, rights) for wait in deadlock["waits"]]
+        if any(wait["operation"] for wait in waits):
+            yield {"size": deadlock["size"], "waits": waits}
+
+
+def _visible_wait(wait: ShownWait, rights: Rights) -> ShownWait:
+    """Returns the wait as the viewer may see it. An empty operation marks a wait whose details are hidden."""
+    if rights.forbids_namespace(wait["namespace"]):
+        return ShownWait(waits_for=wait["waits_for"], operation="")
+    return {**wait, "line": own_line(wait["places"])}
+
+
+def listed_objects(
+    listed: list[ShownObject], busiest: list[ShownObject], deadlocks: list[ShownDeadlock], opened: tuple[str, ...]
+) -> list[OverviewObject]:
+    """The listed objects. The `opened` one and the first stuck ones get a `chain`, which leads through `busiest`."""
+    waits = (wait for deadlock in deadlocks for wait in deadlock["waits"])
+    deadlocked = Counter((wait.get("namespace"), wait.get("name")) for wait in waits)
+    in_chains: set[tuple[str, str]] = set()
+    stuck_count = 0
+    objects = []
+    for entry in listed:
+        key = key_of(entry)
+        # An earlier chain already shows the object, or the deadlocks show all its waiters.
+        is_shown_elsewhere = key in in_chains or entry["waiting"] <= deadlocked[key]
+        is_stuck = stuck_count < STUCK_MAX and not is_shown_elsewhere and _is_stuck(entry)
+        is_open = key == opened
+        waiters = entry["waiters"] if is_open else entry["waiters"][:1]
+        shown = _overview_object(entry, waiters)
+        shown |= {"is_stuck": is_stuck, "is_open": is_open, "is_deadlocked": key in deadlocked}
+        if is_stuck or is_open:
+            shown["chain"] = [_overview_object(link, waiters=[]) for link in chain_of(entry, busiest)]
+        if is_stuck:
+            stuck_count += 1
+            in_chains.update(map(key_of, shown["chain"]))
+        objects.append(shown)
+    return objects
+
+
+def _is_stuck(entry: ShownObject) -> bool:
+    """Whether the object's holders have kept somebody waiting for `STUCK_S`. Waiting at a queue does not count."""
+    if not entry["holders"] or not entry["waiters"]:
+        return False
+    first = entry["waiters"][0]
+    if first["for_s"] < STUCK_S:
+        return False
+    is_lock = "fence" in entry
+    return is_lock or "acquire" in first["operation"]
+
+
+def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewObject:
+    """The object with these waiters. Holders and waiters are copied, since one answer serves many documents."""
+    return OverviewObject(
+        kind=entry["kind"],
+        namespace=entry["namespace"],
+        name=entry["name"],
+        waiting=entry["waiting"],
+        fault=entry["fault"],
+        state=state_of(entry),
+        backlog=backlog_of(entry),
+        oldest=entry.get("oldest", {}),
+        is_kept=bool(entry.get("kept")),
+        holders=holders_of(entry),
+        waiters=[waiter.copy() for waiter in waiters],
+    )
+
+
+def member_problems(statuses: dict[str, ReplicaStatus], now_s: float, rights: Rights) -> list[str]:
+    """The problems of all members. A missing member is reported once, and deadlocks separately."""
+    texts: dict[int | str, str] = {}
+    for status in statuses.values():
+        quotas = [quota for quota in status.get("quotas", ()) if not rights.forbids_namespace(quota["namespace"])]
+        for problem in problems_of(status | {"quotas": quotas}, now_s):
+            if problem.kind is not ProblemKind.DEADLOCK:
+                subject = problem.about.replica or problem.text  # the id is 0 if it is not about a member
+                texts.setdefault(subject, problem.text)
+    return [*texts.values(), *partial_revocations(statuses.values())]
+
+
+def queue_problems(listed: Sequence[ShownObject]) -> list[str]:
+    """Describes failed items, and backlogs that nobody consumes.
+
+    Failed items are in a companion queue. `listed` may have the queue, its companion or both, so both produce the same
+    text, and duplicates are removed.
+    """
+    texts: list[str] = []
+    for entry in filter(backlog_of, listed):
+        texts += _problems_of_queue(entry)
+    return list(dict.fromkeys(texts))
+
+
+def _problems_of_queue(entry: ShownObject) -> Iterator[str]:
+    name = entry["name"].removesuffix(FAILED_SUFFIX)
+    queue = f"Queue {name!r}"
+    if entry["namespace"]:
+        queue += f" of {entry['namespace']}"
+    is_companion = entry["name"].endswith(FAILED_SUFFIX)
+    failed = entry["size"] if is_companion else entry.get("failed")
+    if failed:
+        yield f"{queue} has {failed} failed: `dthreading show {shlex.quote(name)}` says why"
+    if is_unserved(entry):
+        yield f"{queue} has {entry['size']} queued and no consumers: check that its workers run"
+    if is_stalled(entry):
+        yield (
+            f"{queue} has {entry['size']} queued, and none was taken for {entry['stalled_s']:.0f} s. Its workers"
+            f" are busy or hang: `dthreading why {shlex.quote(name)}` shows where"
+        )
+
+
+def members(own: ReplicaStatus, statuses: dict[str, ReplicaStatus], silent: dict[int, str]) -> Iterator[OverviewMember]:
+    """The members in this replica's configuration, including those that have given no status."""
+    by_id = {status["replica"]: status for status in statuses.values()}
+    newest = max((status.get("chosen", 0) for status in statuses.values()), default=0)
+    for address, replica in zip(own["servers"], own["ids"], strict=True):
+        status = by_id.get(replica, {})
+        absence = "silent" if replica in silent else "no answer"
+        behind = None
+        if "applied" in status:
+            behind = newest - status["applied"]
+        yield {
+            "replica": replica,
+            "address": address,
+            "role": status.get("role", absence),
+            "behind": behind,
+            "zone": status.get("zone", ""),
+            "version": status.get("version", ""),
+        }

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Divides the process's file descriptors among connections, watched processes and its own files."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dthreading._system.platforms import IS_LINUX, IS_POSIX
+
+if IS_POSIX:
+    import resource
+
+__all__ = ["raise_descriptor_limit", "spare_descriptors"]
+
+CONNECTIONS_MIN: Final = 16
+"""This many connections are accepted however low the limit on descriptors is."""
+
+OTHER_DESCRIPTORS: Final = 200
+"""The descriptors that are reserved for log segments, snapshots, links to other replicas and the event loop."""
+
+PROCESSES_MAX: Final = 4000
+"""The most local processes that are watched, at a descriptor each: as many Python programs as fit on a machine. The
+locks of any others pass on when their leases expire.
+"""
+
+WINDOWS_CONNECTIONS_MAX: Final = 400
+"""On Windows `select` takes 512 sockets. The rest are for other replicas, workers, the page and metrics."""
+
+PORTABLE_DESCRIPTORS_MAX: Final = 10240
+"""macOS refuses a higher limit (OPEN_MAX), even where it reports that there is none."""
+
+
+def raise_descriptor_limit(connections_max: int) -> int:
+    """Raises RLIMIT_NOFILE as far as needed and allowed. Returns how many connections then fit."""
+    if not IS_POSIX:
+        return min(connections_max, WINDOWS_CONNECTIONS_MAX)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = connections_max + OTHER_DESCRIPTORS + PROCESSES_MAX
+    if not IS_LINUX:
+        wanted = min(wanted, PORTABLE_DESCRIPTORS_MAX)
+    if hard != resource.RLIM_INFINITY:
+        wanted = min(wanted, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        soft = wanted
+    if soft == resource.RLIM_INFINITY:
+        return connections_max
+    available = soft - OTHER_DESCRIPTORS
+    return max(min(connections_max, available), CONNECTIONS_MIN)
+
+
+def spare_descriptors(connections: int) -> int:
+    """How many descriptors are left for watching processes, beside that many connections."""
+    assert IS_LINUX  # other systems watch processes without descriptors
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY:
+        return PROCESSES_MAX
+    return min(max(soft - connections - OTHER_DESCRIPTORS, 0), PROCESSES_MAX)

@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Writes to standard output and standard error without blocking the replica.
+
+A hung supervisor, a pager or a stopped terminal leaves a pipe full, and a replica that blocked on it would fall silent
+to its peers.
+"""
+
+from __future__ import annotations
+
+import atexit
+import functools
+import os
+import select
+import threading
+from queue import SimpleQueue
+from typing import Final, TextIO
+
+from dthreading._system.platforms import IS_POSIX
+from replicas.daemon.process.stop_signals import blocking_signals
+
+__all__ = ["LineWriter", "writer_to"]
+
+WRITE_TIMEOUT_S: Final = 0.05
+"""How long a line waits for a slow reader, a quarter of the heartbeat interval. The lines after it do not wait."""
+
+WAITING_MAX: Final = 100
+"""The most lines that are queued for a stalled reader. Further ones are dropped, and counted."""
+
+EXIT_TIMEOUT_S: Final = 1.0
+"""How long the process waits at exit for its last lines, if the descriptor has room for them."""
+
+
+class LineWriter:
+    """Writes to a descriptor from a thread.
+
+    Polling for room would not be enough: a terminal reports room, takes part of a line, and blocks; and other processes
+    may write to the same place.
+    """
+
+    def __init__(self, descriptor: int, encoding: str) -> None:
+        self._descriptor = descriptor
+        self._encoding = encoding
+        self._texts: SimpleQueue[bytes] = SimpleQueue()
+        self._changed = threading.Condition()
+        self._waiting = 0
+        """Texts that are not written yet: those in the queue, and the one being written."""
+        self._clogged = False
+        """Whether a write has timed out since the queue was last empty. Callers do not wait then."""
+        self._error: OSError | None = None
+        with blocking_signals():
+            threading.Thread(target=self._work, name="dthreading-journal", daemon=True).start()
+        atexit.register(self._finish)
+
+    def write(self, text: str) -> bool:
+        """Queues the text, and waits briefly for it to be written. Returns False if the queue is full.
+
+        Raises:
+            OSError: the write has failed, because the reader has gone or the disk is full.
+
+        """
+        with self._changed:
+            if self._waiting >= WAITING_MAX:
+                return False
+            if not self._waiting:
+                self._clogged = False
+            self._waiting += 1
+            self._texts.put(text.encode(self._encoding, "backslashreplace"))
+            if not self._clogged:
+                is_written = self._changed.wait_for(self._is_done, WRITE_TIMEOUT_S)
+                self._clogged = not is_written
+            if self._error is not None and not self._waiting:
+                raise self._error
+        return True
+
+    def _is_done(self) -> bool:
+        return not self._waiting
+
+    def _finish(self) -> None:
+        """Waits at exit for the queued lines, unless the reader has stalled."""
+        with self._changed:
+            if self._waiting and self._has_room():
+                self._changed.wait_for(self._is_done, EXIT_TIMEOUT_S)
+
+    def _has_room(self) -> bool:
+        if not IS_POSIX:
+            return True  # Windows cannot poll a pipe
+        room = select.poll()
+        room.register(self._descriptor, select.POLLOUT)
+        return bool(room.poll(0))
+
+    def _work(self) -> None:
+        """Writes the queued texts, and records the outcome of each. Runs on the thread."""
+        while True:
+            rest = self._texts.get()
+            error = None
+            try:
+                while rest:
+                    written = os.write(self._descriptor, rest)
+                    rest = rest[written:]
+            except OSError as failure:
+                error = failure
+            with self._changed:
+                self._waiting -= 1
+                self._error = error
+                self._changed.notify_all()
+
+
+_shared_writer: Final = functools.cache(LineWriter)
+"""One writer for each descriptor, so that lines keep their order."""
+
+
+def writer_to(stream: TextIO | None) -> LineWriter | None:
+    """Returns the writer for the stream's descriptor; None if there is no stream or it has no descriptor."""
+    if stream is None:
+        return None
+    try:
+        return _shared_writer(stream.fileno(), stream.encoding)
+    except (OSError, ValueError):
+        return None

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The signals that ask a replica to stop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from typing import Final
+
+__all__ = ["blocking_signals", "ignore_stop_signals", "on_stop_signals"]
+
+if sys.platform == "win32":
+    _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
+else:
+    _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+
+
+def on_stop_signals(loop: asyncio.AbstractEventLoop, action: Callable[[], object]) -> None:
+    """Makes the loop call `action` for each stop signal."""
+    for number in _STOP_SIGNALS:
+        if sys.platform == "win32":  # the handler runs when the loop wakes for its next timer
+            signal.signal(number, lambda *_: loop.call_soon_threadsafe(action))
+        else:
+            loop.add_signal_handler(number, action)
+            # Our parent may use `sigwait`, and then we inherit the signal blocked.
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
+
+
+def ignore_stop_signals() -> None:
+    """Ignores stop signals from now on, even after the loop has removed its handlers."""
+    if sys.platform == "win32":
+        for number in _STOP_SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
+    else:
+        signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+
+
+@contextlib.contextmanager
+def blocking_signals() -> Iterator[None]:
+    """Blocks all signals in the calling thread, so that threads started meanwhile inherit that mask.
+
+    `ignore_stop_signals` blocks signals only in the main thread, so no other thread may be able to receive them.
+    """
+    with contextlib.ExitStack() as stack:
+        if sys.platform != "win32":
+            former = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+            stack.callback(signal.pthread_sigmask, signal.SIG_SETMASK, former)
+        yield

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs commands and Python functions on one host, and decodes what they print."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import sysconfig
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+from replicas.installing.remote.plan import HostEntry
+from replicas.installing.remote.ssh import LOGIN_FAILED
+from replicas.installing.steps import Runner, StepFailed
+
+__all__ = ["CommandResult", "RemoteShell", "json_in"]
+
+PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", *(f"python3.{n}" for n in range(15, 10, -1)))
+"""The interpreters to try. Our own version comes first, since our libraries fit it."""
+
+_NO_PYTHON: Final = 99
+# Runs standard input with the first of its arguments that is Python 3.11 or later.
+_RUN_PYTHON: Final = f'for p; do "$p" -c "import tomllib" 2>/dev/null && exec "$p" -I -; done; exit {_NO_PYTHON}'
+
+
+class CommandResult(NamedTuple):
+    """The result of a command on a host."""
+
+    code: int
+    output: str
+    errors: str = ""
+
+    @property
+    def text(self) -> str:
+        """Both outputs, for a message."""
+        return f"{self.output}\n{self.errors}".strip()
+
+
+def json_in(output: str) -> dict[str, Any] | None:
+    """Returns the JSON object in a command's output, or None. A script that wraps Python may print around it."""
+    opening = re.search(r'^\{\s*"', output, re.MULTILINE)
+    if opening is None:
+        return None
+    try:
+        value, _end = json.JSONDecoder().raw_decode(output, opening.start())
+    except ValueError:
+        return None
+    return dict(value)
+
+
+class RemoteShell:
+    """The login to the host of `entry`, over `runner`."""
+
+    def __init__(self, entry: HostEntry, runner: Runner) -> None:
+        self._python = entry.python
+        self._ssh = entry.ssh
+        self._runner = runner
+
+    def run(self, *command: str, stdin: bytes = b"") -> CommandResult:
+        """Runs a command, whatever its exit code."""
+        result = self._runner(command, stdin)
+        output = result.stdout.decode(errors="replace").strip()
+        errors = result.stderr.decode(errors="replace").strip()
+        return CommandResult(result.returncode, output, errors)
+
+    def call(self, module: ModuleType, function: str, *arguments: object) -> dict[str, Any]:
+        """Runs a function of `module` on the host, and returns its result, a dict that travels as JSON.
+
+        The host may have none of our code yet, so the source of the module is sent along.
+        """
+        call = f"import json; print(); print(json.dumps({function}(*{arguments!a})))"
+        pythons = (self._python,) if self._python else PYTHONS
+        stdin = Path(str(module.__file__)).read_bytes() + call.encode()
+        reply = self.run("sh", "-c", _RUN_PYTHON, "sh", *pythons, stdin=stdin)
+        if reply.code == _NO_PYTHON:
+            raise StepFailed(f"it has no {self._python or 'Python'} of 3.11 or later: install one, or name `python`")
+        result = json_in(reply.output)
+        if reply.code == 0 and result is not None:
+            return result
+        reason = f"exit code {reply.code}"
+        if reply.text:
+            reason = reply.text.splitlines()[-1]
+        outcome = "fails" if reply.code == LOGIN_FAILED else "cannot inspect the host"
+        raise StepFailed(f"`ssh {shlex.join(self._ssh)}` {outcome}: {reason}")

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Confines a bug in a replicated object to that object.
+
+Every replica applies the same entries, so an exception that escaped would stop them all, and again after each restart.
+Instead the object is put in *quarantine*: its waiters and all later calls are refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from replicas.machine.state import MachineState
+from replicas.objects.base import Refused, Replicated, Waiter
+from replicas.objects.registry import GONE
+
+__all__ = ["evict", "note_fault", "quarantine", "run_hook"]
+
+
+def run_hook(state: MachineState, obj: Replicated, hook: Callable[..., None], *arguments: object) -> None:
+    """Calls `hook(*arguments)`, which may change `obj`. If it raises, the object is put in quarantine.
+
+    Nothing is called for an object that is in quarantine already.
+    """
+    if obj.fault is not None and obj.fault is not GONE:
+        return
+    state.touch(obj)
+    try:
+        hook(*arguments)
+    except MemoryError:
+        raise  # it happens on this replica only, so it must not change the replicated state
+    except Exception as error:  # noqa: BLE001 - one poison command must not crash every replica in turn
+        quarantine(state, obj, error)
+    state.registry.mark_for_sweep(obj)
+
+
+def quarantine(state: MachineState, broken: Replicated, error: Exception) -> Refused:
+    """Puts an object in quarantine, and returns the refusal that its waiters and all later calls get.
+
+    The refusal names only the type of the error, since its text may differ between replicas.
+    """
+    message = f"{broken.kind} {broken.name!r} broke on the replicas ({type(error).__name__}) and is in quarantine"
+    fault = Refused("internal", message)
+    broken.fault = fault
+    note_fault(state, error)
+    evict(state, broken, fault)
+    return fault
+
+
+def note_fault(state: MachineState, error: Exception) -> None:
+    """Has the replica log an unexpected exception."""
+    state.effects.is_plain = False
+    state.effects.faults = [*state.effects.faults, error]
+
+
+def evict(state: MachineState, obj: Replicated, fault: Refused) -> None:
+    """Refuses every parked call that involves a broken or deleted object.
+
+    This scans the waits of all sessions, which is acceptable for so rare an event.
+    """
+    waiters = list(obj.all_waiters())
+    for session in state.sessions.values():
+        waiters += [waiter for waiter in session.waits.values() if _waits_outside(waiter, obj)]
+    queued = [(waiter, waiter.queue) for waiter in waiters]
+    for waiter, queue in queued:
+        state.touch(waiter.owner)
+        if queue is not None:
+            state.touch(queue.owner)
+            waiter.leave()
+        state.refuse(waiter, fault)
+    # The hooks run last, so that none grants anything to a waiter that is about to be refused.
+    for waiter, queue in queued:
+        run_hook(state, waiter.owner, waiter.owner.abandoned, waiter, queue)
+
+
+def _waits_outside(waiter: Waiter, obj: Replicated) -> bool:
+    """Whether the waiter has to be evicted although it is in none of the object's queues.
+
+    Either it was between two queues when the object broke, or it has called the object and waits elsewhere, as a
+    Condition's waiter does at the lock.
+    """
+    if waiter.queue is None:
+        return True
+    return waiter.owner is obj and waiter.queue.owner is not obj

@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads a slice of a container in pages, without keeping any state for the reader.
+
+Pages are ordered by the entries' versions, the oldest first, and the reader asks for the versions after the last that
+it has. An entry that is written between two pages gets a new version, and so appears again. Together, the pages
+therefore give the state at the time of the last page.
+"""
+
+from typing import Final, NamedTuple
+
+from dthreading.wire.kinds.containers import pack_numbers, pack_strings
+from dthreading.wire.limits import ITEM_BYTES_MAX
+from replicas.objects.kinds.containers.entries import SERIAL_BYTES, ContainerEntries, StoredEntry
+
+__all__ = ["PAGE_BYTES_MAX", "EntryPage", "read_page"]
+
+PAGE_ROWS_MAX: Final = 32_768
+"""The most entries in one page. Other calls wait while a page is made, for some twenty milliseconds."""
+
+PAGE_BYTES_MAX: Final = ITEM_BYTES_MAX + 4 * 1024 * 1024
+"""The size of a page. It must hold the largest value that travels whole, and fit a frame."""
+
+_ROW_BYTES: Final = 32
+"""The size in a page of a row without its key and value."""
+
+
+class EntryPage(NamedTuple):
+    """The answer of `Container.rows`."""
+
+    version: int
+    """The version of the container."""
+    numbers: bytes
+    """The fields `serial`, `assigned` and `version` of each `ContainerEntry`, packed."""
+    strings: bytes
+    """Each entry's key and value, packed. A value is empty if it was not asked for, or has to be read in parts."""
+    order: bytes | None
+    """On the last page, the packed serials of the whole slice, in order. None if more pages follow."""
+
+
+def read_page(container: ContainerEntries, where: slice, after: int, *, with_values: bool) -> EntryPage:
+    """Returns the first page of the entries in that slice whose version is above `after`."""
+    start, stop, _ = where.indices(container.order.size)
+    indexes = range(start, max(start, stop))
+    most = PAGE_ROWS_MAX + 1  # the extra one shows that another page follows
+    if len(indexes) <= 2 * most:  # about two pages, so the sort is seldom repeated
+        newer = _sort_newer(container, indexes, after)
+    else:
+        newer = _scan_newer(container, indexes, after, most)
+
+    numbers: list[int] = []
+    strings: list[bytes] = []
+    room = PAGE_BYTES_MAX
+    for version, key, value, serial, assigned, _ in newer[:PAGE_ROWS_MAX]:
+        sent_value = b""
+        if with_values and len(value) <= ITEM_BYTES_MAX:
+            sent_value = value
+        room -= len(key) + len(sent_value) + _ROW_BYTES
+        if room < 0:
+            break
+        numbers += (serial, assigned, version)
+        strings += (key, sent_value)
+
+    # The order marks the last page. If it does not fit here, the client asks for another page.
+    order = None
+    if len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(indexes):
+        order = pack_numbers(container.order.slice(indexes.start, indexes.stop))
+    return EntryPage(container.version, pack_numbers(numbers), pack_strings(strings), order)
+
+
+def _sort_newer(container: ContainerEntries, indexes: range, after: int) -> list[StoredEntry]:
+    """Returns all entries of a short slice whose version is above `after`, the oldest first."""
+    serials = container.order.slice(indexes.start, indexes.stop)
+    oldest = (after + 1,)  # entries compare by their first field, the version
+    return sorted([stored for stored in map(container.entries.__getitem__, serials) if stored >= oldest])
+
+
+def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted: int) -> list[StoredEntry]:
+    """As `_sort_newer`, for a slice that is too long to sort for each page. Stops once it has `wanted` entries."""
+    order = container.order
+    lowest_version = after + 1
+    # Collect the serials inside the slice or those outside it, whichever are fewer.
+    lists_members = 2 * len(indexes) < order.size
+    if lists_members:
+        serials = set(order.slice(indexes.start, indexes.stop))
+        lowest_version = max(lowest_version, min(serials))  # no entry's version is below its serial
+    else:
+        serials = {*order.slice(0, indexes.start), *order.slice(indexes.stop, order.size)}
+
+    newer: list[StoredEntry] = []
+    first = container.by_version.count_below((lowest_version,))
+    for start in range(first, order.size, wanted):
+        for stored in container.by_version.slice(start, min(start + wanted, order.size)):
+            _, _, _, serial, _, _ = stored
+            is_in_slice = (serial in serials) == lists_members
+            if is_in_slice:
+                newer.append(stored)
+        if len(newer) >= wanted:
+            break
+    return newer

@@ -1,0 +1,224 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The entries of a queue, one by one and in runs.
+
+A *run* holds consecutive entries by column. A batch passes from `put_many` through a FIFO queue to `get_many` as a run,
+without an object for each item. From machine version 4 on, snapshots and audits see runs too.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain, groupby, repeat
+from operator import attrgetter
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from dthreading.wire.kinds.batches import SIZE_BYTES, cut, joined, sizes_of
+from replicas.objects.usage import NO_SESSION
+
+__all__ = [
+    "UNKNOWN_PRIORITY",
+    "Entries",
+    "Priority",
+    "QueueEntry",
+    "Run",
+    "RunRow",
+    "as_batch",
+    "bytes_by_putter",
+    "concatenate",
+    "item_sizes",
+    "make_entry",
+    "split",
+]
+
+Priority: TypeAlias = Any
+"""A number, string, bytes or tuple of those, as a client sent it. None in a queue without priorities."""
+
+UNKNOWN_PRIORITY: Final = (None,)
+"""The priority of a failed item whose original priority was not recorded. No client can send this value, and it is
+never compared.
+"""
+
+Entries: TypeAlias = "list[QueueEntry] | Run"
+
+ROW_ENTRIES_MAX: Final = 512
+"""The most entries in a `RunRow`. The row itself costs as much as some twenty entries in it."""
+
+ROW_BYTES_MAX: Final = 128 * 1024
+"""The most bytes of items, and of priorities, in a `RunRow` of several entries: a row is written within one iteration
+of the replica's loop, and must stay within what `unpack_state` accepts.
+"""
+
+PACKED_BYTES_MAX: Final = 1024
+"""The largest item or priority that a store packs with others. Packing larger ones would copy much and save little."""
+
+_IS_LITTLE_ENDIAN: Final = array("H", [1]).tobytes() == b"\x01\x00"
+
+_item: Final = attrgetter("item")
+_putter: Final = attrgetter("putter")
+
+
+class QueueEntry(NamedTuple):
+    """An item in its queue. Entries sort in the order in which a PriorityQueue delivers them."""
+
+    priority: Priority
+    serial: int
+    """It grows with every put, so equal priorities are served in order, and a requeued entry gets its old place."""
+    item: bytes
+    putter: int = NO_SESSION
+    """The session whose quota it counts against; NO_SESSION after loading a snapshot."""
+
+    def row(self) -> tuple[Priority, int, bytes]:
+        """Returns what snapshots and audits see. The putter is left out, so that all versions agree."""
+        return self.priority, self.serial, self.item
+
+
+make_entry: Final[Callable[[tuple[Priority, int, bytes, int]], QueueEntry]] = partial(tuple.__new__, QueueEntry)
+"""A faster `QueueEntry._make`, which runs no Python code. It is called for every item."""
+
+
+@dataclass(slots=True)
+class Run:
+    """One or more entries without priorities, stored by column. A run is never changed."""
+
+    serials: range | array[int]
+    sizes: bytes
+    """The size of each item, in SIZE_BYTES little-endian bytes, as in a batch on the wire."""
+    items: bytes | memoryview
+    """The concatenated items."""
+    putters: tuple[int, ...]
+
+    @classmethod
+    def of(cls, entries: Entries) -> Run:
+        """The entries as a run, without their priorities."""
+        if isinstance(entries, Run):
+            return entries
+        _, serials, items, putters = zip(*entries, strict=True)
+        return cls(array("Q", serials), *joined(items), putters)
+
+    @classmethod
+    def of_batch(cls, first_serial: int, sizes: bytes, items: bytes, putter: int) -> Run:
+        """The run that one session puts."""
+        count = len(sizes) // SIZE_BYTES
+        return cls(range(first_serial, first_serial + count), sizes, items, (putter,) * count)
+
+    def __len__(self) -> int:
+        return len(self.putters)
+
+    def __iter__(self) -> Iterator[QueueEntry]:
+        return self.with_priorities(repeat(None))
+
+    def with_priorities(self, priorities: Iterable[Priority]) -> Iterator[QueueEntry]:
+        """Its entries, each with the next of these priorities."""
+        items = cut(self.items, sizes_of(self.sizes))
+        return map(make_entry, zip(priorities, self.serials, items, self.putters, strict=False))
+
+
+class RunRow(NamedTuple):
+    """A run in a snapshot."""
+
+    begins_block: bool
+    """Whether the row starts a new block of a sorted store, so that loading restores the same blocks."""
+    priorities: bytes
+    """The packed priorities; empty if the store has none."""
+    serials: bytes
+    """The serials, as big-endian 64-bit numbers."""
+    sizes: bytes
+    """As `Run.sizes`, but big-endian."""
+    items: bytes
+
+    @classmethod
+    def of(cls, entries: Entries, priorities: bytes = b"", *, begins_block: bool) -> RunRow:
+        """Returns the row for these entries."""
+        run = Run.of(entries)
+        serials = _swap_serials(run.serials).tobytes()
+        return cls(begins_block, priorities, serials, _swap_sizes(run.sizes), bytes(run.items))
+
+    def run(self) -> Run:
+        """Returns the row's entries, without their priorities."""
+        serials = _swap_serials(self.serials)
+        return Run(serials, _swap_sizes(self.sizes), self.items, (NO_SESSION,) * len(serials))
+
+
+def _swap_serials(serials: range | array[int] | bytes) -> array[int]:
+    """Converts between native and big-endian byte order."""
+    swapped = array("Q", serials)
+    if _IS_LITTLE_ENDIAN:
+        swapped.byteswap()
+    return swapped
+
+
+def _swap_sizes(sizes: bytes) -> bytes:
+    """Converts sizes between the little-endian order of a run and the big-endian order of a row."""
+    swapped = array("I", sizes)
+    swapped.byteswap()
+    return swapped.tobytes()
+
+
+def split(entries: Entries, n: int) -> tuple[Entries, Entries]:
+    """Returns the first `n` entries, and the rest. The parts of a run are views of its items, not copies."""
+    if n >= len(entries):
+        return entries, []
+    if not isinstance(entries, Run):
+        return entries[:n], entries[n:]
+    serials = entries.serials
+    sizes = entries.sizes
+    items = memoryview(entries.items)
+    putters = entries.putters
+    size = sum(sizes_of(sizes, 0, n))
+    return (
+        Run(serials[:n], sizes[: n * SIZE_BYTES], items[:size], putters[:n]),
+        Run(serials[n:], sizes[n * SIZE_BYTES :], items[size:], putters[n:]),
+    )
+
+
+def concatenate(parts: list[Entries]) -> Entries:
+    """Returns the entries of all parts, as a run if any part is one.
+
+    A view from `split` is copied, so that the result does not keep the whole original run in memory.
+    """
+    if len(parts) == 1:
+        (only,) = parts
+        is_view = isinstance(only, Run) and isinstance(only.items, memoryview)
+        if not is_view:
+            return only
+    if Run not in map(type, parts):
+        return list(chain.from_iterable(parts))
+    runs = list(map(Run.of, parts))
+    serials = array("Q")
+    for run in runs:
+        serials.extend(run.serials)
+    return Run(
+        serials,
+        b"".join([run.sizes for run in runs]),
+        b"".join([run.items for run in runs]),
+        tuple(chain.from_iterable([run.putters for run in runs])),
+    )
+
+
+def as_batch(entries: Entries) -> tuple[bytes, bytes]:
+    """Returns the packed sizes and the concatenated items, as `get_many` answers them."""
+    if isinstance(entries, Run):
+        return entries.sizes, bytes(entries.items)
+    return joined(list(map(_item, entries)))
+
+
+def item_sizes(entries: Entries, n: int) -> Sequence[int]:
+    """Returns the sizes of up to `n` items from the start."""
+    if isinstance(entries, Run):
+        return sizes_of(entries.sizes, 0, min(n, len(entries)))
+    return list(map(len, map(_item, entries[:n])))
+
+
+def bytes_by_putter(entries: Entries) -> Iterable[tuple[int, int]]:
+    """Returns pairs of a putter's session and the size of its items. A putter may occur several times."""
+    if isinstance(entries, Run):
+        putter = entries.putters[0]
+        if entries.putters.count(putter) == len(entries):  # one putter, so the run need not be unpacked
+            return ((putter, len(entries.items)),)
+    elif len(entries) == 1:
+        (entry,) = entries
+        return ((entry.putter, len(entry.item)),)
+    return [(putter, sum(map(len, map(_item, group)))) for putter, group in groupby(entries, _putter)]

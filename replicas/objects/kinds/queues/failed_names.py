@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reserves the name under which a queue with `max_deliveries` keeps its failed items."""
+
+from __future__ import annotations
+
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from dthreading.wire.messages import Attach
+from dthreading.wire.versions import FAILURES_SINCE
+from replicas.objects.base import Refused, Replicated, Services
+
+__all__ = ["check_failed_name", "is_failed_name"]
+
+
+def is_failed_name(machine: Services, namespace: str, name: str) -> bool:
+    """Whether the failed items of an existing queue go to that name."""
+    if not name.endswith(FAILED_SUFFIX):
+        return False
+    origin = machine.find(namespace, name.removesuffix(FAILED_SUFFIX))
+    return origin is not None and _has_max_deliveries(origin)
+
+
+def check_failed_name(machine: Services, wanted: Attach, existing: Replicated | None) -> None:
+    """Refuses an `Attach` after which the name of a queue's failed items would be too long, or taken."""
+    if machine.limits.machine_version < FAILURES_SINCE:
+        return
+    namespace = wanted.namespace
+    if existing is None and is_failed_name(machine, namespace, wanted.name):
+        _check_kind(namespace, wanted.name, wanted.kind)
+    if not _has_max_deliveries(wanted):
+        return
+    name = wanted.name + FAILED_SUFFIX
+    limit = machine.limits.name_bytes_max
+    if len(name.encode()) > limit:
+        what = f"the name of a queue with max_deliveries, with {FAILED_SUFFIX!r} added,"
+        raise Refused("limit", f"{what} has more than {limit} bytes (name_bytes_max)")
+    other = machine.find(namespace, name)
+    if other is not None and not is_failed_name(machine, namespace, name):
+        _check_kind(namespace, name, other.kind)
+
+
+def _has_max_deliveries(queue: Attach | Replicated) -> bool:
+    match queue.arguments:  # the arguments of an Attach are not validated yet
+        case (_, _, max_deliveries, *_) if queue.kind.endswith("Queue"):
+            return bool(max_deliveries)
+    return False
+
+
+def _check_kind(namespace: str, name: str, kind: str) -> None:
+    if kind != "Queue":
+        what = f"{name!r} in namespace {namespace!r} cannot name both this {kind} and the failed items"
+        raise Refused("mismatch", f"{what} of {name.removesuffix(FAILED_SUFFIX)!r}, which has max_deliveries")

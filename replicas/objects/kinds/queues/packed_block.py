@@ -1,0 +1,197 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A block of a PriorityQueue's store that holds its entries as bytes, in the order of their arrival.
+
+Only priorities of one *shape* are packed together, since no comparison between them can fail. So a new entry is simply
+appended, and the block is sorted when it is needed. The shape of a priority is its type, with all numbers alike, or for
+a tuple the shapes of its elements.
+
+Entries are processed by column, with `zip` and `map`, so that no bytecode runs for each.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from operator import add, itemgetter, mul, sub
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgpack
+
+from dthreading.wire.codec import pack_each, unpack_stream
+from replicas.objects.kinds.queues.entries import PACKED_BYTES_MAX, Priority, QueueEntry, make_entry
+from replicas.objects.usage import NO_SESSION
+
+__all__ = ["BatchPacker", "PackedBlock", "SortKey", "pack_entry", "sort_key_of"]
+
+SortKey: TypeAlias = tuple[Priority, int]
+"""The priority and serial of an entry. It compares with other entries as that entry does."""
+
+_KINDS: Final = {bool: float, int: float, float: float, str: str, bytes: bytes, tuple: tuple}
+"""Maps the type of a priority to one representative of the types that it can be compared with."""
+
+# Entries, packed records and keys all begin with these two fields.
+_priority: Final = itemgetter(0)
+_serial: Final = itemgetter(1)
+sort_key_of: Final = itemgetter(0, 1)
+
+
+def _shape_of(priorities: Sequence[Priority]) -> object:
+    """Returns the shape that all `priorities` have, or None if they differ."""
+    kinds = set(map(_KINDS.__getitem__, map(type, priorities)))
+    if len(kinds) != 1:
+        return None
+    if kinds != {tuple}:
+        return kinds.pop()
+    if len(set(map(len, priorities))) > 1:
+        return None
+    shape = tuple(map(_shape_of, zip(*priorities, strict=True)))
+    if None in shape:
+        return None
+    return shape
+
+
+class _Records(NamedTuple):
+    """Some entries in packed form, and the common shape of their priorities."""
+
+    shape: object = None
+    """None if the entries cannot be packed together."""
+    records: Sequence[bytes] = ()
+
+
+def _records_of(entries: list[QueueEntry]) -> _Records:
+    """The bytes that each entry has in a packed block.
+
+    A record is (priority, serial, item, bytes cut off). An item such as `(3, "text")` is its own priority, and its
+    bytes end with those of the packed priority. Then they are cut off, so that they are stored only once.
+    """
+    priorities, serials, items, _ = zip(*entries, strict=True)
+    if max(map(len, items)) > PACKED_BYTES_MAX:
+        return _Records()
+    shape = _shape_of(priorities)
+    if shape is None:
+        return _Records()
+    ends = pack_each(priorities)
+    if max(map(len, ends)) > PACKED_BYTES_MAX:
+        return _Records()
+    rests = list(map(bytes.removesuffix, items, ends))
+    cut = map(sub, map(len, items), map(len, rests))
+    return _Records(shape, pack_each(zip(priorities, serials, rests, cut, strict=True)))
+
+
+def pack_entry(entry: QueueEntry, shape: object) -> bytes | None:
+    """Returns the entry's record, or None if the entry does not fit a block of that shape."""
+    packed = _records_of([entry])
+    if packed.shape != shape:
+        return None
+    return packed.records[0]
+
+
+class BatchPacker:
+    """A faster `pack_entry` for the entries of one batch: all are packed at once when the first is asked for."""
+
+    def __init__(self, entries: list[QueueEntry]) -> None:
+        self._entries = entries
+        self._shape: object = None
+        self._records: dict[int, bytes] | None = None
+        """The records by serial, once they are made. It is empty if the entries cannot be packed together."""
+
+    def pack_entry(self, entry: QueueEntry, shape: object) -> bytes | None:
+        """As the function `pack_entry`."""
+        if self._records is None:
+            self._shape, records = _records_of(self._entries)
+            self._records = dict(zip(map(_serial, self._entries), records, strict=False))
+        if self._shape == shape:
+            return self._records[entry.serial]
+        return pack_entry(entry, shape)
+
+
+@dataclass(slots=True)
+class PackedBlock:
+    """A packed block. `data` has the records of its entries back to back, and is only ever appended to."""
+
+    shape: object
+    data: bytearray
+    putters: array[int]
+    item_bytes: int
+    is_by_serial: bool = True
+    """Whether the records are in the order of their serials, as snapshots need them. A requeued entry ends that."""
+
+    @classmethod
+    def of(cls, entries: list[QueueEntry]) -> PackedBlock | None:
+        """Packs the entries in the order of their serials. Returns None if they cannot be packed together."""
+        entries = sorted(entries, key=_serial)
+        shape, records = _records_of(entries)
+        if shape is None:
+            return None
+        _, _, items, putters = zip(*entries, strict=True)
+        return cls(shape, bytearray().join(records), array("q", putters), sum(map(len, items)))
+
+    @classmethod
+    def load(cls, data: bytes, length: int, item_bytes: int, greatest: SortKey) -> PackedBlock:
+        """Restores a block from a snapshot, which does not record the putters."""
+        return cls(_shape_of([_priority(greatest)]), bytearray(data), array("q", [NO_SESSION]) * length, item_bytes)
+
+    def __len__(self) -> int:
+        return len(self.putters)
+
+    def add(self, entry: QueueEntry, record: bytes, *, is_new: bool) -> None:
+        """Appends an entry of its shape. `is_new` says that its serial is the greatest."""
+        self.is_by_serial &= is_new
+        self.data += record
+        self.putters.append(entry.putter)
+        self.item_bytes += len(entry.item)
+
+    @property
+    def _sort_key(self) -> Callable[[Any], Any]:
+        """The key that puts records or entries in order.
+
+        Sorting is stable, so the priority alone is enough while they are ordered by serial, and it is faster.
+        """
+        return _priority if self.is_by_serial else sort_key_of
+
+    def entries(self) -> list[QueueEntry]:
+        """Its entries in order."""
+        priorities, serials, rests, cut = zip(*unpack_stream(self.data), strict=True)
+        items: Iterable[bytes] = rests
+        if any(cut):
+            # Multiplying by a bool keeps a packed priority only where it was cut off, without a loop in Python.
+            ends = map(mul, pack_each(priorities), map(bool, cut))
+            items = map(add, rests, ends)
+        entries = map(make_entry, zip(priorities, serials, items, self.putters, strict=True))
+        return sorted(entries, key=self._sort_key)
+
+    def first_serial(self) -> int:
+        """The serial of the entry that was added first. The others stay packed."""
+        unpacker = msgpack.Unpacker(max_buffer_size=2 * PACKED_BYTES_MAX)
+        unpacker.feed(self.data[: 2 * PACKED_BYTES_MAX])
+        unpacker.read_array_header()
+        unpacker.skip()  # the priority
+        return int(unpacker.unpack())
+
+    def halves(self) -> tuple[PackedBlock, SortKey, PackedBlock]:
+        """The lower half, its greatest key, and the upper half. This takes half as long as by way of `entries`."""
+        records = unpack_stream(self.data)
+        keys = list(map(self._sort_key, records))
+        order = sorted(range(len(records)), key=keys.__getitem__)
+        lower = order[: len(order) // 2]
+        upper = order[len(order) // 2 :]
+        return self._part(records, sorted(lower)), sort_key_of(records[lower[-1]]), self._part(records, sorted(upper))
+
+    def _part(self, records: list[Any], positions: list[int]) -> PackedBlock:
+        """Returns a new block of the unpacked `records` at `positions`."""
+        chosen = list(map(records.__getitem__, positions))
+        _, _, rests, cut = zip(*chosen, strict=True)
+        putters = array("q", map(self.putters.__getitem__, positions))
+        data = bytearray().join(pack_each(chosen))
+        return replace(self, data=data, putters=putters, item_bytes=sum(map(len, rests)) + sum(cut))
+
+    def image(self) -> Iterator[PackedBlock]:
+        """Yields one block: this block as it is now, even if it has grown by the time that the iterator is read.
+
+        Only the lengths are noted now. `_prefix` is a generator, so a snapshot copies the bytes when it reaches them.
+        """
+        return replace(self)._prefix(len(self.data), len(self))  # noqa: SLF001 - of this class
+
+    def _prefix(self, size: int, length: int) -> Iterator[PackedBlock]:
+        yield replace(self, data=self.data[:size], putters=self.putters[:length])

@@ -1,0 +1,144 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Completes the reports on the replicated state, which has no clock, with ages and remaining leases.
+
+A session is *in jeopardy* when the leader has not heard from it for half of its lease. A *party* is a holder, a waiter
+or a session in a report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.admin.answers import RunningMethod, ShownAge, ShownHolder, ShownObject, ShownParty, ShownSession
+from dthreading.wire.admin.listing import key_of
+from dthreading.wire.auth.rights import Rights
+from dthreading.wire.limits import OBJECTS_LISTED_MAX
+from dthreading.wire.messages import Query, QueryAnswer
+from replicas.machine.core import Machine
+from replicas.machine.reports.inspection import WAITERS_MAX, holder_of, session_of
+from replicas.objects.base import Replicated
+from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.replica.admin.ages import Ages
+from replicas.replica.leases.leader_tasks import LeaderTasks
+
+__all__ = ["Observer"]
+
+_JEOPARDY_QUERY: Final = "endangered"
+"""The name on the wire of the query for the sessions in jeopardy."""
+
+COUNTED_AT_ONCE: Final = 500
+"""How many sessions `counts_in_jeopardy` examines in one step, which takes a quarter of a millisecond."""
+
+
+class Observer(NamedTuple):
+    """What one replica knows about time at the moment `now_ms`."""
+
+    ages: Ages
+    leadership: LeaderTasks | None
+    """None unless this replica leads. Only the leader knows the leases."""
+    now_ms: int
+    slow: Callable[[], Iterable[tuple[Replicated, str, float]]]
+    """Returns (object, method name, seconds so far) for each method of a user's class that is running for long."""
+
+    def answer(self, machine: Machine, query: Query) -> QueryAnswer:
+        """Answers a query about the replicated state. Raises ProtocolError if its name or arguments are wrong."""
+        value: Any  # its type depends on the query
+        try:
+            if query.name == _JEOPARDY_QUERY:
+                value = self.sessions_in_jeopardy(machine, *query.arguments)
+            else:
+                value = machine.describe(query.name, query.arguments)
+        except (KeyError, TypeError):
+            # The query is the client's, unchecked. An unknown name raises KeyError, and a wrong argument raises
+            # TypeError wherever the report first uses it. Reports only read, so nothing is left half done.
+            arguments = len(query.arguments)
+            raise ProtocolError(f"no question {query.name!r} with {arguments} arguments is known") from None
+        if query.name == "locks":
+            self._complete_objects(machine, value)
+        elif query.name in {"sessions", _JEOPARDY_QUERY}:
+            self.add_times(value)
+        return QueryAnswer(query.number, value)
+
+    def _complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
+        """Adds the ages of holders, waiters and backlogs, and any slow method that is running."""
+        running = {
+            (obj.namespace, obj.name): RunningMethod(method=method, for_s=seconds)
+            for obj, method, seconds in self.slow()
+        }
+        for shown in objects:
+            self.add_times([*shown["holders"], *shown["waiters"]])
+            key = key_of(shown)
+            if key in running:
+                shown["running"] = running[key]
+            obj = machine.registry.objects.get(key)
+            if isinstance(obj, SimpleQueue):
+                self._add_backlog_ages(obj, shown)
+                self._list_blocks(machine, obj, shown)
+
+    def _add_backlog_ages(self, queue: SimpleQueue, shown: ShownObject) -> None:
+        if queue.contents.size:
+            shown["oldest"] = self.ages.of_oldest(queue, self.now_ms).shown()
+            shown["unserved_s"] = self.ages.unserved_ms(queue, self.now_ms) / 1000
+        if stalled_ms := self.ages.stalled_ms(queue, self.now_ms):
+            shown["stalled_s"] = stalled_ms / 1000
+
+    def _list_blocks(self, machine: Machine, queue: SimpleQueue, shown: ShownObject) -> None:
+        """Lists each open `task()` block among the holders in the place of its session, the oldest first."""
+        count = min(queue.contents.deliveries.in_blocks, WAITERS_MAX)
+        holders = list(islice(self._open_blocks(machine, queue), count))
+        holders.sort(key=lambda holder: -holder["for_s"])
+        self.add_times(holders)
+        sessions = {holder["session"] for holder in holders}
+        holders += [holder for holder in shown["holders"] if holder["session"] not in sessions]
+        shown["holders"] = holders[:WAITERS_MAX]
+
+    def _open_blocks(self, machine: Machine, queue: SimpleQueue) -> Iterator[ShownParty]:
+        """The queue's open `task()` blocks, with their ages."""
+        for session, taker in queue.contents.deliveries.takers.items():
+            for ticket, delivery in taker.items.items():
+                if delivery.is_block:
+                    holder = ShownHolder(session=session, thread=delivery.thread, block_items=len(delivery.entries))
+                    age = self.ages.of_delivery(queue, ticket, self.now_ms)
+                    yield {**holder_of(machine, holder), **age.shown()}
+
+    def counts_in_jeopardy(self, machine: Machine) -> Iterator[int]:
+        """Counts the sessions in jeopardy. Yields partial counts, so that the caller can do other work in between."""
+        if self.leadership is not None:
+            sessions = tuple(machine.sessions)
+            for start in range(0, len(sessions), COUNTED_AT_ONCE):
+                yield self.leadership.count_in_jeopardy(sessions[start : start + COUNTED_AT_ONCE], self.now_ms)
+
+    def sessions_in_jeopardy(self, machine: Machine, most: int, namespaces: Iterable[object]) -> list[ShownSession]:
+        """Returns up to `most` sessions in jeopardy, from these namespaces."""
+        rights = Rights(namespaces=tuple(map(str, namespaces)))
+        in_jeopardy = [
+            session
+            for session in machine.sessions.values()
+            if self._lease_left_ms(session.id) is not None and not rights.forbids_namespace(session.namespace)
+        ]
+        return [session_of(session) for session in in_jeopardy[: min(most, OBJECTS_LISTED_MAX)]]
+
+    def add_times(self, parties: Iterable[ShownParty]) -> None:
+        """Replaces each party's slot or fence with its age. For a session in jeopardy, adds the rest of its lease."""
+        for party in parties:
+            slot = party.pop("slot", None)
+            fence = party.pop("fence", None)
+            self._add_age(party, slot, fence)
+            left_ms = self._lease_left_ms(party["session"])
+            if left_ms is not None:
+                party["lease_left_s"] = left_ms / 1000
+
+    def _add_age(self, party: ShownAge, slot: int | None, fence: int | None) -> None:
+        if slot is not None:
+            party.update(self.ages.of_slot(slot, self.now_ms).shown())
+        elif fence is not None:
+            party.update(self.ages.of_fence(fence, self.now_ms).shown())
+
+    def _lease_left_ms(self, session: int) -> int | None:
+        """The rest of the session's lease if this replica leads and the session is in jeopardy; otherwise None."""
+        if self.leadership is None:
+            return None
+        return self.leadership.jeopardy_ms(session, self.now_ms)

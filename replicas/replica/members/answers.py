@@ -1,0 +1,30 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The answers to a request that is repeated until it is done or refused. `say` is one sentence for the operator."""
+
+from __future__ import annotations
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.admin.requests import RequestAnswer
+from dthreading.wire.limits import OP_BYTES_MAX
+
+__all__ = ["done", "refuse", "unknown_query", "wait"]
+
+
+def done(say: str) -> RequestAnswer:
+    """The answer to a request that is fulfilled."""
+    return {"done": True, "say": say}
+
+
+def wait(say: str) -> RequestAnswer:
+    """The answer to a request that is in progress, and is to be repeated."""
+    return {"done": False, "say": say}
+
+
+def refuse(say: str) -> RequestAnswer:
+    """The answer to a request that will not be carried out, and has changed nothing."""
+    return {"done": False, "refused": True, "say": say}
+
+
+def unknown_query(query_name: str, arguments: tuple[object, ...]) -> ProtocolError:
+    """The error for a query whose name or arguments are wrong."""
+    return ProtocolError(f"no question {query_name[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Measures how fast a learner catches up, and describes its progress to operators."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replicas.replica.peer_messages import Learning
+
+__all__ = ["NEAR_ENTRIES", "LearnerProgress"]
+
+NEAR_ENTRIES: Final = 4096
+"""A learner is *near* the end of the log if it lacks at most this many entries. They fill one page."""
+
+RATE_MS: Final = 500
+"""The shortest interval over which a learner's rate of progress is measured."""
+
+
+class LearnerProgress:
+    """One learner's reports, as the leader or that learner itself has seen them."""
+
+    __slots__ = ("_sample", "_sample_ms", "heard_ms", "learning", "near_since_ms", "rate", "snapshot_rate")
+
+    def __init__(self, learning: Learning, now_ms: int) -> None:
+        self.learning = learning
+        """Its last report."""
+        self.heard_ms = now_ms
+        self.near_since_ms: int | None = None
+        """Since when the learner has been near; None while it is not."""
+        self.rate = 0
+        """The entries that it has recently applied in a second."""
+        self.snapshot_rate = 0
+        """The bytes of a snapshot that it has recently fetched in a second."""
+        self._sample = learning
+        self._sample_ms = now_ms
+
+    def heard(self, learning: Learning, now_ms: int) -> None:
+        """Records a report, and updates the rates."""
+        self.learning = learning
+        self.heard_ms = now_ms
+        span_ms = now_ms - self._sample_ms
+        if span_ms >= RATE_MS:
+            before, self._sample = self._sample, learning
+            self._sample_ms = now_ms
+            self.rate = max(0, (learning.applied - before.applied) * 1000 // span_ms)
+            self.snapshot_rate = max(0, (learning.snapshot_bytes - before.snapshot_bytes) * 1000 // span_ms)
+
+    def describe(self, chosen: int) -> str:
+        """Describes the learner's progress, rate and remaining time, in a log that is chosen up to slot `chosen`."""
+        applied, fetched, total = self.learning
+        if total and fetched >= total:
+            return f"loads a snapshot of {total / 1e6:,.1f} MB"
+        if fetched:
+            left = _time_left(total - fetched, self.snapshot_rate)
+            pace = f"{self.snapshot_rate / 1e6:,.1f} MB a second{left}"
+            return f"fetches a snapshot: {fetched / 1e6:,.1f} of {total / 1e6:,.1f} MB, {pace}"
+        missing = max(0, chosen - applied)
+        if missing <= NEAR_ENTRIES:
+            return f"has caught up with {applied:,} entries"
+        left = _time_left(missing, self.rate)
+        return f"catches up: {applied:,} of {chosen:,} entries, {self.rate:,} a second{left}"
+
+
+def _time_left(missing: int, rate: int) -> str:
+    if not rate:
+        return ""
+    return f", about {max(0, missing) // rate + 1:,} s left"

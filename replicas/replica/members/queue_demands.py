@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Recognises the messages for queues that need a newer machine version only because of the state that they meet."""
+
+from __future__ import annotations
+
+from dthreading.wire.handles import TEMPORARY, flags_of
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from dthreading.wire.messages import Attach, Call
+from replicas.machine.core import Machine
+from replicas.objects.kinds.queues.queue import Queue
+from replicas.objects.registry import has_permanent_backlog
+
+__all__ = ["needs_retry_options", "would_lose_backlog"]
+
+
+def would_lose_backlog(message: Attach | Call, machine: Machine) -> bool:
+    """Whether an older version would make a permanent queue's items temporary."""
+    if not isinstance(message, Attach) or not flags_of(message.handle) & TEMPORARY:
+        return False
+    return has_permanent_backlog(machine.registry.find(message.namespace, message.name))
+
+
+def needs_retry_options(message: Attach | Call, machine: Machine) -> bool:
+    """Whether an older version would refuse a queue's new retry options, or run a `retry_failed` without any."""
+    if isinstance(message, Attach):
+        obj = machine.registry.find(message.namespace, message.name)
+        return isinstance(obj, Queue) and obj.is_rolling_edit(message)
+    session = machine.sessions.get(message.session)
+    if session is not None:
+        queue = session.handles.get(message.handle)
+        if isinstance(queue, Queue):
+            return bool(queue.forgotten_options())
+    # Its `Attach` is not applied yet, so the call may be for any queue that has failed items.
+    for (namespace, name), failed in machine.registry.objects.items():
+        if isinstance(failed, Queue) and failed.contents.origin:
+            origin = machine.registry.find(namespace, name.removesuffix(FAILED_SUFFIX))
+            if not isinstance(origin, Queue) or origin.forgotten_options():
+                return True
+    return False

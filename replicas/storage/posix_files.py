@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The system calls of `disk` on Linux and macOS. `windows_files` has the same names."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+assert sys.platform != "win32"
+
+__all__ = ["REPLACES_OPEN_FILES", "lock", "open_folder", "read_at", "sync_file", "write_at"]
+
+REPLACES_OPEN_FILES: Final = True
+
+_FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+"""The fcntl command that flushes the drive's cache. Only macOS has it, and needs it: its fsync does not do that."""
+
+
+def _sync_fully(descriptor: int) -> None:
+    if _FULL_SYNC is None:
+        os.fsync(descriptor)
+    else:
+        fcntl.fcntl(descriptor, _FULL_SYNC)
+
+
+if sys.platform == "linux":
+    sync_file = getattr(os, "fdatasync", os.fsync)
+else:
+    sync_file = _sync_fully
+
+
+def read_at(descriptor: int, length: int, offset: int) -> bytes:
+    return os.pread(descriptor, length, offset)
+
+
+def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
+    return os.pwrite(descriptor, data, offset)
+
+
+def lock(descriptor: int) -> None:
+    """Locks the file until it is closed. Raises BlockingIOError if it is locked already."""
+    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def open_folder(path: Path) -> _Folder:
+    return _Folder(path)
+
+
+class _Folder:
+    """An open directory. Names refer to it even after it was moved."""
+
+    def __init__(self, path: Path) -> None:
+        self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+
+    def open(self, name: str, flags: int) -> int:
+        return os.open(name, flags, 0o600, dir_fd=self._descriptor)
+
+    def rename(self, old: str, new: str) -> None:
+        os.rename(old, new, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor)
+
+    def remove(self, name: str) -> None:
+        os.unlink(name, dir_fd=self._descriptor)
+
+    def sync(self) -> None:
+        _sync_fully(self._descriptor)
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading config`: the sources of settings, and the namespaces of a file."""
+
+import json
+import os
+
+from dthreading.commands.cli import main
+from tests.client_files import write
+
+
+def test_config_shows_each_source(host, capsys):
+    write(host.system, 'servers = "a:1"')
+    os.environ["DTHREADING_LEASE"] = "5s"
+    assert main(["config", "--secret-file", "/s"]) == 0
+    rows = [line.split() for line in capsys.readouterr().out.splitlines()]
+    for row in (
+        ["servers", "a:1", str(host.system)],
+        ["lease", "5", "DTHREADING_LEASE"],
+        ["patience", "2", "default"],
+        ["secret-file", "/s", "--secret-file"],
+        ["Group:", "a:1"],
+    ):
+        assert row in rows
+
+
+def test_config_shows_the_namespaces_of_a_file(host, capsys):
+    write(host.home / "shop/pyproject.toml", "")
+    write(host.home / "shop/tools/job.py", "")
+    assert main(["config", "--json", "~/shop/tools/job.py"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert shown["embedded"]
+    assert (shown["namespace"], shown["unnamed_namespace"]) == (f"{host.home}/shop", f"{host.home}/shop/tools/job.py")
+    assert main(["config", "~/shop/missing.py"]) == 2

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Batches, retries and cancellations, with reports that the test writes in place of workers."""
+
+from concurrent.futures import BrokenExecutor, CancelledError, wait
+
+import pytest
+
+from dthreading.futures import WorkerDied
+from dthreading.futures._calls import BATCH_BYTES_MAX, CallFuture, SubmittedCall, UnfinishedCalls
+from dthreading.futures._messages import DIED, NOT_STARTED, RETURNED, BatchReport
+from dthreading.wire.values import encode_item
+
+
+def submitted(contents):
+    calls = UnfinishedCalls()
+    for content in contents:
+        calls.add(SubmittedCall(CallFuture(), content, "function"))
+    return calls, [call.future for call in calls]
+
+
+def answer_next(calls, kind=RETURNED, seconds_per_call=0.0):
+    """Report one kind of outcome for the whole next batch, and return its size. A call returns its content."""
+    ((number, bodies),) = calls.take_batches()
+    calls.receive(BatchReport(number, [(index, kind, body) for index, body in enumerate(bodies)], seconds_per_call))
+    return len(bodies)
+
+
+def lose_next(calls):
+    ((number, bodies),) = calls.take_batches()
+    calls.receive(BatchReport(number, is_lost=True))
+    return len(bodies)
+
+
+def test_batches_grow_gradually_and_shrink_at_once():
+    calls, _ = submitted(range(3000))
+    seconds = [0, 0, 0, 0, 0, 0, 0.01, 5, 0]
+    assert [answer_next(calls, RETURNED, each) for each in seconds] == [1, 4, 16, 64, 256, 1000, 1000, 10, 1]
+
+
+def test_batch_size_of_one_function_does_not_apply_to_another():
+    calls = UnfinishedCalls()
+    for name in ["quick"] * 30 + ["slow"] * 25 + ["quick"] * 100:
+        calls.add(SubmittedCall(CallFuture(), None, name))
+    assert [answer_next(calls) for _ in range(4)] == [1, 4, 16, 9]
+    assert [answer_next(calls, RETURNED, 0.01) for _ in range(4)] == [1, 4, 10, 10]
+    assert answer_next(calls) == 100
+
+
+def test_batches_of_alternating_functions_grow():
+    calls = UnfinishedCalls()
+    for name in ["first", "second"] * 1000:
+        calls.add(SubmittedCall(CallFuture(), None, name))
+    assert [answer_next(calls) for _ in range(7)] == [1, 1, 4, 16, 64, 256, 1000]
+
+
+def test_as_many_batches_wait_as_are_running():
+    calls, _ = submitted(range(100))
+    counts = []
+    for _ in range(5):
+        batches = list(calls.take_batches())
+        counts.append(len(batches))
+        for number, _ in batches:
+            calls.receive(BatchReport(number))
+    assert counts == [1, 1, 2, 4, 8]
+
+
+def test_large_call_travels_alone():
+    contents = [0, 1, 2, bytes(BATCH_BYTES_MAX), 3, 4]
+    calls, futures = submitted(contents)
+    assert [answer_next(calls) for _ in range(4)] == [1, 2, 1, 2]
+    assert [future.result(0) for future in futures] == contents
+
+
+def test_call_fails_with_its_third_lost_worker():
+    calls, (future,) = submitted([1])
+    for kind in (DIED, NOT_STARTED, NOT_STARTED, DIED):
+        answer_next(calls, kind)
+    assert not future.done()
+    lose_next(calls)
+    assert isinstance(future.exception(0), WorkerDied)
+    assert not calls
+
+
+def test_calls_of_lost_batch_go_singly_and_keep_their_attempts():
+    calls, futures = submitted(range(3))
+    answer_next(calls)
+    assert [lose_next(calls) for _ in range(5)] == [2, 1, 1, 1, 1]
+    assert [answer_next(calls), answer_next(calls)] == [1, 1]
+    assert [future.result(0) for future in futures] == [0, 1, 2]
+
+
+def test_repeated_reports_change_nothing():
+    calls, futures = submitted(range(3))
+    answer_next(calls)
+    ((number, _),) = calls.take_batches()
+    for index, kind, value in [(0, RETURNED, "a"), (0, NOT_STARTED, ""), (1, RETURNED, "b"), (1, RETURNED, "c")]:
+        calls.receive(BatchReport(number, [(index, kind, encode_item(value))]))
+    calls.receive(BatchReport(number, is_lost=True))
+    assert [future.result(0) for future in futures] == [0, "a", "b"]
+    assert not calls
+
+
+def test_cancelled_calls_are_not_sent_or_sent_again():
+    calls, (sent, pending) = submitted(range(2))
+    ((number, _),) = calls.take_batches()
+    assert (sent.cancel(), pending.cancel()) == (False, True)
+    calls.receive(BatchReport(number, [(0, NOT_STARTED, b"")]))
+    assert not list(calls.take_batches())
+    assert not wait([sent, pending], 0).not_done
+    assert sent.cancelled()
+    assert not sent.cancel()  # True would promise that it has never run
+    for outcome in (sent.result, sent.exception):
+        with pytest.raises(CancelledError):
+            outcome(0)
+
+
+def test_fail_all_ends_futures_in_every_state():
+    calls, futures = submitted(range(3))
+    sent, cancelled, pending = futures
+    list(calls.take_batches())
+    cancelled.cancel()
+    calls.fail_all(KeyboardInterrupt())
+    assert not wait(futures, 0).not_done
+    assert {type(sent.exception()), type(pending.exception())} == {BrokenExecutor}

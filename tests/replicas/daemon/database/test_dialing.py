@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Connecting to the database: connection strings, certificates and poolers."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from pathlib import Path
+
+import pytest
+
+from replicas.daemon.database import dialing
+from replicas.daemon.database.dialing import DatabaseDialer
+from replicas.daemon.database.tables import Tables
+from replicas.daemon.process.exits import FatalError
+from tests.replicas.daemon.database.gateways import pooler
+from tests.replicas.daemon.database.postgres import Postgres
+
+
+@pytest.mark.parametrize("password", ["x/hush", "hush/x", "12/hush", "x@hush", "x@y/hush"])
+def test_malformed_url_error_hides_password(password: str) -> None:
+    """libpq would take parts of it for the host, the port or the database, and name them in its errors."""
+    with pytest.raises(FatalError, match="%2F") as refused:
+        DatabaseDialer(f"postgresql://me:{password}@db/x")
+    assert "hush" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "url", ["postgresql://me%40x:a%2F%40@db/x%40y", "postgresql://db:1/x?user=me@x", "postgresql://", "host=@abstract"]
+)
+def test_at_sign_outside_password_is_accepted(url: str) -> None:
+    assert DatabaseDialer(url).name == ""
+
+
+@pytest.mark.parametrize(
+    ("variable", "known", "expected"), [(None, "python", "python"), (None, None, "usual"), ("own", "python", "own")]
+)
+def test_libpq_is_told_where_system_certificates_are(
+    variable: str | None, known: str | None, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "usual").touch()
+    paths = ssl.get_default_verify_paths()._replace(cafile=known, capath=None)
+    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
+    monkeypatch.setattr(dialing, "CERTIFICATE_BUNDLES", (tmp_path / "missing", tmp_path / "usual"))
+    monkeypatch.setattr(os, "environ", {"SSL_CERT_FILE": variable} if variable else {})
+    DatabaseDialer("postgresql://db/locks?sslrootcert=system")
+    assert Path(os.environ["SSL_CERT_FILE"]).name == expected
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("round_robin", [0, 1])
+def test_transaction_pooler_is_refused(postgres: Postgres, round_robin: int) -> None:
+    with pooler(postgres, f"pool_mode = transaction\nserver_round_robin = {round_robin}") as url:
+        with pytest.raises(FatalError, match="is a pooler"):
+            Tables(url).set_up()
+        assert postgres.primary.ask("SELECT to_regclass('dthreading_group')") is None
+
+
+@pytest.mark.parametrize(
+    ("variable", "url", "seconds"), [("", "", "2"), ("20", "", "20"), ("20", "connect_timeout=5", "5")]
+)
+def test_connect_timeout_comes_from_url_then_variable(
+    monkeypatch: pytest.MonkeyPatch, variable: str, url: str, seconds: str
+) -> None:
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", variable)
+    assert DatabaseDialer(f"host=db {url}")._parameters["connect_timeout"] == seconds

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Turns for a key and for a whole container."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.messages import Call
+from replicas.machine.core import Machine
+from replicas.objects.kinds.containers.turns import KEY_TURN_TICKS, TICK_MS
+from tests.replicas.machine.harness import Bench, bench_of
+from tests.replicas.objects.kinds.containers.test_entries import at
+
+
+def tick(bench: Bench, times: int) -> None:
+    for _ in range(times):
+        bench.machine = Machine.restore([bench.machine.dump()])
+        at(bench, bench.machine.clock.now_us + TICK_MS * 1000)
+
+
+@pytest.mark.parametrize("ending", ["write", "end_turn", "time"])
+def test_turn_for_a_key_passes_to_one_rival_in_order(served_version: int, ending: str) -> None:
+    bench = bench_of(served_version)
+    shared = bench.open().attach("Dict", "x")
+    assert shared.key_turn(b"key", 1) == shared.key_turn(b"other", 1) == (False, None)
+    second, third = shared.parked("key_turn", b"key", 2), shared.parked("key_turn", b"key", 3)
+    tick(bench, KEY_TURN_TICKS)
+    assert second.waits
+    if ending == "write":
+        shared.store(b"key", b"value", 0)
+    elif ending == "end_turn":
+        shared.end_turn(b"key")
+    else:
+        tick(bench, 1)
+    assert (second.outcome(), third.waits) == ((True, shared.entry(b"key", True)), True)
+    tick(bench, 2 * KEY_TURN_TICKS + 1)
+    assert (third.waits, bench.machine.clock.alarms.due) == (False, {})
+
+
+@pytest.mark.parametrize("ending", ["write", "end_turn", "time", "session"])
+def test_turn_for_the_whole_defers_other_writes_but_no_reads(served_version: int, ending: str) -> None:
+    bench = bench_of(served_version)
+    sorter, writer = (bench.open().attach("List", "x") for _ in range(2))
+    sorter.whole_turn(1000, 1)
+    append = writer.parked("update", pack_strings([b"last"]), False)
+    writer.end_turn(None)
+    tick(bench, 1000 // TICK_MS + 2)
+    assert (append.waits, writer.size()) == (True, 0)
+    if ending == "write":
+        assert sorter.splice(None, None, pack_strings([b"first"]), bench.object("x").version)
+    elif ending == "end_turn":
+        sorter.end_turn(None)
+    elif ending == "session":
+        sorter.client.close()
+    at(bench, bench.machine.clock.now_us + (TICK_MS * 1000 if ending == "time" else 1))
+    assert (append.outcome(), writer.entry(-1, True)[1]) == (None, b"last")
+    assert not any(session.holdings for session in bench.machine.sessions.values())
+
+
+def test_large_clear_passes_turns_on_alike_after_a_snapshot(
+    served_version: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.objects.kinds.containers.batches.AT_ONCE", 1)
+    bench = bench_of(served_version)
+    leaver, shared = (bench.open().attach("Dict", "x") for _ in range(2))
+    versions = {key: shared.store(key, b"value", None)[1][3] for key in (b"a", b"b")}
+    leaver.parked("changed", b"a", versions[b"a"], 1)
+    for key in b"b", b"a":
+        shared.parked("changed", key, versions[key], 1)
+        shared.key_turn(key, 2)
+        shared.parked("key_turn", key, 3)
+    leaver.client.close()
+    before = bench.machine.dump()
+    shared.cut(None, None)
+    turns = list(bench.object("x").turns)
+    bench.machine = Machine.restore([before])
+    restored = bench.object("x")
+    restored._remove_all()
+    assert list(restored.turns) == turns
+
+
+def test_leader_may_delay_only_a_request_for_a_turn_that_is_taken(served_version: int) -> None:
+    bench = bench_of(served_version)
+    bench.open().attach("Dict", "x").key_turn(b"key", 1)
+    (session,) = bench.machine.sessions.values()
+    (handle,) = session.handles
+
+    def would_park(operation: str, *arguments: object) -> bool:
+        return bench.machine.would_park(Call(session.id, 9, 1, handle, operation, arguments, False))
+
+    assert would_park("key_turn", b"key", 2)
+    assert not would_park("key_turn", b"other", 2)
+    assert not would_park("store", b"key", b"value", None)
+    assert not would_park("key_turn")
+    assert not would_park("key_turn", 1, 2)

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which waiting getters a queue refuses after a shutdown, and how many it looks at to find them."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from dthreading.errors import ShutDown
+from dthreading.wire.handles import EDITS
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.kinds.queues.getters import Getters
+from tests.replicas.machine.harness import bench_of
+from tests.replicas.objects.test_resizable_arguments import attach
+
+WORKERS = 50
+
+
+@pytest.mark.parametrize("is_done", [True, False])
+def test_end_of_block_does_not_visit_every_getter(is_done: bool) -> None:
+    queue = attach(bench_of(MACHINE_VERSION).open(), EDITS, "Queue", 0, False)
+    for block in range(1, WORKERS + 1):
+        queue.put(False, b"job")
+        queue.get_many(False, block, 1, block)
+    for block in range(WORKERS + 1, 3 * WORKERS):
+        last = queue.parked("get_many", True, block, 1, block)
+    queue.shutdown(False)
+    with mock.patch.object(Getters, "is_drained", autospec=True, side_effect=Getters.is_drained) as visit:
+        for block in range(1, WORKERS):
+            queue.end_block(block, 0, is_done)
+    assert visit.call_count <= WORKERS
+    assert last.waits
+    for block in range(WORKERS, 2 * WORKERS):
+        queue.end_block(block, 0, True)
+    with pytest.raises(ShutDown):
+        last.outcome()
+
+
+def test_getter_of_release_0_3_is_refused_when_its_session_gets_a_block() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    first, second = (bench.open().attach("Queue", "x", 0, False) for _ in range(2))
+    first.put(False, b"job")
+    first.get_many(False, 1, 1, 1)
+    second.parked("get_many", True, 1, 1, 1)
+    waiting = second.parked("get", True, 2)
+    first.shutdown(False)
+    assert waiting.waits
+    first.end_block(1, 0, False)
+    with pytest.raises(ShutDown):
+        waiting.outcome()
+
+
+def test_getter_inside_block_is_refused_when_delayed_items_are_gone() -> None:
+    queue = attach(bench_of(MACHINE_VERSION).open(), EDITS, "Queue", 0, False, None, 60.0)
+    for block in (1, 2):
+        queue.put(False, b"job")
+        queue.get_many(False, block, 1, block)
+    queue.shutdown(False)
+    queue.end_block(2, 0, False)
+    inside, outside = queue.parked("get_in_block", True, 1, 1, 0), queue.parked("get", True, 2)
+    queue.clear()
+    assert (inside.waits, outside.waits) == (False, True)

@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A queue's `max_deliveries` and retry delays through a rolling deploy, and when its failed items are retried."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ObjectMismatch
+from dthreading.wire.handles import EDITS, left_out, next_handle
+from dthreading.wire.messages import Attach, Call, Detach, Lifetime
+from dthreading.wire.notes import Note
+from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION
+from replicas.machine.core import Machine
+from replicas.machine.lifetimes import needs_time
+from replicas.objects.clock import SOON, Time
+from tests.replicas.machine.harness import Bench, Handle, bench_of
+from tests.replicas.replica.harness import Group
+
+BY_NAME = EDITS | sum(map(left_out, range(5)))
+
+
+class Deployment:
+    """Processes that open one queue in turn. The state passes through a snapshot at each step."""
+
+    def __init__(self, version: int = MACHINE_VERSION) -> None:
+        self.bench: Bench = bench_of(version)
+        self.now_s = 0
+        self.began_s: dict[str, int] = {}
+
+    def open(self, process: str, *options: object, flags: int = EDITS, lifetime: int = Lifetime.NAMED) -> Handle:
+        """Opens the queue in a new session of that process."""
+        self.now_s += 2
+        client, handle = self.bench.open(process), next_handle(0, flags)
+        age_s = self.now_s - self.began_s.setdefault(process, self.now_s - 1)
+        note = Note(process, age_ms=1000 * age_s).about(client.id, "n", "x", lifetime)
+        for command in note, Attach(client.id, handle, "n", "x", "Queue", (0, False, *options), int(lifetime), True):
+            if needs_time(self.bench.machine, command):
+                self._log_time()
+            self.bench.do(command)
+            self.bench.machine = Machine.restore([self.bench.machine.dump()])
+        if self.bench.machine.clock.alarms.earliest == SOON:
+            self._log_time()
+        queue = Handle(client, handle)
+        queue.qsize()
+        return queue
+
+    def _log_time(self) -> None:
+        self.bench.do(Time(self.now_s * 1_000_000, 1, 1, 2, 1, 1, 1, is_leaders=True))
+
+    @property
+    def in_force(self) -> tuple[object, ...]:
+        return self.bench.object("x").arguments[2:]
+
+
+@pytest.mark.parametrize("how", [{}, {"flags": 0, "lifetime": Lifetime.AUTOMATIC}], ids=["named", "unnamed"])
+@pytest.mark.parametrize(("old", "new"), [((3,), (5,)), ((3,), ()), ((), (3,)), ((3, 1.0), (3, 2.0, 9.0))])
+def test_new_release_changes_them_and_old_process_does_not_change_them_back(old, new, how) -> None:
+    deployment = Deployment()
+    first = deployment.open("old", *old, **how)
+    deployment.open("new", *new, **how).put(False, b"job")
+    assert (first.qsize(), deployment.in_force) == (1, new)
+    deployment.bench.expire(first.client)
+    deployment.open("old", *old, **how)
+    assert deployment.in_force == new
+
+
+def test_empty_queue_remembers_the_change_through_an_outage() -> None:
+    deployment = Deployment()
+    for queue in deployment.open("old", 3), deployment.open("new", 5):
+        deployment.bench.expire(queue.client)
+    deployment.open("new", 5)
+    deployment.open("old", 3)
+    assert deployment.in_force == (5,)
+
+
+def test_rollback_changes_them_back() -> None:
+    deployment = Deployment()
+    for process, max_deliveries in ("old", 3), ("new", 5), ("rollback", 3), ("new", 5):
+        deployment.open(process, max_deliveries)
+    assert deployment.in_force == (3,)
+
+
+def test_session_can_undo_its_own_change() -> None:
+    deployment = Deployment()
+    deployment.open("old", 3)
+    new = deployment.open("new", 5)
+    deployment.bench.do(
+        Attach(new.client.id, next_handle(new.number, EDITS), "n", "x", "Queue", (0, False, 3), 0, True)
+    )
+    assert deployment.in_force == (3,)
+
+
+def test_version_5_refuses_the_change() -> None:
+    deployment = Deployment(5)
+    deployment.open("old", 3)
+    with pytest.raises(ObjectMismatch, match="max_deliveries=3, not 5"):
+        deployment.open("new", 5)
+
+
+def fail_one(queue: Handle) -> None:
+    queue.put(False, b"job")
+    queue.get_many(False, 1, 1, 7)
+    queue.fail_block(7, 0, "why")
+
+
+@pytest.mark.parametrize(
+    ("version", "flags", "given", "expected"),
+    [(6, BY_NAME, (), (1, 2.0)), (6, EDITS, (), ()), (6, EDITS, (4,), (4,)), (5, BY_NAME, (), ())],
+)
+def test_retry_restores_the_options_that_are_left_out(version, flags, given, expected) -> None:
+    deployment = Deployment(version)
+    worker = deployment.open("worker", 1, 2.0)
+    fail_one(worker)
+    worker.client.close()
+    assert deployment.open("script", *given, flags=flags).retry_failed(-1) == 1
+    assert deployment.in_force == expected
+
+
+def test_retry_does_not_restore_a_limit_that_was_removed() -> None:
+    deployment = Deployment()
+    old = deployment.open("old", 1)
+    fail_one(old)
+    deployment.open("new").client.close()
+    old.client.close()
+    assert deployment.open("script", flags=BY_NAME).retry_failed(-1) == 1
+    assert deployment.in_force == ()
+
+
+@pytest.mark.parametrize(
+    ("is_in_use", "flags", "given", "version", "in_force"),
+    [
+        pytest.param(True, EDITS, (5,), MACHINE_VERSION, 5, id="rolling deploy"),
+        pytest.param(False, BY_NAME, (), MACHINE_VERSION, 1, id="retry into a dropped queue"),
+        pytest.param(True, BY_NAME, (), EMBEDDED_VERSION, 1, id="retry into a queue in use"),
+        pytest.param(False, EDITS, (5,), EMBEDDED_VERSION, 5, id="deploy after a stop"),
+    ],
+)
+def test_embedded_group_is_upgraded_only_if_that_changes_the_result(is_in_use, flags, given, version, in_force) -> None:
+    group = Group(1, version=EMBEDDED_VERSION, on_demand=True)
+    session, handle = group.open(group.leader(), 1), next_handle(1, flags)
+    group.attach(1, 1, session, "Queue", 0, False, 1)
+    calls = [("put", (False, b"job")), ("get_many", (False, 1, 1, 7)), ("fail_block", (7, 0, "why"))]
+    for number, call in enumerate(calls, 1):
+        group.send(1, 1, Call(session, 0, number, 1, *call, False))
+    if not is_in_use:
+        group.send(1, 1, Detach(session, 1))
+    group.send(1, 1, Attach(session, handle, "test", "x", "Queue", (0, False, *given), 0, True))
+    group.send(1, 1, Call(session, 1, 1, handle, "retry_failed", (-1,), False))
+    group.pass_ms(100)
+    machine = group.replicas[1].machine
+    assert (machine.limits.machine_version, machine.find("test", "x").arguments) == (version, (0, False, in_force))
+
+
+def test_change_is_logged_once() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    notices = []
+    for max_deliveries, client in [(given, bench.open("web")) for given in (3, 5, 5, 3)]:
+        attach = Attach(client.id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, max_deliveries), 0, True)
+        notices += bench.do(attach).notices
+    assert notices == ["Queue 'x' of 'n' now has max_deliveries=5 (was 3), as given by 'web'"]

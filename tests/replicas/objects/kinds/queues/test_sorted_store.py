@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The store of a PriorityQueue, whose blocks are lists or packed."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+from typing import Any
+
+import pytest
+
+from dthreading.wire.codec import pack_state
+from dthreading.wire.limits import ELEMENTS_MAX
+from dthreading.wire.values import encode_item, priority_of
+from replicas.objects.kinds.queues import packed_block, sorted_store
+from replicas.objects.kinds.queues.entries import PACKED_BYTES_MAX, ROW_BYTES_MAX, QueueEntry, RunRow
+from replicas.objects.kinds.queues.sorted_store import Sorted
+from tests.replicas.objects.kinds.queues.store_models import SortedModel, compare, from_runs
+
+
+def one_shape(rng: random.Random) -> Any:
+    return rng.choice([rng.randrange(9), 1.0, True, 2**70]), (rng.choice("abc"),)
+
+
+def mixed_shapes(rng: random.Random) -> Any:
+    """Some of these cannot be compared with others."""
+    number = rng.randrange(40)
+    if rng.random() < 0.03:
+        return rng.choice([(number, 1), (number,), (number, ("a",)), (number, (1,)), "text"])
+    return number, rng.choice("abc")
+
+
+def filled(count: int, size: int) -> Sorted:
+    rng, store = random.Random(1), Sorted()
+    store.extend(QueueEntry((rng.random(), "text"), serial, bytes(size), 0) for serial in range(count))
+    return store
+
+
+@pytest.mark.parametrize("new_priority", [one_shape, mixed_shapes, random.Random.random])
+@pytest.mark.parametrize("seed", range(6))
+def test_sorted_agrees_with_sorted_lists(new_priority: Any, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Older replicas pack nothing, and those that have loaded a snapshot have packed other blocks."""
+    monkeypatch.setattr(sorted_store, "BLOCK_MAX", 8)
+    compare(Sorted(), SortedModel(), seed, new_priority)
+
+
+def test_extend_keeps_entries_before_incomparable_priority() -> None:
+    store = Sorted()
+    with pytest.raises(TypeError):
+        store.extend(
+            [QueueEntry(2, 1, b"a"), QueueEntry(1, 2, b"b"), QueueEntry("text", 3, b"c"), QueueEntry(0, 4, b"d")]
+        )
+    assert [item for _, _, item, _ in store.pop_many(len(store))] == [b"b", b"a"]
+
+
+def test_long_queue_is_packed() -> None:
+    tracemalloc.start()
+    try:
+        store = filled(20_000, 100)
+        size, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert size / len(store) < 180
+
+
+def test_item_that_is_its_own_priority_is_stored_once() -> None:
+    store, items = Sorted(), [(serial / 7, "x" * 100) for serial in range(100)]
+    store.extend(QueueEntry(priority_of(item), serial, encode_item(item), 0) for serial, item in enumerate(items))
+    assert len(pack_state(list(store.dump_runs()))) < 130 * len(items)
+    assert [item for _, _, item, _ in from_runs(store).pop_many(100)] == list(map(encode_item, items))
+
+
+@pytest.mark.parametrize(
+    ("count", "size"), [(0, 0), (1, 0), (3000, 10), (1100, PACKED_BYTES_MAX), (1100, 2000), (3, ROW_BYTES_MAX + 1)]
+)
+def test_runs_restore_entries_and_blocks(count: int, size: int) -> None:
+    store = filled(count, size)
+    assert list(from_runs(store).dump_rows()) == list(store.dump_rows())
+
+
+def test_rows_hold_many_small_items_and_few_large_ones() -> None:
+    assert len(list(filled(4000, 100).dump_runs())) <= 8
+    assert max(len(pack_state(row)) for row in filled(20, 50_000).dump_runs()) <= ROW_BYTES_MAX
+
+
+def test_runs_of_long_priorities_can_be_loaded() -> None:
+    """Together they have more elements than one record may."""
+    store = Sorted()
+    store.extend(QueueEntry((0,) * ELEMENTS_MAX, serial, b"", 0) for serial in range(20))
+    assert list(from_runs(store).dump_rows()) == list(store.dump_rows())
+
+
+def test_run_of_small_entries_can_be_loaded() -> None:
+    """Although `dump_runs` would have packed them."""
+    store, entries = Sorted(), [QueueEntry(1, 2, b"a"), QueueEntry(5, 1, b"b")]
+    store.load_run(RunRow.of(entries, pack_state((1, 5)), begins_block=True))
+    assert store.pop_many(2) == entries
+
+
+def test_put_back_unpacks_no_inner_block(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A thousand returned items would otherwise stop the replica for seconds."""
+    store, unpacked = filled(10_000, 0), []
+    monkeypatch.setattr(packed_block, "unpack_stream", unpacked.append)
+    store.put_back([QueueEntry((tenths / 10, "text"), -tenths, b"", 0) for tenths in range(1, 10)])
+    assert (len(store), unpacked) == (10_009, [])

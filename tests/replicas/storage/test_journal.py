@@ -1,0 +1,90 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What recovery takes from a journal."""
+
+from __future__ import annotations
+
+import errno
+import random
+
+import pytest
+
+from replicas.storage import JournalMark
+from replicas.storage.journal import JOURNAL_NAME, Journal
+from tests.replicas.storage.crashes import states
+from tests.replicas.storage.crashes.crash_model import Unsynced
+from tests.replicas.storage.crashes.recorder import RecordingDisk
+from tests.replicas.storage.harness import accepted, formatted, open_storage, reopen
+
+MARK = JournalMark(b"key", fence_limit=100)
+
+
+def logs_after_power_cut(disk: RecordingDisk) -> set[tuple[bytes, ...]]:
+    """The values that are recovered from each crash state."""
+    unsynced = Unsynced(disk.base)
+    for index, op in enumerate(disk.ops):
+        unsynced.apply(index, op)
+    found = [open_storage(RecordingDisk(state.files)).recovered for state in states.untorn(unsynced, random.Random(0))]
+    assert all(recovered.rot is None for recovered in found)
+    return {tuple(entry.value for entry in recovered.durable.entries) for recovered in found}
+
+
+def test_recovery_moves_entries_into_the_log_and_keeps_the_mark() -> None:
+    disk = RecordingDisk()
+    storage = formatted(disk)
+    assert storage.write_journal([accepted(1), accepted(2)], MARK)
+    storage.sync([accepted(1)])
+    for _ in range(2):
+        storage = reopen(disk)
+        assert storage.recovered.durable.entries == (accepted(1), accepted(2))
+        assert storage.recovered.durable.chosen == 2
+        assert storage.identity.journal == MARK
+        assert JOURNAL_NAME not in disk.names()
+
+
+def test_power_cut_leaves_a_prefix_of_a_rewound_journal() -> None:
+    disk = RecordingDisk()
+    storage = formatted(disk)
+    values = tuple(bytes([slot]) * 300 * slot for slot in range(1, 6))
+    entries = [accepted(slot, value) for slot, value in enumerate(values, 1)]
+    storage.write_journal(entries[:2], MARK)
+    storage.sync(entries[:2])
+    storage.rewind_journal()
+    for entry in entries[2:]:
+        storage.write_journal([entry], MARK)
+    assert logs_after_power_cut(disk) == {values[:length] for length in (2, 3, 4, 5)}
+
+
+def test_entry_beyond_a_gap_never_returns() -> None:
+    disk = RecordingDisk()
+    formatted(disk).write_journal([accepted(2, b"beyond")], MARK)
+    reopen(disk).sync([accepted(1, b"new")])
+    assert logs_after_power_cut(disk) == {(b"new",)}
+
+
+def test_frame_with_another_key_is_ignored() -> None:
+    disk = RecordingDisk()
+    formatted(disk).write_journal([accepted(1)], MARK)
+    Journal(disk, b"another key").append([accepted(1, b"stale")])
+    assert reopen(disk).recovered.durable.entries == ()
+
+
+def test_closing_restores_the_files_of_format_1() -> None:
+    disk = RecordingDisk()
+    storage = formatted(disk)
+    storage.sync([accepted(1)])
+    before = disk.files()
+    storage.write_journal([accepted(1)], MARK)
+    storage.close_journal()
+    assert disk.files() == before
+
+
+@pytest.mark.parametrize("operation", range(6))
+def test_journal_is_marked_again_after_closing_on_a_full_disk(operation: int) -> None:
+    disk = RecordingDisk(fail_with=errno.ENOSPC)
+    storage = formatted(disk)
+    storage.write_journal([accepted(1)], MARK)
+    storage.sync([accepted(1)])
+    disk.fail_at = len(disk.ops) + operation
+    storage.close_journal()
+    assert storage.write_journal([accepted(2)], MARK)
+    assert reopen(disk).recovered.durable.last_slot == 2

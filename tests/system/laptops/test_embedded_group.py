@@ -1,0 +1,272 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs that have nothing configured: their objects, their failures, and who can reach their group."""
+
+import contextlib
+import re
+import socket
+import sys
+import sysconfig
+import venv
+
+import psutil
+import pytest
+
+from tests.system.laptops.laptop import ROOT, is_running, kill
+from tests.system.programs import until
+
+on_windows = pytest.mark.skipif(sys.platform != "win32", reason="concerns Windows")
+
+COUNTER = """
+    import pathlib
+    from dthreading.objects import named, replicated
+
+    @replicated
+    class Counter:
+        def __init__(self):
+            self.count = 0
+
+        def add(self, value):
+            self.count += 1
+            return self.count, value
+
+        def hang(self, path):
+            pathlib.Path(path).write_text(str(os.getpid()))
+            while True:
+                pass
+
+    counter = named("counter", Counter)
+"""
+
+POOL = """
+    import multiprocessing
+    lock, total = dthreading.Lock(), dthreading.Value("i", 0)
+
+    def add(results):
+        with lock:
+            total.value += 1
+            results.append(total.value)
+
+    if __name__ == "__main__":
+        with dthreading.Manager() as manager, multiprocessing.get_context("spawn").Pool(2) as pool:
+            results = manager.list()
+            pool.map(add, [results] * 4)
+            print(list(results))
+"""
+
+
+def port_of(laptop):
+    port, _ = (laptop.state / "socket").read_text().split()
+    return int(port)
+
+
+def test_first_program_of_readme_starts_anew_each_time(laptop):
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    program = laptop.write(re.search(r"```python\n(.*?)```", readme, re.DOTALL)[1])
+    for _ in range(2):
+        both = [laptop.start(program), laptop.start(program)]
+        assert [one.finish() for one in both] == ["100 jobs done"] * 2
+
+
+def test_coroutines_and_threads_share_objects(laptop):
+    source = """
+        import dthreading.asyncio as asyncio
+
+        async def main():
+            async with asyncio.Lock(name="lock"), asyncio.Semaphore(2, name="permits"):
+                dthreading.queue.Queue(name="jobs").put("job", delay=0.1)
+                print(await asyncio.Queue(name="jobs").get(), dthreading.Lock(name="lock").locked())
+
+        asyncio.run(main())
+    """
+    assert laptop.run(source) == "job True"
+
+
+def test_pool_shares_unnamed_objects_and_those_of_manager(laptop):
+    assert laptop.run(POOL) == "[1, 2, 3, 4]"
+
+
+def test_executor_runs_calls_and_kills_one_that_hangs(laptop):
+    source = """
+        from dthreading.futures import Executor
+
+        if __name__ == "__main__":
+            with Executor(1) as executor:
+                print(list(executor.map(abs, [-1, -2])))
+            with Executor(1, time_limit=0.5) as executor:
+                print(type(executor.submit(time.sleep, 600).exception()).__name__)
+    """
+    assert laptop.run(source).splitlines() == ["[1, 2]", "TimeLimitExceeded"]
+
+
+def test_repeated_reads_see_write_after_replica_is_killed(laptop):
+    source = """
+        settings = dthreading.Dict(name="settings")
+        print([settings.get("stop") for _ in range(100)][-1])
+        while not settings.get("stop"):
+            time.sleep(0.01)
+    """
+    reader = laptop.start(laptop.write(source))
+    reader.wait_for("None")
+    kill(laptop.replica())
+    laptop.run("dthreading.Dict(name='settings')['stop'] = True")
+    reader.finish()
+
+
+def test_lock_of_killed_holder_passes_on_before_its_lease_ends(laptop):
+    holder = laptop.hold("orders")
+    source = "lock = dthreading.Lock(name='orders')\nprint(lock.locked())\nwith lock:\n    print('taken')"
+    waiter = laptop.start(laptop.write(source))
+    waiter.wait_for("True")
+    holder.kill()
+    waiter.wait_for("taken")
+
+
+def test_restarted_replica_frees_only_locks_of_dead_holders(laptop):
+    living, dead = laptop.hold("kept"), laptop.hold("freed")
+    kill(laptop.replica())
+    dead.kill()
+    assert laptop.run("with dthreading.Lock(name='freed'):\n    print(dthreading.Lock(name='kept').locked())") == "True"
+    assert living.process.poll() is None
+
+
+def test_data_survives_two_snapshots_and_killed_replica(laptop):
+    source = """
+        data, snapshots, count = dthreading.Dict(name="data"), set(), 0
+        while len(snapshots) < 2:
+            count += 1
+            data["last"] = count, b"\\r\\n\\x1a" * 150_000
+            if os.path.exists(os.environ["SNAPSHOT"]):
+                snapshots.add(os.path.getmtime(os.environ["SNAPSHOT"]))
+        print(count)
+    """
+    laptop.hold("orders")
+    replica = laptop.replica()
+    count = laptop.run(source, SNAPSHOT=str(laptop.state / "replica/snapshot"))
+    assert is_running(replica)
+    kill(replica)
+    source = "count, text = dthreading.Dict(name='data')['last']\nprint(count, len(text))"
+    assert laptop.run(source) == f"{count} 450000"
+
+
+def test_newer_program_replaces_replica_and_keeps_its_locks(laptop):
+    laptop.hold("orders")
+    older = laptop.replica()
+    (laptop.state / "version").write_text(f"0.4.9 {older.pid}")
+    assert laptop.run("print(dthreading.Lock(name='orders').locked())") == "True"
+    until(lambda: not is_running(older))
+
+
+def test_unsynced_writes_survive_killed_replica(laptop):
+    source = """
+        import psutil
+        numbers = dthreading.List()
+        for number in range(20):
+            numbers.append(number)
+        print(os.path.exists(sys.argv[1] + "/journal"))
+        with open(sys.argv[1] + "/lock") as file:
+            psutil.Process(int(file.read())).kill()
+        numbers.append(20)
+        print(list(numbers) == list(range(21)))
+    """
+    assert laptop.start(laptop.write(source), str(laptop.state / "replica")).finish().split() == ["True", "True"]
+
+
+def test_last_process_warns_of_items_in_unnamed_queue(laptop):
+    assert "items end with this process" in laptop.run("jobs = dthreading.queue.Queue()\njobs.put(1)")
+
+
+def test_replicated_class_takes_paths_and_large_arguments(laptop):
+    source = """
+    for value in (pathlib.Path.cwd(), b"\\r\\n\\x1a" * 100_000):
+        count, returned = counter.add(value)
+        print(count, returned == value)
+    """
+    assert laptop.run(COUNTER + source).splitlines() == ["1 True", "2 True"]
+
+
+def test_stuck_worker_ends_with_its_replica(laptop):
+    pid_file = laptop.project / "pid"
+    pid_file.touch()
+    caller = laptop.start(laptop.write(COUNTER + "    counter.hang(sys.argv[1])"), str(pid_file))
+    until(pid_file.read_text)
+    worker = psutil.Process(int(pid_file.read_text()))
+    try:
+        caller.kill()
+        kill(laptop.replica())
+        until(lambda: not is_running(worker))
+    finally:
+        kill(worker)
+
+
+def test_port_refuses_client_with_another_secret(laptop):
+    laptop.hold("orders")
+    laptop.command("secret", "other").finish()
+    asking = ("locks", "--servers", f"127.0.0.1:{port_of(laptop)}", "--secret-file")
+    assert "secret" in laptop.command(*asking, "other").finish(1)
+    assert "orders" in laptop.command(*asking, str(laptop.state / "secret")).finish()
+
+
+@on_windows
+def test_replica_survives_more_connections_than_select_takes(laptop):
+    laptop.hold("orders")
+    replica = laptop.replica()
+    with contextlib.ExitStack() as stack:
+        for _ in range(600):
+            stack.enter_context(socket.create_connection(("127.0.0.1", port_of(laptop))))
+        laptop.command("status").process.wait()  # by its end, the others have been accepted
+    assert laptop.run("print(dthreading.Lock(name='orders').locked())") == "True"
+    assert is_running(replica)
+
+
+def test_name_is_one_lock_whatever_the_folder_host_name_or_case(laptop):
+    laptop.hold("orders")
+    (laptop.project / "below").mkdir()
+    asking = "import dthreading; print(dthreading.Lock(name='orders').locked())"
+    renamed = f"import socket; socket.gethostname = lambda: 'elsewhere'; {asking}"
+    assert laptop.start("-c", renamed, folder="below").finish() == "True"
+    if laptop.project.with_name("PROJECT").exists():  # the file system ignores case
+        assert laptop.start(laptop.write(asking).swapcase()).finish() == "True"
+
+
+def test_each_run_of_pytest_has_own_objects_which_its_children_share(laptop):
+    source = """
+        import subprocess
+
+        def test_count():
+            dthreading.List(name="runs").append(1)
+            child = "import dthreading; dthreading.List(name='runs').append(2)"
+            subprocess.run([sys.executable, "-c", child], check=True)
+            assert list(dthreading.List(name="runs")) == [1, 2]
+    """
+    tests = laptop.write(source, "test_runs.py")
+    for _ in range(2):
+        laptop.start("-m", "pytest", tests).finish()
+
+
+@on_windows
+def test_programs_work_behind_launcher_of_virtual_environment(laptop):
+    folder = laptop.project / ".venv"
+    venv.create(folder)
+    (folder / "Lib/site-packages/ours.pth").write_text(f"{ROOT}\n{sysconfig.get_path('purelib')}\n")
+    laptop.python = str(folder / "Scripts/python.exe")
+    test_pool_shares_unnamed_objects_and_those_of_manager(laptop)
+    test_replicated_class_takes_paths_and_large_arguments(laptop)
+    test_each_run_of_pytest_has_own_objects_which_its_children_share(laptop)
+    test_lock_of_killed_holder_passes_on_before_its_lease_ends(laptop)
+
+
+def test_naming_variable_is_read(laptop):
+    program = laptop.write(
+        "class Cache:\n    def __init__(self):\n        self.lock = dthreading.Lock()\nCache().lock.acquire()"
+    )
+    assert "AmbiguousName" in laptop.start(program, DTHREADING_NAMING="strict").finish(1)
+
+
+def test_path_is_a_key(laptop):
+    source = """
+        from pathlib import Path
+        seen = dthreading.Set(name="seen")
+        seen.add(Path.cwd())
+        print(list(seen) == [Path.cwd()])
+    """
+    assert laptop.run(source) == "True"

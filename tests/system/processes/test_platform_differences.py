@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Behaviour of macOS and Windows that neither Wine nor `fake_platform` shows, imitated one case at a time."""
+
+import contextlib
+import errno
+import fcntl
+import os
+import socket
+import sys
+from pathlib import PureWindowsPath
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from dthreading._client.connection import sockets
+from dthreading._client.containers.keys import decode_key, encode_key
+from dthreading._client.discovery import embedded
+from dthreading._client.naming import source_marks
+from dthreading._client.settings import workers
+from dthreading._system import os_calls
+from dthreading.errors import GroupUnreachable
+from dthreading.testing.groups.sites import PortableLoopback
+from dthreading.wire.classes import standard_types
+from dthreading.wire.kinds.containers import identity_of
+from replicas.daemon.sockets.streams import Stream
+from replicas.storage import posix_files
+from replicas.storage.disk import Directory
+
+
+def test_reused_descriptor_is_noticed_where_all_tcp_sockets_have_one_inode(monkeypatch):
+    monkeypatch.setattr(sockets, "IS_LINUX", False)
+    monkeypatch.setattr(os_calls, "_fstat", lambda _: SimpleNamespace(st_dev=0, st_ino=0))
+    ours, descriptor = sockets.open_socket(socket.AF_INET)
+    with ours, socket.create_server(("127.0.0.1", 0)) as other:
+        ours.connect(other.getsockname())
+        assert descriptor.is_ours()
+        os.dup2(other.fileno(), ours.fileno())
+        assert not descriptor.is_ours()
+
+
+def test_stream_accepts_reset_socket_that_refuses_options():
+    reset, protocol = mock.Mock(family=socket.AF_INET), mock.Mock()
+    reset.setsockopt.side_effect = OSError(errno.EINVAL, "Invalid argument")
+    stream = Stream(mock.Mock(), reset, protocol)
+    protocol.connection_made.assert_called_once_with(stream)
+
+
+def test_port_of_test_replica_is_reserved_without_binding_it():
+    with contextlib.closing(PortableLoopback("r1")) as site:
+        host, port = site.address.split(":")
+        with socket.socket() as replica, socket.socket(type=socket.SOCK_DGRAM) as other_test:
+            replica.bind((host, int(port)))
+            with pytest.raises(OSError):
+                other_test.bind((host, int(port)))
+
+
+def test_lookalikes_use_no_file_lock_outside_linux(monkeypatch):
+    monkeypatch.setattr(source_marks, "IS_LINUX", False)
+    with mock.patch.object(fcntl, "fcntl") as called:
+        assert not source_marks.announce(globals(), "locks")
+    called.assert_not_called()
+
+
+def test_directory_is_synced_fully_on_macos(tmp_path, monkeypatch):
+    monkeypatch.setattr(posix_files, "_FULL_SYNC", 51)
+    with contextlib.closing(Directory(tmp_path)) as directory, mock.patch.object(fcntl, "fcntl") as called:
+        directory.sync()
+    called.assert_called_once_with(mock.ANY, 51)
+
+
+@pytest.mark.parametrize(("old", "new"), [((3, 11, 9), (3, 11, 10)), ((3, 12, 3), (3, 12, 4))])
+def test_place_outside_windows_profile_needs_python_with_private_folders(old, new):
+    with mock.patch.object(sys, "version_info", old):
+        embedded._check_profile("/users/ann/state", "/users/ann")
+        with pytest.raises(GroupUnreachable, match="outside your profile"):
+            embedded._check_profile("/users/anna/state", "/users/ann")
+    with mock.patch.object(sys, "version_info", new):
+        embedded._check_profile("/users/anna/state", "/users/ann")
+
+
+def test_equal_windows_paths_are_one_key_that_keeps_its_case():
+    key = encode_key(PureWindowsPath("C:/May.csv"))
+    assert identity_of(key) == identity_of(encode_key(PureWindowsPath(r"c:\MAY.CSV")))
+    assert decode_key(key).name == "May.csv"
+
+
+def test_path_argument_from_windows_becomes_pure_path():
+    assert standard_types._from_text("WindowsPath", r"C:\May.csv") == PureWindowsPath("C:/May.csv")
+
+
+def test_copy_of_dask_worker_is_recognized_in_windows_path():
+    with mock.patch.object(os, "sep", "\\"):
+        copied = workers.copied_as(r"C:\Temp\dask-scratch-space\worker-1\shop\store.py")
+    assert copied == "shop/store.py"

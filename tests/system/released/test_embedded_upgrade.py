@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""After an upgrade of the package, the first new program replaces the embedded replica of an earlier release."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import dthreading
+from replicas.daemon.disk import takeover
+from tests.system.programs import Programs, temporary_home, unconfigured_environment
+from tests.system.released import revisions
+
+OLD = """
+    jobs = queue.Queue(name="jobs")
+    jobs.put("before")
+    with threading.Lock(name="held"):
+        say("holds")
+        say(queue.Queue(name="answers").get())
+    jobs.put("after")
+"""
+
+NEW = """
+    from dthreading._client.discovery.admin_client import ask_any
+    from dthreading._client.settings import config
+
+    sys.frozen = told() == "frozen"
+    jobs = queue.Queue(name="jobs")
+    say(jobs.get(), threading.Lock(name="held").locked())
+    queue.Queue(name="answers").put("answer")
+    say(jobs.get())
+    say(ask_any(config.current(), "status", ()).get("version"))
+"""
+
+
+@pytest.fixture
+def home() -> Iterator[Path]:
+    with temporary_home() as made:
+        yield made
+
+
+@pytest.fixture
+def programs(home: Path, tmp_path: Path) -> Iterator[Programs]:
+    environment = unconfigured_environment(home, DTHREADING_NAMESPACE="ours", DTHREADING_LEASE="60")
+    with Programs(environment, tmp_path) as started:
+        yield started
+
+
+def version_after_upgrade(programs: Programs, old_tree: Path, how: str) -> str:
+    """Runs a new program beside an old one, which keeps its item, lock and wait. Returns the replica's version."""
+    old = programs(OLD, **revisions.environment(old_tree))
+    old.hears("holds")
+    new = programs(NEW, **revisions.environment(revisions.ROOT))
+    new.tell(how)
+    new.hears("before True", "after")
+    old.ends(says=("answer",))
+    return new.hears()
+
+
+def test_new_program_replaces_replica_under_an_old_program(programs: Programs, released: Path) -> None:
+    assert version_after_upgrade(programs, released, "plain") == dthreading.__version__
+
+
+def test_program_that_cannot_start_a_replica_uses_the_old_one(programs: Programs, previous_release: Path) -> None:
+    assert version_after_upgrade(programs, previous_release, "frozen") != dthreading.__version__
+
+
+def test_replaced_replica_leaves_a_snapshot(
+    programs: Programs, home: Path, previous_release: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its log could take longer to apply than the leases of its programs last."""
+    monkeypatch.setattr(takeover, "SNAPSHOT_S", 60)
+    old = programs(OLD, **revisions.environment(previous_release))
+    old.hears("holds")
+    old.kill()  # so that it starts no replica
+    (data,) = home.glob(".local/state/dthreading/*/replica")
+    with closing(takeover.take_over(data)) as storage:
+        assert storage.snapshot is not None
+        assert b"before" in b"".join(storage.whole_snapshot())
