@@ -17,8 +17,10 @@ from tests.system.programs import until
 ROOT = Path(__file__).resolve().parents[3]
 
 TIMEOUT_S = 180
-LONG_LEASE = {"DTHREADING_LEASE": "300"}
-"""Longer than any wait of a test, so that a lock which passes on has not simply expired."""
+LEASE_S = 300
+"""Longer than a test's waits, so that a lock which passes on has not simply expired, and a busy machine causes neither
+a lost session nor a warning.
+"""
 
 PRELUDE = "import os, sys, time, dthreading, dthreading.queue\n"
 
@@ -52,9 +54,9 @@ class Started:
         until(lambda: text in self.output or self.process.poll() is not None, TIMEOUT_S)
         assert text in self.output, self.output
 
-    def finish(self, code: int = 0) -> str:
+    def finish(self, code: int = 0, timeout_s: float = TIMEOUT_S) -> str:
         with contextlib.suppress(subprocess.TimeoutExpired):
-            self.process.wait(TIMEOUT_S)
+            self.process.wait(timeout_s)
         assert self.process.returncode == code, self.output
         return self.output
 
@@ -64,7 +66,7 @@ class Started:
 
 
 class Laptop:
-    """Starts programs in one project of a user who has configured nothing."""
+    """Starts programs in one project of a user who has configured no servers."""
 
     def __init__(self, home: Path) -> None:
         self.project = home / "Project"
@@ -73,6 +75,7 @@ class Laptop:
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
         self.environment.update(HOME=str(home), USERPROFILE=str(home), PYTHONUNBUFFERED="1")
         self.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+        self.environment["DTHREADING_LEASE"] = str(LEASE_S)
         self._home = home
         self._started: list[Started] = []
         self.project.mkdir(parents=True)
@@ -101,7 +104,7 @@ class Laptop:
     def hold(self, name: str) -> Started:
         """Starts a program that holds that lock until it is killed."""
         source = f"with dthreading.Lock(name={name!r}):\n    print('holding')\n    time.sleep(600)"
-        holder = self.start(self.write(source), **LONG_LEASE)
+        holder = self.start(self.write(source))
         holder.wait_for("holding")
         return holder
 

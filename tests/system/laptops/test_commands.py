@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 from dthreading.testing.groups.sites import PortableLoopback
-from tests.system.laptops.laptop import ROOT, is_running, kill
+from tests.system.laptops.laptop import ROOT, TIMEOUT_S, is_running, kill
 from tests.system.programs import until
 
 
@@ -94,4 +94,5 @@ def test_simulated_machines_are_skipped_with_reason(laptop):
 
 
 def test_demo_succeeds(laptop):
-    assert "Traceback" not in laptop.start(str(ROOT / "examples/demo.py")).finish()
+    demo = laptop.start(str(ROOT / "examples/demo.py"))
+    assert "Traceback" not in demo.finish(timeout_s=3 * TIMEOUT_S)  # it runs its program three times

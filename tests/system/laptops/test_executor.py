@@ -3,7 +3,7 @@
 
 import psutil
 
-from tests.system.laptops.laptop import LONG_LEASE, is_running
+from tests.system.laptops.laptop import is_running
 from tests.system.programs import until
 
 JOBS = """
@@ -28,7 +28,7 @@ def test_own_workers_survive_crash_and_time_limit(laptop):
                     print(type(future.exception()).__name__)
                 print(sum(pool.map(abs, range(1000))))
     """
-    assert laptop.run(program, **LONG_LEASE).split()[-3:] == ["WorkerDied", "TimeLimitExceeded", "499500"]
+    assert laptop.run(program).split()[-3:] == ["WorkerDied", "TimeLimitExceeded", "499500"]
 
 
 def test_call_ends_with_killed_worker_and_runs_again(laptop):
@@ -39,12 +39,12 @@ def test_call_ends_with_killed_worker_and_runs_again(laptop):
         with Executor(0, name="pool") as pool:
             print(pool.submit(jobs.hang_once).result())
     """
-    submitter = laptop.start(laptop.write(program), **LONG_LEASE)
-    first = laptop.command("worker", "pool", **LONG_LEASE)
+    submitter = laptop.start(laptop.write(program))
+    first = laptop.command("worker", "pool")
     first.wait_for("hanging")
     *_, runner, child = first.output.partition("hanging")[0].split()
     processes = [psutil.Process(int(pid)) for pid in (runner, child)]
     first.kill()
     until(lambda: not any(map(is_running, processes)))
-    laptop.command("worker", "pool", **LONG_LEASE)
+    laptop.command("worker", "pool")
     assert submitter.finish().endswith("second attempt")
