@@ -54,5 +54,16 @@ def test_row_round_trips_through_json_with_exact_types():
 
 
 def test_to_row_refuses_value_that_json_would_change():
-    with pytest.raises(TypeError, match="a set in a history"):
-        to_row(call(arguments=({1},)))
+    with pytest.raises(TypeError, match="a range in a history"):
+        to_row(call(arguments=(range(1),)))
+
+
+@pytest.mark.parametrize("value", [set(), {1, "a", (2, frozenset({b"x"}))}, frozenset({1}), bytearray(b"x")])
+def test_row_keeps_sets_and_bytearrays(value):
+    loaded = from_row(json.loads(json.dumps(to_row(call(Outcome.RETURNED, value))))).value
+    assert (type(loaded), loaded) == (type(value), value)
+
+
+def test_equal_sets_give_equal_rows():
+    one, other = (set(order) for order in ([0, 8], [8, 0]))  # they collide, so each set keeps its order
+    assert to_row(call(arguments=(one,))) == to_row(call(arguments=(other,)))

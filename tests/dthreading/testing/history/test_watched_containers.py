@@ -3,6 +3,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import timedelta
 
 import pytest
 
@@ -101,3 +102,21 @@ def test_history_passes_until_unrecorded_write(make, use, bypass):
     use(shared, 1)
     with pytest.raises(AssertionError):
         history.check()
+
+
+@pytest.mark.parametrize("kind", USES)
+def test_history_passes_after_saving_and_loading(kind):
+    make, use, _ = USES[kind]
+    history = History()
+    use(history.watch(make()), 1)
+    loaded = History.from_json(history.to_json())
+    loaded.check(settled=True)
+    assert loaded.to_json() == history.to_json()
+
+
+def test_history_with_timedelta_as_ttl_can_be_saved():
+    history = History()
+    ttl = timedelta(days=1, seconds=2, microseconds=3)
+    history.watch(dthreading.Dict()).set("key", 1, ttl)
+    (call,) = History.from_json(history.to_json()).calls
+    assert call.arguments == ("key", 1, ttl)
