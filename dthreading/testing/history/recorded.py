@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import builtins
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass, fields
+from datetime import timedelta
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
@@ -175,11 +177,24 @@ def to_plain(value: object) -> object:
             return [to_plain(element) for element in value]
         case tuple():
             return {"tuple": [to_plain(element) for element in value]}
+        case set():
+            return {"set": _sorted_plain(value)}
+        case frozenset():
+            return {"frozenset": _sorted_plain(value)}
         case bytes():
             return {"bytes": value.hex()}
+        case bytearray():
+            return {"bytearray": value.hex()}
+        case timedelta():  # a time to live or a delay
+            return {"timedelta": [value.days, value.seconds, value.microseconds]}
         case dict():
             return {"dict": [[to_plain(key), to_plain(element)] for key, element in value.items()]}
     raise TypeError(f"a {type(value).__qualname__} in a history cannot be kept as JSON: use plain values for items")
+
+
+def _sorted_plain(elements: Iterable[object]) -> list[object]:
+    """A set's elements for JSON, in an order that is the same in every process, even if they cannot be compared."""
+    return sorted(map(to_plain, elements), key=repr)
 
 
 def from_plain(value: Any) -> Any:
@@ -189,8 +204,16 @@ def from_plain(value: Any) -> Any:
             return [from_plain(element) for element in value]
         case {"tuple": elements}:
             return tuple(from_plain(element) for element in elements)
+        case {"set": elements}:
+            return set(map(from_plain, elements))
+        case {"frozenset": elements}:
+            return frozenset(map(from_plain, elements))
         case {"bytes": digits}:
             return bytes.fromhex(digits)
+        case {"bytearray": digits}:
+            return bytearray.fromhex(digits)
+        case {"timedelta": [days, seconds, microseconds]}:
+            return timedelta(days, seconds, microseconds)
         case {"dict": pairs}:
             return {from_plain(key): from_plain(element) for key, element in pairs}
     return value
