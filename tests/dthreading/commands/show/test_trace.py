@@ -9,6 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from dthreading._client.discovery import admin_client, resolve
+from dthreading._client.discovery.admin_client import with_connection
 from dthreading.commands.show import trace
 from tests.dthreading.commands.harness import LEADER, entry, party
 
@@ -70,6 +72,17 @@ def test_file_is_complete_if_replica_is_lost(record):
     result, events = record(answer(0, begins(1, 0)), ConnectionResetError("reset"))
     assert (result.code, len(events["X"])) == (1, 1)
     assert f"{LEADER} did not answer: reset" in result.err
+
+
+def test_recording_is_not_overwritten_through_second_address_of_host(record, fake_group, monkeypatch):
+    connection = fake_group.with_connection(None, LEADER, lambda ask: SimpleNamespace(ask=ask))
+    monkeypatch.setattr(trace, "admin_client", SimpleNamespace(with_connection=with_connection))  # the real one
+    monkeypatch.setattr(resolve, "endpoints", lambda _: [resolve.numeric("127.0.0.1:1")] * 2)
+    monkeypatch.setattr(admin_client, "with_credentials", lambda _, endpoint: (endpoint, None))
+    monkeypatch.setattr(admin_client, "connect", lambda *_: None)
+    monkeypatch.setattr(admin_client, "_Connection", lambda *_: connection)
+    result, events = record(answer(0, begins(1, 0)), ConnectionResetError("reset"), answer(100))
+    assert (result.code, len(events["X"])) == (1, 1)
 
 
 def test_refusal_writes_no_file(record):
