@@ -60,7 +60,7 @@ def record(settings: Settings, replica: ReplicaStatus, entry: ShownObject, argum
     failure: NoAnswer | None = None
 
     def follow(ask: Callable[..., Any]) -> None:
-        nonlocal trace
+        nonlocal trace, failure
         ends_s = time.monotonic() + seconds
         fetch_changes = functools.partial(ask, "trace", entry["namespace"], entry["name"])
         first = fetch_changes()
@@ -73,7 +73,13 @@ def record(settings: Settings, replica: ReplicaStatus, entry: ShownObject, argum
         while not is_over:
             time.sleep(max(0, min(POLL_S, ends_s - time.monotonic())))
             is_over = bool(interrupts) or time.monotonic() >= ends_s
-            trace.add(fetch_changes())
+            try:
+                changes = fetch_changes()
+            except OSError as error:
+                # If this were raised, `follow` would run again at the host's next address, and overwrite the file.
+                failure = NoAnswer.of(server, error)
+                return
+            trace.add(changes)
 
     try:
         admin_client.with_connection(settings, server, follow)
