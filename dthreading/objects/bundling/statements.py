@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the statements of a file, or of a notebook's cell, that bind a name or change its value."""
+"""Finds the statements of a file, or of a notebook's cell, that bind a name or change its value.
+
+The statements that are found become part of a class's digest. If a search found more or fewer of them, a group would no
+longer recognise the classes that an earlier release has registered.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,11 @@ MUTATORS: Final = frozenset({
 })  # fmt: skip
 """Methods of Python's own containers that change them."""
 
+_CHANGING_METHODS: Final = MUTATORS | {"__setitem__", "__delitem__"}
+
+_DISCARDED: Final = "$"
+"""A target for values that are not wanted. It is no identifier, so it cannot be one of the program's names."""
+
 
 def binding_of(name: str, file: str) -> ast.stmt | None:
     """The last top-level statement of that file that binds the name. The caller may modify the tree."""
@@ -46,11 +55,8 @@ def _as_binding(statement: ast.stmt, name: str) -> ast.stmt | None:
     match statement:
         case ast.FunctionDef() if statement.name == name:
             return statement
-        case ast.Assign(targets=targets) if any(node.id == name for node in assigned_names(*targets)):
-            for node in assigned_names(*targets):
-                if node.id != name:
-                    node.id = "$"  # a throwaway name, since the original one may have been rebound later
-            return statement
+        case ast.Assign():
+            return _assigning_only(statement, name)
         case ast.AnnAssign(target=ast.Name(id=bound_name), value=ast.expr() as value) if bound_name == name:
             return ast.copy_location(ast.Assign([statement.target], value), statement)
         case ast.ImportFrom(names=aliases):
@@ -58,6 +64,17 @@ def _as_binding(statement: ast.stmt, name: str) -> ast.stmt | None:
                 if (alias.asname or alias.name) == name:
                     return ast.copy_location(ast.ImportFrom(statement.module, [alias], statement.level), statement)
     return None
+
+
+def _assigning_only(statement: ast.Assign, name: str) -> ast.Assign | None:
+    """Changes `name, other = pair` into `name, $ = pair`, since a later statement may give `other` another value."""
+    targets = assigned_names(*statement.targets)
+    if not any(target.id == name for target in targets):
+        return None
+    for target in targets:
+        if target.id != name:
+            target.id = _DISCARDED
+    return statement
 
 
 def cell_binding(name: str, file: str, names: Mapping[str, object]) -> str:
@@ -100,17 +117,24 @@ def set_up_of(name: str, file: str) -> list[ast.stmt]:
 
 def _sets_up(statement: ast.stmt, name: str) -> bool:
     match statement:
-        case ast.For(body=body, orelse=rest) | ast.If(body=body, orelse=rest):
-            # A block under `if __name__ == "__main__"` is the program itself, and not set-up.
-            return "__name__" not in ast.unparse(statement) and any(_sets_up(inner, name) for inner in body + rest)
-        case (
-            ast.Expr(value=ast.Call(func=first))
-            | ast.Assign(targets=[first])
-            | ast.AugAssign(target=first)
-            | ast.FunctionDef(decorator_list=[first, *_])
-        ):
-            return ast.unparse(first).startswith((f"{name}.", f"{name}["))
+        case ast.For() | ast.If():
+            # A block under `if __name__ == "__main__"` is the program itself, and not set-up. This test also skips a
+            # block that only uses `function.__name__`, but a narrower one would change digests.
+            if "__name__" in ast.unparse(statement):
+                return False
+            return any(_sets_up(inner, name) for inner in statement.body + statement.orelse)
+        case ast.Expr(value=ast.Call(func=function)):
+            return _is_part_of(function, name)
+        case ast.Assign(targets=[target]) | ast.AugAssign(target=target):
+            return _is_part_of(target, name)
+        case ast.FunctionDef(decorator_list=[outermost, *_]):
+            return _is_part_of(outermost, name)
     return False
+
+
+def _is_part_of(expression: ast.expr, name: str) -> bool:
+    """Whether the expression begins with an attribute or an item of `name`."""
+    return ast.unparse(expression).startswith((f"{name}.", f"{name}["))
 
 
 def _top_level(body: list[ast.stmt]) -> Iterator[ast.stmt]:
@@ -120,8 +144,10 @@ def _top_level(body: list[ast.stmt]) -> Iterator[ast.stmt]:
     """
     for statement in body:
         yield statement
-        if isinstance(statement, ast.If | ast.Try | ast.With):
-            yield from _top_level([*getattr(statement, "orelse", ()), *statement.body])
+        if isinstance(statement, ast.If | ast.Try):
+            yield from _top_level(statement.orelse + statement.body)
+        elif isinstance(statement, ast.With):
+            yield from _top_level(statement.body)
 
 
 def is_changed(name: str, file: str) -> bool:
@@ -134,6 +160,7 @@ def rebound_in(file: str) -> frozenset[str]:
     return _rebound_in(lines_of(file))
 
 
+# These two are cached by a file's lines and not by its name, since the file may be edited and loaded again.
 @lru_cache(FILES_CACHED)
 def _rebound_in(lines: tuple[str, ...]) -> frozenset[str]:
     names = (node.names for node in ast.walk(ast.parse("".join(lines))) if isinstance(node, ast.Global))
@@ -150,13 +177,9 @@ def changed_by(tree: ast.AST) -> frozenset[str]:
     names: set[str] = set()
     for node in ast.walk(tree):
         match node:
-            case (
-                ast.Subscript(value=owner, ctx=ast.Store() | ast.Del())
-                | ast.AugAssign(target=owner)
-                | ast.Call(func=ast.Attribute(value=owner, attr=("__setitem__" | "__delitem__")))
-            ):
+            case ast.Subscript(value=owner, ctx=ast.Store() | ast.Del()) | ast.AugAssign(target=owner):
                 names.add(_last_name(owner))
-            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in MUTATORS:
+            case ast.Call(func=ast.Attribute(value=owner, attr=method)) if method in _CHANGING_METHODS:
                 names.add(_last_name(owner))
     return frozenset(names)
 
