@@ -19,30 +19,33 @@ everything after the first 16 bytes as pid space and pid.
 from typing import Final, NamedTuple
 
 __all__ = [
-    "RANDOM_BYTES",
+    "FIXED_BYTES",
     "is_marked",
     "is_no_younger",
+    "make_nonce",
     "marked",
-    "nonce",
     "pid_space_in",
     "presence_of",
     "process_in",
     "program_in",
 ]
 
-RANDOM_BYTES: Final = 16
-"""The length of the fixed part of a nonce, which is all random until `marked` fills in its fields."""
+FIXED_BYTES: Final = 16
+"""The length of the *fixed part* of a nonce: all that comes before the pid space."""
 
 _MARK: Final = b"dth"
 
-# The fields of the first 16 bytes.
-_SECRET: Final = slice(0, 8)
-_MARKED: Final = slice(8, 11)
-_BEGAN: Final = slice(11, 14)
-_PROGRAM: Final = slice(14, 16)
+# The fields, as in the table above.
+_SECRET_FIELD: Final = slice(0, 8)
+_MARK_FIELD: Final = slice(8, 11)
+_BEGAN_FIELD: Final = slice(11, 14)
+_PROGRAM_FIELD: Final = slice(14, FIXED_BYTES)
+_PROCESS_FIELD: Final = slice(FIXED_BYTES, None)
 
 _BEGAN_MODULUS: Final = 2**24
-_PROGRAM_MODULUS: Final = 2**16
+
+_STACK_ALIGNMENT: Final = 8
+"""A stack's address is a multiple of this, so its lowest bits identify nothing."""
 
 _PID_DIGITS_MAX: Final = 9
 """Ensures that a pid from the network fits into a C int."""
@@ -64,17 +67,30 @@ class SessionOwner(NamedTuple):
     program: bytes
 
 
-def nonce(fresh: bytes, pid_space: bytes, process: int) -> bytes:
-    """Appends a pid space and the pid `process` to the fixed part `fresh`, unless the pid space is unknown (empty)."""
-    assert len(fresh) == RANDOM_BYTES
+def marked(random: bytes, began: int, stack: int) -> bytes:
+    """Returns the fixed part of a nonce, from random bytes, a start time in ticks, and the stack's address."""
+    program = stack // _STACK_ALIGNMENT
+    return random[_SECRET_FIELD] + _MARK + _low_bytes(began, _BEGAN_FIELD) + _low_bytes(program, _PROGRAM_FIELD)
+
+
+def _low_bytes(number: int, field: slice) -> bytes:
+    """As many of the number's lowest bytes as the field holds."""
+    size: int = field.stop - field.start
+    modulus = 1 << (8 * size)
+    return (number % modulus).to_bytes(size)
+
+
+def make_nonce(fixed: bytes, pid_space: bytes, pid: int) -> bytes:
+    """Appends a pid space and a pid to the fixed part, unless the pid space is unknown (empty)."""
+    assert len(fixed) == FIXED_BYTES
     if not pid_space:
-        return fresh
-    return b"%s%s/%d" % (fresh, pid_space, process)
+        return fixed
+    return b"%s%s/%d" % (fixed, pid_space, pid)
 
 
 def process_in(nonce: bytes, pid_space: bytes) -> int:
     """The pid of the session's process; 0 if it is in another pid space, or the nonce does not say."""
-    space, _, pid = nonce[RANDOM_BYTES:].rpartition(b"/")
+    space, _, pid = nonce[_PROCESS_FIELD].rpartition(b"/")
     if not pid_space or space != pid_space:
         return 0
     if not pid.isdigit() or len(pid) > _PID_DIGITS_MAX:
@@ -84,39 +100,37 @@ def process_in(nonce: bytes, pid_space: bytes) -> int:
 
 def pid_space_in(nonce: bytes) -> bytes:
     """The pid space of the session's process."""
-    space, _, _ = nonce[RANDOM_BYTES:].rpartition(b"/")
+    space, _, _ = nonce[_PROCESS_FIELD].rpartition(b"/")
     return space
-
-
-def marked(fresh: bytes, began: int, stack: int) -> bytes:
-    """Returns the fixed part of a nonce, from random bytes, a start time, and a stack address (a multiple of 8)."""
-    start = (began % _BEGAN_MODULUS).to_bytes(3)
-    program = (stack // 8 % _PROGRAM_MODULUS).to_bytes(2)
-    return fresh[_SECRET] + _MARK + start + program
 
 
 def is_marked(nonce: bytes) -> bool:
     """Whether the nonce has the mark, which clients send from version 0.2.0 on."""
-    return nonce[_MARKED] == _MARK
+    return nonce[_MARK_FIELD] == _MARK
 
 
 def is_no_younger(nonce: bytes, other: bytes) -> bool:
     """Whether the process of `nonce` is known to have started before that of `other`, or together with it."""
-    if not is_marked(nonce) or not is_marked(other) or pid_space_in(nonce) != pid_space_in(other):
+    if not is_marked(nonce) or not is_marked(other):
         return False
-    lead_ticks = int.from_bytes(other[_BEGAN]) - int.from_bytes(nonce[_BEGAN])
-    return (lead_ticks + _TOGETHER_TICKS) % _BEGAN_MODULUS < _EARLIER_TICKS_MAX
+    if pid_space_in(nonce) != pid_space_in(other):  # their start times may be from different clocks
+        return False
+    began = int.from_bytes(nonce[_BEGAN_FIELD])
+    latest = int.from_bytes(other[_BEGAN_FIELD]) + _TOGETHER_TICKS
+    earlier_by = (latest - began) % _BEGAN_MODULUS  # a start after `latest` wraps around to a large number
+    return earlier_by < _EARLIER_TICKS_MAX
 
 
 def program_in(nonce: bytes) -> SessionOwner | None:
     """The owner of the session; None if the nonce does not say."""
-    process = nonce[RANDOM_BYTES:]
+    process = nonce[_PROCESS_FIELD]
     if not process or not is_marked(nonce):
         return None
-    return SessionOwner(nonce[_BEGAN] + process, nonce[_PROGRAM])
+    # Pids are reused, so the start time is part of the identity.
+    return SessionOwner(process=nonce[_BEGAN_FIELD] + process, program=nonce[_PROGRAM_FIELD])
 
 
 def presence_of(nonce: bytes) -> str:
     """The name of the lock file that shows the embedded group that the session's program is running."""
-    public = nonce[_SECRET.stop :]
+    public = nonce[_SECRET_FIELD.stop :]
     return public[:_PRESENCE_BYTES_MAX].hex()

@@ -10,7 +10,7 @@ RANDOM = bytes(range(16))
 
 
 def nonce(*, began=1000, stack=0x7000, space=HERE, pid=42, random=RANDOM):
-    return nonces.nonce(nonces.marked(random, began, stack), space, pid)
+    return nonces.make_nonce(nonces.marked(random, began, stack), space, pid)
 
 
 def test_pid_is_read_only_in_same_pid_space():
@@ -26,7 +26,7 @@ def test_malformed_pid_is_read_as_zero(end):
 
 
 def test_nonce_without_mark_or_pid_space_has_no_owner():
-    unmarked = nonces.nonce(RANDOM, HERE, 42)
+    unmarked = nonces.make_nonce(RANDOM, HERE, 42)
     assert nonces.is_marked(nonce())
     assert not nonces.is_marked(unmarked)
     assert nonces.program_in(unmarked) is None

@@ -56,7 +56,7 @@ def test_fresh_nonces_differ_but_name_same_process():
 
 def test_contained_ignores_process_of_another_boot():
     namespace = processes.pid_space().partition(b" ")[2]
-    assert processes.contained(nonces.nonce(bytes(16), b"other " + namespace, os.getpid())) == 0
+    assert processes.contained(nonces.make_nonce(bytes(16), b"other " + namespace, os.getpid())) == 0
 
 
 def test_lock_file_holds_shared_lock_until_closed(tmp_path):

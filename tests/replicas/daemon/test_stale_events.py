@@ -15,7 +15,7 @@ BEGAN = 2**24 - 10
 
 
 def process(bench, began, host=b"here"):
-    nonce = nonces.nonce(nonces.marked(os.urandom(nonces.RANDOM_BYTES), began, 8), host, 7)
+    nonce = nonces.make_nonce(nonces.marked(os.urandom(nonces.FIXED_BYTES), began, 8), host, 7)
     ((session, _),) = bench.do(Open(nonce, 10_000, "n", "")).opened
     return Client(bench, session, nonce)
 

@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 from dthreading._client.connection.dialer import Dialer
 from dthreading._client.discovery.server_rotation import Route
 from dthreading._client.session.core import ClientSession
-from dthreading._system.nonces import RANDOM_BYTES, nonce
+from dthreading._system.nonces import FIXED_BYTES, make_nonce
 from dthreading.errors import ProtocolError, from_wire
 from dthreading.wire import codec, messages
 from tests.faults.sim.core.kernel import Kernel
@@ -155,7 +155,7 @@ class Line:
             SimulatedFinder(self._route),
             ttl_ms / 1000,
             connect=self._connect,
-            new_nonce=lambda: nonce(rng.randbytes(RANDOM_BYTES), self.machine_id, node),
+            new_nonce=lambda: make_nonce(rng.randbytes(FIXED_BYTES), self.machine_id, node),
         )
 
     @property

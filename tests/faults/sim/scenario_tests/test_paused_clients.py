@@ -17,7 +17,7 @@ import pytest
 
 import dthreading
 from dthreading._client.settings.config import PATIENCE_S
-from dthreading._system.nonces import RANDOM_BYTES, marked, nonce
+from dthreading._system.nonces import FIXED_BYTES, make_nonce, marked
 from dthreading.errors import LockLost
 from replicas.replica.core import Replica
 from tests.faults.sim.clients.processes import Process
@@ -75,7 +75,7 @@ class Standing(ProgramsSimulation):
         rng, number = self.kernel.rng(f"nonces {process.name}"), int(part.name[1:])
         # A replacement client is the same process running another program.
         fresh = partial(marked, began=1, stack=16 * process.node)
-        process.line.dialer._new_nonce = lambda: nonce(fresh(rng.randbytes(RANDOM_BYTES)), b"elsewhere", number)
+        process.line.dialer._new_nonce = lambda: make_nonce(fresh(rng.randbytes(FIXED_BYTES)), b"elsewhere", number)
         process.line._follows = process.line._follows or rng.random() < 0.7
         process.session._doubt_s = PATIENCE_S
         process._service._sleep = process.sleep

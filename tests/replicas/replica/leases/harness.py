@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dthreading._system.nonces import marked, nonce
+from dthreading._system.nonces import make_nonce, marked
 from dthreading.wire import messages as wire
 from tests.replicas.replica.harness import TTL_MS, Group
 
@@ -22,7 +22,7 @@ class Clients:
     def opens(self, connection: int, *, at: int = 0, namespace: str = "test", **whose: int) -> int:
         """Opens a session of the holder's process and program, unless `whose` says otherwise."""
         own = marked(b"%08d" % connection, whose.get("began", 5), whose.get("stack", 160))
-        opening = wire.Open(nonce(own, b"elsewhere", whose.get("pid", 1)), TTL_MS, namespace, "a test")
+        opening = wire.Open(make_nonce(own, b"elsewhere", whose.get("pid", 1)), TTL_MS, namespace, "a test")
         self.group.send(at or self.leader, connection, opening)
         return next(said.session for said in self.group.received[connection] if isinstance(said, wire.Opened))
 
