@@ -10,10 +10,14 @@ from typing import Final
 
 from dthreading.errors import ShutDown
 
-__all__ = ["SHUT_DOWN", "as_asyncio"]
+__all__ = ["SHUT_DOWN", "MovedWhileWaiting", "as_asyncio"]
 
 SHUT_DOWN: Final[type[Exception]] = getattr(asyncio, "QueueShutDown", ShutDown)
 """asyncio has an exception of its own only from Python 3.13 on."""
+
+
+class MovedWhileWaiting(Exception):
+    """Raised in the tasks that wait for a private object when it moves to the group."""
 
 
 @contextlib.contextmanager
