@@ -47,8 +47,8 @@ class QueueInterface(Protocol):
 
     # --- while it is private
 
-    _proxy_arguments: tuple[tuple[object, ...], dict[str, Any]]
-    """The positional and keyword arguments with which the queue would be shared."""
+    _proxy_options: dict[str, Any]
+    """The keyword arguments with which the queue would be shared."""
     _local_backlog: Any
     """The queue's `AsyncBacklog`, or None. Naming that class here would make an import cycle."""
     _local_getters: int
