@@ -8,7 +8,7 @@ from enum import Enum, auto
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
-__all__ = ["KINDS", "Family", "Kind", "kinds_of"]
+__all__ = ["KINDS", "Family", "Kind", "excludes", "is_made_anew", "kinds_of"]
 
 
 class Family(Enum):
@@ -73,3 +73,27 @@ KINDS: Final = {
 def kinds_of(*families: Family) -> frozenset[str]:
     """The names of all kinds in these families."""
     return frozenset(name for name, kind in KINDS.items() if kind.family in families)
+
+
+_LOCKS: Final = kinds_of(Family.LOCK)
+_SEMAPHORES: Final = kinds_of(Family.SEMAPHORE)
+_CONDITIONS: Final = kinds_of(Family.CONDITION)
+
+
+def excludes(kind: str, arguments: tuple[object, ...]) -> bool:
+    """Whether such an object gives mutual exclusion: it is a lock, or a semaphore that begins with permits.
+
+    A semaphore that begins at 0 is a *counter*: one thread signals another with it, and nobody holds it.
+    """
+    if kind in _SEMAPHORES:
+        initial_value = arguments[0]
+        return bool(initial_value)
+    return kind in _LOCKS
+
+
+def is_made_anew(kind: str, arguments: tuple[object, ...]) -> bool:
+    """Whether such a private object may be created again after the group has dropped it.
+
+    That loses nothing if its only state is holds and waits, which end with their sessions anyway.
+    """
+    return excludes(kind, arguments) or kind in _CONDITIONS

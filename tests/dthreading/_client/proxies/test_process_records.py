@@ -9,7 +9,7 @@ import pytest
 from dthreading._client.proxies import process_records
 from dthreading._client.proxies.holding.holds import Holds
 from dthreading._client.proxies.holding.permits_and_tasks import Taken
-from dthreading._client.proxies.process_records import USES, excludes, is_own, record_of
+from dthreading._client.proxies.process_records import USES, is_own, record_of
 from dthreading._client.session.calls import READ, Target
 from dthreading.wire.messages import Lifetime
 
@@ -52,14 +52,6 @@ def test_count_use_reports_when_keeping_is_worthwhile():
     record = record_of(Holds, target())
     record.reset_use_count()
     assert [record.count_use() for _ in range(USES)] == [False] * (USES - 1) + [True]
-
-
-@pytest.mark.parametrize(
-    ("kind", "arguments", "expected"),
-    [("ReadWriteLock", (), True), ("BoundedSemaphore", (2,), True), ("Semaphore", (0,), False), ("Queue", (2,), False)],
-)
-def test_excludes_is_true_for_locks_and_semaphores_with_permits(kind, arguments, expected):
-    assert excludes(kind, arguments) is expected
 
 
 def test_is_own_includes_lost_sessions_but_not_those_of_other_processes(group, other):
