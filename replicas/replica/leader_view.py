@@ -14,7 +14,7 @@ LEADERLESS_MS: Final = 3000
 
 
 class LeaderView:
-    """What consensus said of its leader at the last `update`."""
+    """The leader that consensus reported at the last `update`."""
 
     def __init__(self, paxos: Consensus, now_ms: int) -> None:
         self.leader: int | None = None

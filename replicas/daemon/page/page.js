@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Draws each overview that the replica sends (overview.py). What programs have said becomes text nodes, never markup.
+// Draws each overview that the replica sends (overview.py). Text from programs becomes text nodes, never markup.
 
 const AGAIN_MS = 2000;
 const SILENT_MS = 30000; // without a round for so long, the connection is taken for dead

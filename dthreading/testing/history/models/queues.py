@@ -215,7 +215,7 @@ class SimpleQueue(Model):
         return self._returns.give_back(rest, [taken.entry for taken in own])
 
     def estimates(self, calls: Calls) -> Estimates:
-        """In a FIFO queue, the items' order can mostly be told from all puts and gets together."""
+        """In a FIFO queue, the items' order can mostly be inferred from all puts and gets together."""
         if not isinstance(self.order, Fifo):
             return {}
         items = {call.number: freeze(call.argument(0, default=None)) for call in calls if call.operation == "put"}
