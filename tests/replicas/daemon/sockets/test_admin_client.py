@@ -85,6 +85,14 @@ def test_absent_member_gives_none(loop: ManualLoop, members: MemberClient, other
     assert ask(loop, members, other, "status") is None
 
 
+def test_each_member_is_tried_with_each_identity(
+    running: Running, members: MemberClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(type(running.daemon.credentials), "identities", lambda *_: ["secret", "certificate"])
+    tried = [members._next_identity(server) for server in ["unix:/first", "unix:/second"] * 2]
+    assert tried == ["secret", "secret", "certificate", "certificate"]
+
+
 @pytest.mark.usefixtures("listening")
 def test_silent_member_gives_none_after_timeout(loop: ManualLoop, members: MemberClient, other: str) -> None:
     task = loop.create_task(members.ask(other, "status"))
