@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+from collections import defaultdict
 from typing import Any, Final
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
@@ -119,7 +120,7 @@ class MemberClient:
         self._clients = clients
         self._loop = loop
         self._connections: dict[str, AdminConnection] = {}
-        self._dials = itertools.count()
+        self._dials: defaultdict[str, itertools.count[int]] = defaultdict(itertools.count)
         self._relayed: set[str] = set()
         """Members whose handshake showed a relay (a proxy or tunnel) in between. They are dialed with TLS."""
 
@@ -147,7 +148,7 @@ class MemberClient:
         if server == self._own_address:
             return None
         identities = self._clients.credentials.identities(Address.parse(server))
-        return identities[next(self._dials) % len(identities)]
+        return identities[next(self._dials[server]) % len(identities)]
 
     async def _dial(self, server: str, connection: AdminConnection, identity: Identity | None) -> None:
         if server == self._own_address:
