@@ -33,7 +33,7 @@ def lose_next(calls):
 
 def test_batches_grow_gradually_and_shrink_at_once():
     calls, _ = submitted(range(3000))
-    seconds = [0, 0, 0, 0, 0, 0, 0.01, 5, 0]
+    seconds = [0, 0, 0, 0, 0, 0, 0.02, 5, 0]
     assert [answer_next(calls, RETURNED, each) for each in seconds] == [1, 4, 16, 64, 256, 1000, 1000, 10, 1]
 
 
@@ -42,7 +42,7 @@ def test_batch_size_of_one_function_does_not_apply_to_another():
     for name in ["quick"] * 30 + ["slow"] * 25 + ["quick"] * 100:
         calls.add(SubmittedCall(CallFuture(), None, name))
     assert [answer_next(calls) for _ in range(4)] == [1, 4, 16, 9]
-    assert [answer_next(calls, RETURNED, 0.01) for _ in range(4)] == [1, 4, 10, 10]
+    assert [answer_next(calls, RETURNED, 0.02) for _ in range(4)] == [1, 4, 10, 10]
     assert answer_next(calls) == 100
 
 
