@@ -56,6 +56,7 @@ class _Client(Client):
         self.closed = False
         self._clock = process.now
         self._service = service
+        self._first_answer_s = settings.lease
         self._inner = None
         self._burst, self._burst_until = 0, 0.0
         self._process = process
