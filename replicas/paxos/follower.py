@@ -63,7 +63,7 @@ class Following:
         if overlap < len(values):
             # With zip and map, no bytecode runs for each entry.
             fields = zip(count(received + 1), repeat(message.ballot), message.kinds[overlap:], values[overlap:])
-            acceptor.write(*map(make_entry, fields))
+            acceptor.write(list(map(make_entry, fields)))
             self.received = message.first + len(values) - 1
             self.ack_due = True
 

@@ -40,9 +40,9 @@ class PaxosLog:
         self._before = chain  # the chain at slot `first - 1`
         self._chains: list[int] = []  # the chain at each chosen slot from `first` on
         self._entries: list[Entry] = []
-        self.put(*entries)
+        self.put(entries)
 
-    def put(self, *entries: Entry) -> None:
+    def put(self, entries: Sequence[Entry]) -> None:
         """Appends or overwrites each entry. Asserts the invariants above."""
         for entry in entries:
             if entry.slot == self.last + 1:

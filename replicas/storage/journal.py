@@ -38,7 +38,7 @@ class Journal:
 
     def __init__(self, disk: Disk, key: bytes) -> None:
         self._file = disk.create(JOURNAL_NAME)
-        self._key = key
+        self._hasher = _new_hasher(key)
         self._position = 0
 
     def append(self, entries: Iterable[Entry]) -> bool:
@@ -47,7 +47,7 @@ class Journal:
         end = self._position + _HEAD.size + len(records)
         if end > JOURNAL_BYTES_MAX:
             return False
-        self._file.write(self._position, _HEAD.pack(len(records), _hash(records, self._key)) + records)
+        self._file.write(self._position, _HEAD.pack(len(records), _hash(records, self._hasher)) + records)
         self._position = end
         return True
 
@@ -75,16 +75,23 @@ def read_journal(disk: Disk, key: bytes, last_slot: int) -> list[Entry]:
 
 def _frames(data: bytes, key: bytes) -> Iterator[bytes]:
     """Yields the encoded records of each frame, up to the first frame whose hash is wrong."""
+    hasher = _new_hasher(key)
     position = 0
     while position + _HEAD.size <= len(data):
         length, expected = _HEAD.unpack_from(data, position)
         start = position + _HEAD.size
         position = start + length
         records = data[start:position]
-        if _hash(records, key) != expected:
+        if _hash(records, hasher) != expected:
             return
         yield records
 
 
-def _hash(records: bytes, key: bytes) -> bytes:
-    return blake2b(records, digest_size=_HASH_BYTES, key=key).digest()
+def _new_hasher(key: bytes) -> blake2b:
+    return blake2b(digest_size=_HASH_BYTES, key=key)
+
+
+def _hash(records: bytes, hasher: blake2b) -> bytes:
+    copy = hasher.copy()  # quicker than setting up a new one with the key
+    copy.update(records)
+    return copy.digest()

@@ -38,7 +38,7 @@ class Disk:
             self.acceptor.promise(Ballot(1, 1))
         ballot = self.acceptor.promised
         entry = Entry(slot, ballot, int(EntryKind.COMMAND), b"%d" % ballot.round)
-        self.acceptor.write(entry)
+        self.acceptor.write([entry])
         self.written[slot] = entry
 
     def seal(self) -> None:

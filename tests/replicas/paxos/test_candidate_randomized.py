@@ -77,7 +77,7 @@ class Group:
         self.promise(replica, ballot)
         before = self.accepted[ballot].get(replica, 0)
         for entry in self.proposals[ballot][before : before + count]:
-            acceptor.write(entry)
+            acceptor.write([entry])
             self.accepted[ballot][replica] = entry.slot
         self.promise(replica, ballot)
 

@@ -46,28 +46,28 @@ def test_page_is_limited_by_entries_and_bytes_but_never_empty(count: int, size: 
 
 def test_two_values_for_slot_and_ballot_in_log_asserts() -> None:
     log = PaxosLog(0, 0, [entry(1, (1, 2), b"a")])
-    log.put(entry(1, (1, 2), b"a"))
+    log.put([entry(1, (1, 2), b"a")])
     with pytest.raises(AssertionError, match="two values"):
-        log.put(entry(1, (1, 2), b"b"))
+        log.put([entry(1, (1, 2), b"b")])
     with pytest.raises(AssertionError, match="two kinds"):
-        log.put(entry(1, (1, 2), b"a")._replace(kind=0))
+        log.put([entry(1, (1, 2), b"a")._replace(kind=0)])
 
 
 def test_changing_chosen_value_asserts() -> None:
     log = PaxosLog(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
     log.choose(1)
-    log.put(entry(1, (2, 3), b"a"))
-    log.put(entry(2, (2, 3), b"x"))
+    log.put([entry(1, (2, 3), b"a")])
+    log.put([entry(2, (2, 3), b"x")])
     with pytest.raises(AssertionError, match="two values"):
-        log.put(entry(1, (3, 3), b"x"))
+        log.put([entry(1, (3, 3), b"x")])
 
 
 def test_log_gap_or_write_below_snapshot_asserts() -> None:
     log = PaxosLog(5, 0, [])
     with pytest.raises(AssertionError, match="gap"):
-        log.put(entry(7, (1, 2), b"a"))
+        log.put([entry(7, (1, 2), b"a")])
     with pytest.raises(AssertionError, match="snapshot"):
-        log.put(entry(5, (1, 2), b"a"))
+        log.put([entry(5, (1, 2), b"a")])
     with pytest.raises(AssertionError):
         log.get(6)
 
