@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides when to write the changes of the plain objects that the program has put into containers' values.
 
-After `shared["job"] = job`, the program may still change `job`. Such a *loose* object cannot report a change, so it is
-compared with its last content. A *source* is this process's copy of one value, and knows its loose objects. `write`
-compares them and sends the differences. It is called:
+After `jobs[key]["log"] = lines`, the program may still change `lines`. Such a *loose* object cannot report a change, so
+it is compared with its last content. A *source* is this process's copy of one value, and knows its loose objects.
+`write` compares them and sends the differences. It is called:
 
 - before each call that may wait, or by which another process could learn of a change;
 - at the start of each operation of a container, which may take several calls;
