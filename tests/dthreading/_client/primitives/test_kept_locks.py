@@ -47,7 +47,7 @@ def test_thread_detects_lease_expiry_without_service_thread() -> None:
     now = [0.0]
     local, holds = kept(now)
     waiter = KeptWaiter(THREAD, _thread.allocate_lock(), 0)
-    assert local.enter(waiter, True, -1)
+    assert local.enter(waiter)
     now[0] = 10.0
     assert not local.leave(waiter)
     assert holds.of(THREAD) == Hold(FENCE, SESSION, 1)
@@ -58,7 +58,7 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
     for step in itertools.count(1):
         local, holds = kept([0.0])
         waiter, left = KeptWaiter(THREAD, _thread.allocate_lock(), 0), []
-        assert local.enter(waiter, True, -1)
+        assert local.enter(waiter)
         with calling_at(step, lambda _: left.append(local.leave(waiter)), [module.__file__]):
             local.close()
         if not left:
@@ -69,11 +69,11 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
 
 def test_holder_is_fenced_before_and_after_recall() -> None:
     (local, holds), waiter = kept([0.0]), KeptWaiter(thread_token(), _thread.allocate_lock(), 0)
-    assert local.enter(waiter, True, -1)
+    assert local.enter(waiter)
     fencing.note_kept(local, waiter.thread)
     assert local.leave(waiter)
     assert fencing._oldest_of_thread() is None
-    assert local.enter(waiter, True, -1)
+    assert local.enter(waiter)
     for _ in range(2):
         assert fencing._oldest_of_thread() == fencing.Held(SESSION, "")
         local.close()
