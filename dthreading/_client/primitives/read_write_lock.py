@@ -15,7 +15,7 @@ from dthreading._client.primitives.arguments import misplaced_argument, timeout_
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX, WithBlock
 from dthreading._client.process import pending_writes
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies.holding.holds import is_in_fork
+from dthreading._client.proxies.holding.forks import is_in_fork
 from dthreading._client.proxies.holding.levels import Level, Levels, has_side, refuse_upgrade, without_last
 from dthreading._client.proxies.holding.losses import check_valid, refusal
 from dthreading._client.proxies.process_records import record_of

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records the Lock and RLock holds of this process, and counts forks, since a child does not inherit them.
+"""Records the Lock and RLock holds of this process.
 
 The record lets a release name the exact hold that it ends. It belongs to the lock, not to a proxy: a second
 `Lock(name="orders")` in the process releases what the first acquired. A lost hold stays on record until its thread
@@ -8,17 +8,14 @@ non-holder, which a Lock allows, and would free the new holder's lock.
 """
 
 import _thread
-import os
-import sys
-import threading
 from collections.abc import Iterator
-from types import CodeType, FrameType
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.holding.forks import generation, is_inherited
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
 
-__all__ = ["ConditionWait", "Hold", "Holds", "KeptHandover", "KeptWaiter", "generation", "is_in_fork", "is_inherited"]
+__all__ = ["ConditionWait", "Hold", "Holds", "KeptHandover", "KeptWaiter", "generation", "is_inherited"]
 
 
 class Hold(NamedTuple):
@@ -177,48 +174,3 @@ class Holds(KeepableRecord):
         self._by_thread.clear()
         self._pin = None
         outliving.discard(self)
-
-
-_forks: Final = [os.getpid()]
-"""The ids of the process that imported this module and of its forked descendants, down to this one."""
-
-
-def generation() -> int:
-    """A number that grows by one in each forked child."""
-    return len(_forks)
-
-
-def is_inherited(object_generation: int) -> bool:
-    """Whether an object that was made in that `generation` was inherited through a fork.
-
-    The pid is compared too, because other fork hooks, such as those of `logging`, may ask before ours has run.
-    """
-    return object_generation != generation() or os.getpid() != _forks[-1]
-
-
-_forking: Final = threading.local()
-"""Its attribute `call` is the `_place` at which this thread last called `fork`."""
-
-
-def _note_fork() -> None:
-    frame = sys._getframe().f_back  # noqa: SLF001 - there is no other way to know
-    if frame is not None:
-        _forking.call = _place(frame)
-
-
-def _place(frame: FrameType) -> tuple[int, CodeType, int]:
-    """Identifies a call in progress, without keeping its frame alive."""
-    return id(frame), frame.f_code, frame.f_lasti  # the id alone may be reused by a later frame
-
-
-def is_in_fork() -> bool:
-    """Whether this thread runs a fork hook: its call of `fork` has not returned yet."""
-    frame = sys._getframe().f_back  # noqa: SLF001 - as above
-    call = getattr(_forking, "call", None)
-    while frame is not None and _place(frame) != call:
-        frame = frame.f_back
-    return frame is not None
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_note_fork, after_in_child=lambda: _forks.append(os.getpid()))

@@ -18,7 +18,7 @@ import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.primitives import locks, with_statement
 from dthreading._client.proxies import lifetimes, process_records, proxy
-from dthreading._client.proxies.holding import holds
+from dthreading._client.proxies.holding import forks, holds
 from dthreading._client.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from dthreading.errors import LockLost, WrongGroup
 from tests.tracing import interrupted_at, signalled_at
@@ -288,6 +288,7 @@ def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
     names = (
         "dthreading._client.primitives.locks",
         "dthreading._client.primitives.with_statement",
+        "dthreading._client.proxies.holding.forks",
         "dthreading._client.proxies.holding.holds",
     )
     files = {sys.modules[name].__file__ for name in names}
@@ -592,7 +593,7 @@ def test_at_fork_reinit_in_child_replaces_only_private_lock(lock, monkeypatch):
     private = dthreading.RLock()
     names = private.name, lock.name
     private.acquire()
-    monkeypatch.setattr(holds, "_forks", [1])
+    monkeypatch.setattr(forks, "_forks", [1])
     for one in (private, lock):
         one._at_fork_reinit()
     assert private.name != names[0]

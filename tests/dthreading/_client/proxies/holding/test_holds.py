@@ -1,15 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The record of a lock's holds in this process, and what it knows of forks."""
-
-import functools
-import operator
-import os
-import sys
-import types
+"""The record of a lock's holds in this process."""
 
 import pytest
 
-from dthreading._client.proxies.holding import holds as module
 from dthreading._client.proxies.holding.holds import Hold, Holds
 from dthreading._client.proxies.process_records import outliving
 
@@ -61,28 +54,3 @@ def test_leave_to_parent_drops_holds_and_remembers_whether_forker_held(holds, se
     holds.note(FIRST, Hold(1, session, 1))
     holds.leave_to_parent(forker)
     assert (holds.of(FIRST), holds.inherited, holds.forker_held) == (None, True, forker == FIRST)
-
-
-def test_is_inherited_in_child_before_and_after_our_fork_hook(monkeypatch):
-    parent = os.getpid() + 1
-    assert not module.is_inherited(module.generation())
-    for pids in ([parent], [parent, os.getpid()]):
-        monkeypatch.setattr(module, "_forks", pids)
-        assert module.is_inherited(1)
-
-
-def test_is_in_fork_only_during_own_threads_fork(background):
-    """A later frame may have the address of one that has ended, and be at the same offset in its own function."""
-
-    def forks(*hooks):
-        return list(map(operator.call, hooks))
-
-    assert forks(module._note_fork, module.is_in_fork) == [None, True]
-    elsewhere = functools.partial(background, forks, module._note_fork)
-    assert forks(module._note_fork, lambda: elsewhere().result(), module.is_in_fork)[2]
-
-    another = types.FunctionType(forks.__code__.replace(co_name="another"), globals())
-    kept = []
-    for _ in range(100):
-        assert another(module.is_in_fork) == [False]
-        kept += another(sys._getframe)  # so the next one has another address

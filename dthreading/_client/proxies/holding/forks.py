@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells whether an object was inherited through a fork, and whether a fork is in progress.
+
+A child does not inherit its parent's holds, but may run the code that releases them: a fork hook, or the end of a
+`with` block.
+"""
+
+import os
+import sys
+import threading
+from types import CodeType, FrameType
+from typing import Final
+
+__all__ = ["generation", "is_in_fork", "is_inherited"]
+
+_forks: Final = [os.getpid()]
+"""The ids of the process that imported this module and of its forked descendants, down to this one."""
+
+
+def generation() -> int:
+    """A number that grows by one in each forked child."""
+    return len(_forks)
+
+
+def is_inherited(object_generation: int) -> bool:
+    """Whether an object that was made in that `generation` was inherited through a fork.
+
+    The pid is compared too, because other fork hooks, such as those of `logging`, may ask before ours has run.
+    """
+    return object_generation != generation() or os.getpid() != _forks[-1]
+
+
+_forking: Final = threading.local()
+"""Its attribute `call` is the `_place` at which this thread last called `fork`."""
+
+
+def _note_fork() -> None:
+    frame = sys._getframe().f_back  # noqa: SLF001 - there is no other way to know
+    if frame is not None:
+        _forking.call = _place(frame)
+
+
+def _place(frame: FrameType) -> tuple[int, CodeType, int]:
+    """Identifies a call in progress, without keeping its frame alive."""
+    return id(frame), frame.f_code, frame.f_lasti  # the id alone may be reused by a later frame
+
+
+def is_in_fork() -> bool:
+    """Whether this thread runs a fork hook: its call of `fork` has not returned yet."""
+    frame = sys._getframe().f_back  # noqa: SLF001 - as above
+    call = getattr(_forking, "call", None)
+    while frame is not None and _place(frame) != call:
+        frame = frame.f_back
+    return frame is not None
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_note_fork, after_in_child=lambda: _forks.append(os.getpid()))
