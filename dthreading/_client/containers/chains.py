@@ -9,16 +9,12 @@ Bytecode differs between versions of Python. Code that is not recognised is stil
 """
 
 import sys
-from opcode import HAVE_ARGUMENT, opmap, stack_effect
 from types import CodeType, FrameType
 from typing import Final
 
-from dthreading._client.naming.bytecode import instruction_at, instructions
+from dthreading._client.naming.bytecode import UNIT, depth_change, instruction_at, instructions
 
 __all__ = ["next_method"]
-
-_CODE_UNIT_BYTES: Final = 2
-"""The size of an instruction. A jump counts in these units, from the instruction after it."""
 
 _NB_SUBSCR: Final = 26
 """The argument of BINARY_OP for a subscript: NB_SUBSCR in CPython's opcode.h."""
@@ -68,11 +64,11 @@ def next_method(frame: FrameType | None) -> str | None:
             return _attribute_name(code, argument)
         if method := _METHODS.get((above, operation, argument)):
             return method
-        above += _stack_effect(operation, argument)
+        above += depth_change(operation, argument)
         if not _leaves_result_alone(operation, argument, above):
             break
         if operation == "JUMP_FORWARD":  # both branches of `a if c else b` leave one value, so follow the first
-            jump_target = offset + _CODE_UNIT_BYTES * (argument + 1)
+            jump_target = offset + UNIT * (argument + 1)  # a jump counts from the next instruction
     return None
 
 
@@ -83,13 +79,6 @@ def _leaves_result_alone(operation: str, argument: int, above: int) -> bool:
     if operation.startswith(_WITH_RESULT):
         return above >= 1
     return operation.startswith(_WITHOUT_RESULT) and above >= 0
-
-
-def _stack_effect(operation: str, argument: int) -> int:
-    opcode = opmap[operation]
-    if opcode < HAVE_ARGUMENT:
-        return stack_effect(opcode)
-    return stack_effect(opcode, argument, jump=False)
 
 
 def _attribute_name(code: CodeType, argument: int) -> str:

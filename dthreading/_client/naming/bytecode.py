@@ -14,8 +14,8 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 __all__ = [
     "JUMPS", "TERMINATORS", "UNIT", "StoreInstruction", "attribute_store_after", "cache_last_code", "called_name",
-    "instruction_at", "instructions", "is_collected", "is_stored_under_key", "next_store", "operation_after",
-    "operation_at", "store_after",
+    "depth_change", "instruction_at", "instructions", "is_collected", "is_stored_under_key", "next_store",
+    "operation_after", "operation_at", "store_after",
 ]  # fmt: skip
 
 T = TypeVar("T")
@@ -153,7 +153,7 @@ def _consumer(code: CodeType, call: int) -> _Instruction:
             if depth < argument:  # packing and unpacking reverse the values
                 depth = argument - 1 - depth
         else:
-            effect = _stack_effect(operation, argument)
+            effect = depth_change(operation, argument)
             if _takes_value_at(depth, operation, effect):
                 break
             depth += effect
@@ -179,11 +179,12 @@ def _is_unpacked(code: CodeType, offset: int, length: int) -> bool:
     return operation == "UNPACK_SEQUENCE" and argument == length
 
 
-def _stack_effect(operation: str, argument: int) -> int:
+def depth_change(operation: str, argument: int) -> int:
+    """How many values an instruction adds to the stack, if it does not jump."""
     number = opmap[operation]
     if number < HAVE_ARGUMENT:
         return stack_effect(number)
-    return stack_effect(number, argument)
+    return stack_effect(number, argument, jump=False)
 
 
 def _takes_value_at(depth: int, operation: str, effect: int) -> bool:
