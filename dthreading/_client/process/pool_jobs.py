@@ -15,7 +15,7 @@ import threading
 import weakref
 from collections.abc import Iterable, Iterator
 from types import CodeType, FrameType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from dthreading._client.process.thread_ids import is_ours, thread_token
 
@@ -30,6 +30,12 @@ _WRAPPERS: Final = frozenset({"__enter__", "enter_context"})
 """The functions that acquire for their caller's `with` statement."""
 
 
+class _Record(Protocol):
+    """The record of a lock or semaphore: a `process_records.Record`, which is in a higher layer."""
+
+    label: str
+
+
 class _Place(NamedTuple):
     """A frame and its instruction. It does not refer to the frame, which would keep the job's variables alive."""
 
@@ -38,15 +44,15 @@ class _Place(NamedTuple):
     instruction: int
 
 
-class _Own(threading.local):
+class _ThreadPlaces(threading.local):
     def __init__(self) -> None:
-        self.places = _by_thread[thread_token()] = weakref.WeakKeyDictionary[Any, _Place]()
-        """Where this thread last acquired each lock or semaphore, by its `process_records.Record`."""
+        self.places = _by_thread[thread_token()] = weakref.WeakKeyDictionary[_Record, _Place]()
+        """Where this thread last acquired each lock or semaphore."""
 
 
-_by_thread: Final = weakref.WeakValueDictionary[int, weakref.WeakKeyDictionary[Any, _Place]]()
+_by_thread: Final = weakref.WeakValueDictionary[int, weakref.WeakKeyDictionary[_Record, _Place]]()
 """The `places` of each live thread, by its token, for the thread that reports deadlocks."""
-_own: Final = _Own()
+_own: Final = _ThreadPlaces()
 
 
 def _runs_jobs(frame: FrameType) -> bool:
@@ -61,11 +67,11 @@ def is_pool_thread() -> bool:
     return frame is not None
 
 
-def note_grant(record: Any, skip: int = 0) -> bool:
+def note_grant(record: _Record, skip: int = 0) -> bool:
     """Notes where the calling thread, which belongs to a pool, has acquired a lock or semaphore.
 
     Args:
-        record: the object's `process_records.Record`, a class of a higher layer.
+        record: the object's record.
         skip: how many frames, from the caller's outwards, are known to belong to this package.
 
     Returns:

@@ -33,19 +33,19 @@ TIMER_DEPTH: Final = 4
 
 
 def endless_calls(
-    task: asyncio.Task[object], timed: dict[object, set[int]]
+    task: asyncio.Task[object], timed_by_loop: dict[object, set[int]]
 ) -> Iterator[tuple[PendingCall, list[FrameType]]]:
     """The calls without a timeout that `task` awaits, directly or through other tasks, each with its frames.
 
-    `timed` caches, by loop, the ids of the futures that timers may cancel: a loop may have very many timers.
+    `timed_by_loop` caches the ids of the futures that timers may cancel: a loop may have very many timers.
     """
     loop = task.get_loop()
     for future in _reachable(task, _awaited):
         for call in _locals_of_type(future, PendingCall):
-            if loop not in timed:
-                timed[loop] = set(map(id, _futures_with_timers(loop)))
+            if loop not in timed_by_loop:
+                timed_by_loop[loop] = set(map(id, _futures_with_timers(loop)))
             # No timeout ends the wait of a Condition before it has its lock back.
-            if call.policy.interrupt_keeps or not _may_time_out(future, timed[loop]):
+            if call.policy.interrupt_keeps or not _may_time_out(future, timed_by_loop[loop]):
                 yield call, frames_in(future)
 
 

@@ -12,7 +12,7 @@ from dthreading._client.process import lineage
 
 @pytest.fixture(autouse=True)
 def _no_forks_yet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lineage, "_pipes", {})
+    monkeypatch.setattr(lineage, "_families", {})
     monkeypatch.setattr(lineage, "_ended", [])
     monkeypatch.setattr(lineage, "has_fork_without", lambda *_: False)  # other tests may have left forks running
 
@@ -20,7 +20,7 @@ def _no_forks_yet(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_process_is_outlived_until_the_last_write_end_is_closed() -> None:
     assert not lineage.note().is_outlived
     assert [lineage.before_fork(), lineage.before_fork()] == [True, False]
-    childs_copy = os.dup(lineage._pipes[lineage.token()]._writing.number)
+    childs_copy = os.dup(lineage._families[lineage.token()].pipe._writing.number)
     lineage.before_exit()
     assert (lineage.note().is_outlived, lineage.note().ended) == (True, "")
     os.close(childs_copy)
@@ -30,7 +30,7 @@ def test_process_is_outlived_until_the_last_write_end_is_closed() -> None:
 
 def test_process_that_closed_its_descriptors_stays_outlived() -> None:
     lineage.before_fork()
-    lineage._pipes[lineage.token()].close()
+    lineage._families[lineage.token()].pipe.close()
     lineage.before_exit()
     assert lineage.note().is_outlived
 

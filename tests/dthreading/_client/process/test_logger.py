@@ -17,7 +17,7 @@ from tests.dthreading.conftest import WAIT_S
 def handle_with(monkeypatch):
     """Gives the package a logger and a worker of their own, and makes a function its handler."""
     real = logging.Logger("dthreading", logging.INFO)  # noqa: LOG001 - it is not to be registered
-    monkeypatch.setattr(module, "_cached", [real])
+    monkeypatch.setattr(module, "_cached", real)
     monkeypatch.setattr(module, "_worker", module._Worker())
 
     def install(function):
@@ -50,7 +50,7 @@ def test_exception_attaches_current_error(handle_with):
 
 def test_warnings_go_to_stderr_if_logging_is_not_imported(monkeypatch, capsys):
     with monkeypatch.context() as patch:
-        patch.setattr(module, "_cached", [])
+        patch.setattr(module, "_cached", None)
         patch.delitem(sys.modules, "logging")
         logger.info("hidden")
         logger.warning("%d items", 3)
