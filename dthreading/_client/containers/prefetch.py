@@ -21,7 +21,7 @@ from dthreading._client.containers.steps import Row
 __all__ = ["Site", "is_running", "prefetched", "site_of"]
 
 Site: TypeAlias = tuple[int, CodeType, int]
-"""Identifies an instruction that is running. Sites are only compared."""
+"""Identifies a running instruction by the id of its frame, its code and its offset. Sites are only compared."""
 
 
 def site_of(frame: FrameType | None) -> Site | None:

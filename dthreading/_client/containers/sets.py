@@ -6,7 +6,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
 from collections.abc import Set as AbstractSet
-from typing import Any, ClassVar, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 
 from dthreading._client.containers import lookups, steps, turns
 from dthreading._client.containers.base import Container
@@ -197,18 +197,6 @@ def _operator(
     return call
 
 
-def _in_place(method: str) -> Callable[[Any, Any], Any]:
-    """An augmented assignment that calls the method of that name."""
-
-    def call(self: Set[Any], other: object) -> object:
-        if not isinstance(other, AbstractSet):
-            return NotImplemented
-        getattr(self, method)(other)
-        return self
-
-    return call
-
-
 class Set(SetBase[T], MutableSet[T]):
     """A `set` for all processes that use the group. Each method is atomic, and a loop sees the Set at one moment.
 
@@ -304,10 +292,30 @@ class Set(SetBase[T], MutableSet[T]):
     __ror__ = _operator(operator.or_, _read_whole, is_reflected=True)
     __xor__ = _operator(operator.xor, _read_whole)
     __rxor__ = _operator(operator.xor, _read_whole, is_reflected=True)
-    __ior__ = _in_place("update")
-    __iand__ = _in_place("intersection_update")
-    __isub__ = _in_place("difference_update")
-    __ixor__ = _in_place("symmetric_difference_update")
+
+    def __ior__(self, other: object) -> Self:  # type: ignore[misc]  # `|` gives a plain set
+        if not isinstance(other, AbstractSet):
+            return NotImplemented
+        self.update(other)
+        return self
+
+    def __iand__(self, other: object) -> Self:  # type: ignore[misc]  # `&` gives a plain set
+        if not isinstance(other, AbstractSet):
+            return NotImplemented
+        self.intersection_update(other)
+        return self
+
+    def __isub__(self, other: object) -> Self:  # type: ignore[misc]  # `-` gives a plain set
+        if not isinstance(other, AbstractSet):
+            return NotImplemented
+        self.difference_update(other)
+        return self
+
+    def __ixor__(self, other: object) -> Self:  # type: ignore[misc]  # `^` gives a plain set
+        if not isinstance(other, AbstractSet):
+            return NotImplemented
+        self.symmetric_difference_update(other)
+        return self
 
     def __str__(self) -> str:
         return str(self._proxy_run(self._proxy_copy()))
