@@ -6,6 +6,7 @@ from __future__ import annotations
 import importlib.util
 import sys
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -97,3 +98,20 @@ def run(fake: Any, secret_file: Path, tmp_path: Path) -> Iterator[Callable[..., 
         if program.poll() is None:
             program.kill()
         program.communicate()
+
+
+@pytest.fixture
+def during_weak_loop():
+    """`during_weak_loop(action)` runs `action` once inside the next loop over a weak dictionary, if there is one."""
+
+    def arm(action):
+        def profile(frame, event, _):
+            code = frame.f_code
+            if event == "return" and code.co_filename == weakref.__file__ and code.co_name in {"items", "keys"}:
+                sys.setprofile(None)
+                action()
+
+        sys.setprofile(profile)
+
+    yield arm
+    sys.setprofile(None)

@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import gc
 import heapq
+import io
 import json
 import pickle
 import random
@@ -475,3 +476,24 @@ def test_change_of_value_that_was_drained_or_replaced_does_not_warn(recwarn, new
     shared.change("log", lambda _: new)
     log.append(3)
     assert (list(recwarn), shared["log"]) == ([], new)
+
+
+def test_clear_while_another_thread_reads_a_value(background, during_weak_loop):
+    shared = Dict(old=[])
+    held = [shared["old"]]
+    during_weak_loop(lambda: held.append(background(shared.setdefault, "new", []).result()))
+    shared.clear()
+    held[0].append(1)
+    assert "old" not in shared
+
+
+def test_in_memory_file_is_stored_whole_unless_the_method_iterates():
+    shared = Dict(job={"log": []})
+    job = shared["job"]
+    job["image"] = io.BytesIO(b"a\nb")
+    job["log"].append(io.StringIO("c\nd"))
+    job["log"][1:] = io.StringIO("e\nf")
+    job["log"].extend(io.StringIO("g"))
+    stored = shared.copy()["job"]
+    text, *lines = stored["log"]
+    assert (stored["image"].read(), text.read(), lines) == (b"a\nb", "c\nd", ["e\n", "f", "g"])

@@ -84,3 +84,9 @@ def test_thread_token_follows_rename() -> None:
     own = thread_ids.thread_token()
     assert thread_ids.rename(0) == thread_ids.token_of(threading.get_ident()) != own
     assert thread_ids.rename(own) == thread_ids.token_of(threading.get_ident()) == own
+
+
+def test_token_of_while_another_thread_gets_its_token(background, during_weak_loop):
+    own, alive = thread_token(), []
+    during_weak_loop(lambda: alive.append(background(lambda: thread_ids._local.alive).result()))
+    assert thread_ids.token_of(threading.get_ident()) == own

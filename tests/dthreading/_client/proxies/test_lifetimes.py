@@ -49,3 +49,16 @@ def test_object_sent_to_another_process_lingers(attach, exists, monkeypatch):
     for now, expected in ((LINGER_S - 1, True), (LINGER_S, False)):
         attach(f"dropped at {now}")
         assert exists("sent") is expected
+
+
+def test_concurrent_drops_do_not_end_lingering_early(attach, exists, monkeypatch):
+    now, dropped_meanwhile = 0.0, []
+    monkeypatch.setattr(lifetimes, "monotonic", lambda: dropped_meanwhile.clear() or now)
+    for name in "old", "recent":
+        pin = attach(name)
+        travelling.add(pin.target)
+        del pin
+        now += LINGER_S / 2
+    dropped_meanwhile.append(attach("inner"))
+    attach("outer")
+    assert (exists("old"), exists("recent")) == (False, True)
