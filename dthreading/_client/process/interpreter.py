@@ -21,7 +21,8 @@ import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, MutableSequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
 
 __all__ = [
     "CO_OPTIMIZED",
@@ -33,8 +34,12 @@ __all__ = [
     "exhaust",
     "holder_of",
     "run_uninterrupted",
+    "strong_copy",
     "wait_for_exits",
 ]
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 CO_OPTIMIZED: Final = 0x1
 """The bit of `co_flags` that functions have, and module and class bodies do not. (`inspect` is slow to import.)"""
@@ -50,6 +55,11 @@ def run_uninterrupted(steps: Iterable[Callable[[], object]], results: MutableSeq
 
 exhaust: Final = deque[object](maxlen=0).extend
 """Runs an iterator to its end. If that calls only C functions, no interrupt can come between its steps."""
+
+
+def strong_copy(weak: WeakValueDictionary[K, V]) -> dict[K, V]:
+    """Copies the live entries. Unlike `items` and `copy`, it does not fail if another thread adds one meanwhile."""
+    return {reference.key: value for reference in weak.valuerefs() if (value := reference()) is not None}
 
 
 class Decisions(dict[str, Any]):
