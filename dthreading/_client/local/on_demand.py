@@ -6,7 +6,8 @@ copies the items, so a process pool must not move the queues of unrelated thread
 for each queue, with which a descendant asks it to move the queue at its first use (see `lending`).
 
 If the parent has ended, as a daemon's does, the first descendant that uses a queue moves its own copy, which has the
-items that were there at its fork. A byte of shared memory tells the others, so that the items are put only once.
+items that were there at its fork. A byte of shared memory tells the others, so that the items are put only once. If
+that move fails, the queue stays with that descendant, and raises TypeError in the others.
 
 A process that cannot lend moves its queues at the fork, like other objects.
 """
@@ -129,6 +130,10 @@ class SharedOnDemand(Monitored):
         The first descendant decides for all: it uses the queue that the parent has moved if that still exists, and
         otherwise moves its own copy.
         """
+        if offer.state is OfferState.COPY_FAILED:
+            raise TypeError(
+                "this queue stayed with another child of the process that made it, which could not share it"
+            )
         if offer.state is OfferState.MOVED:
             exists = self._local_try_attach()
             if exists:
@@ -143,8 +148,7 @@ class SharedOnDemand(Monitored):
         if offer.state is OfferState.COPIED:
             self._local_use_existing()
         else:
-            offer.note(OfferState.COPIED)
-            self._local_move_copy()
+            self._local_move_copy(offer)
 
     def _local_use_existing(self) -> None:
         """Takes the shared class without a move, since another process has filled the queue in the group."""
@@ -163,8 +167,9 @@ class SharedOnDemand(Monitored):
             return False
         return True
 
-    def _local_move_copy(self) -> None:
+    def _local_move_copy(self, offer: Offer) -> None:
         """Moves this process's copy. One that cannot be moved stays here, and works for this process's threads."""
+        offer.note(OfferState.COPIED)  # first, so that no item is put twice if this process is killed
         del _inherited[self]
         self._local_resume()
         if self._local_close(if_new=True):
@@ -174,6 +179,9 @@ class SharedOnDemand(Monitored):
             super()._local_move()
         except (TypeError, GroupUnreachable) as error:
             logger.warning("the parent process has ended, and its private queue stays with this one alone: %s", error)
+        finally:
+            if isinstance(self, local.Local):  # a successful move changes the class
+                offer.note(OfferState.COPY_FAILED)
 
 
 def _not_shared_error(why: object) -> TypeError:
