@@ -21,7 +21,7 @@ from typing import Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.local import lending
-from dthreading._client.local.lending import Offer, OfferState
+from dthreading._client.local.lending import MovedQueue, MoveFailure, Offer, OfferState
 from dthreading._client.local.monitor import Monitored, Moved, attach
 from dthreading._client.naming.names import Name, mint
 from dthreading._client.primitives.locks import Lock
@@ -112,15 +112,18 @@ class SharedOnDemand(Monitored):
     def _local_ask_parent(self, offer: Offer) -> None:
         """Has the parent move the queue, and takes its name in the group. Changes nothing if the parent has ended."""
         _start_embedded_group()
-        answer = offer.ask()
-        if not answer:
-            return
-        if "error" in answer:
-            if answer["is_unreachable"]:
-                raise GroupUnreachable(answer["error"])
-            raise _not_shared_error(answer["error"])
-        self._local_shared._proxy_set_name(self, Name(answer["name"], Lifetime.PRIVATE), tuple(answer["arguments"]))
-        self._proxy_target.namespace = answer["namespace"]
+        match offer.ask():
+            case MovedQueue() as moved:
+                self._local_adopt_name(moved)
+            case MoveFailure(error, is_unreachable=True):
+                raise GroupUnreachable(error)
+            case MoveFailure(error):
+                raise _not_shared_error(error)
+
+    def _local_adopt_name(self, moved: MovedQueue) -> None:
+        """Points this proxy to the moved queue. The parent has resolved the name, so that is not done again here."""
+        self._local_shared._proxy_set_name(self, Name(moved.name, Lifetime.PRIVATE), tuple(moved.arguments))
+        self._proxy_target.namespace = moved.namespace
         self._proxy_resolved = True
         self._proxy_find_record()
 

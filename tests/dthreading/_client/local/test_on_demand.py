@@ -49,26 +49,26 @@ def test_request_moves_queue_and_returns_its_name(lender, jobs, ask):
     assert isinstance(jobs, Local)
     answer = ask(lender.offers[jobs])
     assert not isinstance(jobs, Local)
-    assert (answer["name"], jobs.get()) == (jobs.name, "first")
+    assert (answer.name, jobs.get()) == (jobs.name, "first")
     assert jobs._proxy_target in travelling
 
 
 def test_request_with_wrong_key_gets_nothing(lender, jobs, ask):
-    assert ask(lender.offers[jobs]._replace(key=bytes(KEY_BYTES))) == {}
+    assert ask(lender.offers[jobs]._replace(key=bytes(KEY_BYTES))) is None
     assert isinstance(jobs, Local)
 
 
 def test_request_for_queue_with_unpicklable_item_gets_the_error(lender, jobs, ask):
     jobs.put(item := threading.Lock())
     answer = ask(lender.offers[jobs])
-    assert "cannot be put" in answer["error"]
-    assert not answer["is_unreachable"]
+    assert "cannot be put" in answer.error
+    assert not answer.is_unreachable
     assert jobs.get() is item
 
 
 def test_request_after_parent_has_ended_gets_nothing(lender, jobs):
     lender.close()
-    assert lender.offers[jobs].ask() == {}
+    assert lender.offers[jobs].ask() is None
 
 
 @pytest.mark.parametrize("make", [queue.Queue, queue.SimpleQueue])
