@@ -11,13 +11,70 @@ import asyncio
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Final, NamedTuple
 
+from dthreading._client.queues.local_backlog import Unplaceable
 from dthreading.asyncio._queue_interface import QueueInterface
+
+__all__ = ["QueueStorage"]
+
+
+class QueueStorage:
+    """The container of one queue. It is looked up at each use, since a subclass may replace it."""
+
+    def __init__(self, queue: QueueInterface) -> None:
+        self._owner = queue
+
+    @property
+    def is_elsewhere(self) -> bool:
+        """Whether a subclass keeps its items in another attribute than `_queue`, and so counts them itself."""
+        return "_queue" not in vars(self._owner)
+
+    @property
+    def has_known_order(self) -> bool:
+        """Whether the container has the type that `in_order` expects."""
+        return isinstance(self._owner._queue, _LAYOUTS[self._owner._proxy_kind].container)
+
+    def in_order(self, max_items: int) -> Iterable[object]:
+        """The items in the order of their delivery: at least the first `max_items`."""
+        return _LAYOUTS[self._owner._proxy_kind].in_order(self._owner._queue, max_items)
+
+    def inserter(self, *, is_new: bool) -> Callable[[object], object] | None:
+        """The function that adds a new item as `_put` would, or returns an item to where `_get` took it.
+
+        None if a subclass has its own version of that method, or its own type of container.
+        """
+        cls = type(self._owner)
+        items = self._owner._queue
+        for layout in _LAYOUTS.values():
+            if type(items) is layout.container:
+                if is_new and cls._put is layout.put_hook:
+                    return partial(layout.add, items)
+                if not is_new and cls._get is layout.get_hook:
+                    return partial(layout.put_back, items)
+        return None
+
+    def tail(self, default: deque[object]) -> deque[object]:
+        """The deque for items that must go behind all others: the container of a FIFO queue, and else `default`."""
+        items = self._owner._queue
+        if isinstance(items, deque):
+            return items
+        return default
+
+    def put_by_hook(self, item: object) -> None:
+        """Inserts a delayed item through a subclass's `_put`.
+
+        Any error becomes `Unplaceable`, since the caller of `put` has already returned and the item must not be lost.
+        """
+        try:
+            self._owner._put(item)
+        except Exception as error:
+            raise Unplaceable from error
 
 
 def _push_if_comparable(heap: list[Any], item: Any) -> None:
-    """Pushes an item onto the heap, or raises TypeError and changes nothing if it cannot be compared.
+    """Pushes an item onto the heap, or raises `Unplaceable` and changes nothing if it cannot be compared.
 
     `heappush` alone would leave the item in the heap when a comparison fails.
     """
@@ -29,48 +86,46 @@ def _push_if_comparable(heap: list[Any], item: Any) -> None:
                 break
             position = parent
     except Exception as error:  # it is the item's own `__lt__`; NumPy's arrays cause a ValueError
-        raise TypeError from error
+        raise Unplaceable from error
     # No signal handler runs between map() and this body, so Ctrl-C cannot make a successful push look failed.
     for _ in map(heapq.heappush, [heap], [item]):
         return
 
 
-def _put_by_hook(queue: QueueInterface, item: object) -> None:
-    """Inserts a delayed item through a subclass's `_put`.
-
-    The caller of `put` has already returned, and cannot be given an error. So any error becomes a TypeError, for which
-    `LocalBacklog._place` postpones the item instead of losing it.
-    """
-    try:
-        queue._put(item)
-    except Exception as error:
-        raise TypeError from error
-
-
-_INSERTERS: Final[dict[tuple[object, type], Callable[[Any, object], object]]] = {
-    (asyncio.Queue._put, deque): deque.append,
-    (asyncio.Queue._get, deque): deque.appendleft,
-    (asyncio.LifoQueue._put, list): list.append,
-    (asyncio.LifoQueue._get, list): list.append,
-    (asyncio.PriorityQueue._put, list): _push_if_comparable,
-    (asyncio.PriorityQueue._get, list): _push_if_comparable,
-}
-"""The function that inserts an item, by a method of asyncio and the type of the queue's storage.
-
-For a `_put` it adds a new item as that method would. For a `_get` it returns an item to where that method took it.
-"""
-
-
-class _Storage(NamedTuple):
-    """How one of asyncio's queues stores its items."""
+class _Layout(NamedTuple):
+    """How one kind of asyncio's queues stores its items. The last three functions take the container first."""
 
     container: type
+    put_hook: object
+    get_hook: object
+    add: Callable[[Any, object], object]
+    put_back: Callable[[Any, object], object]
     in_order: Callable[[Any, int], Iterable[object]]
-    """Given the container and a number, returns at least that many of the next items, in the order of delivery."""
 
 
-_STORAGE_OF_KIND: Final = {
-    "Queue": _Storage(deque, lambda items, _: items),
-    "LifoQueue": _Storage(list, lambda items, _: reversed(items)),
-    "PriorityQueue": _Storage(list, lambda items, n: heapq.nsmallest(n, items)),
+_LAYOUTS: Final = {
+    "Queue": _Layout(
+        deque,
+        asyncio.Queue._put,
+        asyncio.Queue._get,
+        add=deque.append,
+        put_back=deque.appendleft,
+        in_order=lambda items, _: items,
+    ),
+    "LifoQueue": _Layout(
+        list,
+        asyncio.LifoQueue._put,
+        asyncio.LifoQueue._get,
+        add=list.append,
+        put_back=list.append,
+        in_order=lambda items, _: reversed(items),
+    ),
+    "PriorityQueue": _Layout(
+        list,
+        asyncio.PriorityQueue._put,
+        asyncio.PriorityQueue._get,
+        add=_push_if_comparable,
+        put_back=_push_if_comparable,
+        in_order=lambda items, n: heapq.nsmallest(n, items),
+    ),
 }

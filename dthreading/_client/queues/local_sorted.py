@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final, TypeAlias
 
+from dthreading._client.queues.local_backlog import Unplaceable
+
 __all__ = ["SortedEntries"]
 
 RUN_LENGTH_MAX: Final = 1000
@@ -62,4 +64,11 @@ class SortedEntries:
         self._runs = runs
         self._length += 1
 
-    appendleft = append
+    def place(self, entry: _Entry) -> None:
+        """As `append`, for a delayed or returned entry. Raises `Unplaceable` if its priority cannot be compared."""
+        try:
+            # No signal handler runs between map() and this body, so Ctrl-C cannot make an insertion look failed.
+            for _ in map(self.append, (entry,)):
+                return
+        except TypeError as error:
+            raise Unplaceable from error
