@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from dthreading._client.proxies.proxy import Proxy
     from dthreading._client.session.calls import CallPolicy, PendingCall
 
-__all__ = ["Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
+__all__ = ["BUSY_S", "Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
 
 
 BUSY_S: Final = 5.0
@@ -134,6 +134,11 @@ class Monitor(_threading.Condition):
     def waiting(self) -> int:
         """How many threads are in `wait`, with those that are notified and have yet to run. The lock must be held."""
         return len(self._sleepers)
+
+    @property
+    def woken(self) -> int:
+        """How many threads are notified and have yet to run. The lock must be held."""
+        return len(self._sleepers) - len(self._waiters)
 
     @property
     def has_waiters(self) -> bool:
