@@ -244,11 +244,11 @@ def _sorted_entry(queue: MonitoredQueue, item: object) -> tuple[Priority, int, o
     return queue._proxy_priority(item), next(serials), item
 
 
-def _encode(queue: MonitoredQueue, entries: list[LocalEntry]) -> queue_move.Encoded:
+def _encode(queue: MonitoredQueue, entries: list[LocalEntry]) -> queue_batches.EncodedItems:
     priorities = None
     if queue._local.is_sorted:
         priorities = [priority for priority, _, _ in entries]
-    return encode_items(queue._local.items_of(entries), queue._serializer), priorities
+    return queue_batches.EncodedItems(encode_items(queue._local.items_of(entries), queue._serializer), priorities)
 
 
 def _put_back(queue: MonitoredQueue, taken: list[LocalEntry]) -> None:

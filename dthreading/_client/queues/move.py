@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import math
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading._client.queues import batches as queue_batches
 from dthreading._client.queues import gets as queue_gets
 from dthreading._client.queues import items as queue_items
+from dthreading._client.queues.batches import EncodedItems
 from dthreading._client.queues.items import Calls, Timer
 from dthreading._client.session.calls import CHANGE, GET_NOWAIT
 from dthreading._system.os_calls import monotonic
@@ -26,11 +27,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading._client.primitives.answers import QueueState
-    from dthreading._client.queues.local_backlog import LocalBacklog, LocalEntry
+    from dthreading._client.queues.local_backlog import DelayedEntry, LocalBacklog, LocalEntry
     from dthreading._client.queues.tasks import Block
-    from dthreading.wire.values import Priority
 
-__all__ = ["Encoded", "TakenTasks", "fill"]
+__all__ = ["TakenTasks", "fill"]
 
 TASKS_MAX: Final = 1 << 20
 """The most unfinished tasks of taken items that are recreated in the group.
@@ -47,9 +47,6 @@ _UNLIMITED: Final = 0
 _NO_BLOCK: Final = 0
 _NO_SESSION: Final = 0
 
-Encoded: TypeAlias = "tuple[list[bytes], list[Priority | None] | None]"
-"""The bytes of items, and for a PriorityQueue their priorities."""
-
 
 class TakenTasks(NamedTuple):
     """The unfinished tasks of items that were taken outside any block, and the session that now has them."""
@@ -61,9 +58,9 @@ class TakenTasks(NamedTuple):
 class _Contents(NamedTuple):
     """The items of a private queue, encoded, and each group in the order in which it is to be put."""
 
-    queued: Encoded
-    in_blocks: dict[Block, Encoded]
-    delayed: dict[int, Encoded]
+    queued: EncodedItems
+    in_blocks: dict[Block, EncodedItems]
+    delayed: dict[int, EncodedItems]
     """The delayed items, by their due time in microseconds, the earliest first."""
 
 
@@ -72,7 +69,7 @@ def fill(
     state: QueueState,
     stored: list[LocalEntry],
     backlog: LocalBacklog,
-    encode: Callable[[list[LocalEntry]], Encoded],
+    encode: Callable[[list[LocalEntry]], EncodedItems],
 ) -> TakenTasks:
     """Fills the new, empty queue in the group, and returns the tasks that the caller has to record for `task_done`.
 
@@ -110,8 +107,8 @@ def fill(
 def _encode_all(
     entries: list[LocalEntry],
     blocks: dict[Block, list[LocalEntry]],
-    delayed: list[tuple[float, LocalEntry]],
-    encode: Callable[[list[LocalEntry]], Encoded],
+    delayed: list[DelayedEntry],
+    encode: Callable[[list[LocalEntry]], EncodedItems],
     *,
     is_stack: bool,
 ) -> _Contents:
@@ -120,29 +117,27 @@ def _encode_all(
     in_blocks = {block: encode(taken[::step]) for block, taken in blocks.items() if taken}
     by_due_time = {}
     for due_us, rows in groupby(delayed, _rounded_time_us):
-        by_due_time[due_us] = encode([entry for _, entry in rows])
+        by_due_time[due_us] = encode([row.entry for row in rows])
     return _Contents(queued, in_blocks, by_due_time)
 
 
-def _rounded_time_us(row: tuple[float, LocalEntry]) -> int:
-    due_s, _ = row
-    return math.ceil(due_s * 1e6 / STEP_US) * STEP_US
+def _rounded_time_us(row: DelayedEntry) -> int:
+    return math.ceil(row.due_s * 1e6 / STEP_US) * STEP_US
 
 
-def _recreate_blocks(calls: Calls, in_blocks: dict[Block, Encoded]) -> None:
+def _recreate_blocks(calls: Calls, in_blocks: dict[Block, EncodedItems]) -> None:
     """Has the group deliver to each open block the items that it has."""
     for block, encoded in in_blocks.items():
         block.count = 0  # an earlier attempt that failed may have counted the items already
         session = _put_and_take(calls, encoded, block.token)
-        bodies, _ = encoded
-        block.record_delivery(calls.queue, session, len(bodies))
+        block.record_delivery(calls.queue, session, len(encoded.bodies))
 
 
 def _recreate_tasks(calls: Calls, count: int) -> int:
     """Makes `count` unfinished tasks, and returns their session. Their items are gone, so empty ones stand in."""
     session = _NO_SESSION
     for left in range(count, 0, -BATCH_ITEMS_MAX):
-        placeholders: Encoded = ([b""] * min(left, BATCH_ITEMS_MAX), None)
+        placeholders = EncodedItems([b""] * min(left, BATCH_ITEMS_MAX))
         session = _put_and_take(calls, placeholders, _NO_BLOCK)
     return session
 
@@ -151,22 +146,20 @@ def _change(calls: Calls, operation: str, argument: object) -> None:
     calls.queue._proxy_call(operation, (argument,), CHANGE)
 
 
-def _put_delayed(calls: Calls, by_due_time: dict[int, Encoded]) -> None:
+def _put_delayed(calls: Calls, by_due_time: dict[int, EncodedItems]) -> None:
     for due_us, encoded in by_due_time.items():
         delay_us = max(1, due_us - int(monotonic() * 1e6))  # 0 would be a put without a delay
         _put(calls, encoded, delay_us)
 
 
-def _put(calls: Calls, encoded: Encoded, delay_us: int = 0) -> None:
-    bodies, priorities = encoded
-    queue_items.run(queue_batches.put_many, calls, bodies, priorities, Timer(0), queue_batches.Progress(), delay_us)
+def _put(calls: Calls, encoded: EncodedItems, delay_us: int = 0) -> None:
+    queue_items.run(queue_batches.put_many, calls, encoded, Timer(0), queue_batches.Progress(), delay_us)
 
 
-def _put_and_take(calls: Calls, encoded: Encoded, block_token: int) -> int:
+def _put_and_take(calls: Calls, encoded: EncodedItems, block_token: int) -> int:
     """Puts items into the empty queue, and takes them again for that block. Returns the session that has them."""
     _put(calls, encoded)
-    sent, _ = encoded
-    left = len(sent)
+    left = len(encoded.bodies)
     session = _NO_SESSION
     waits = False
     arguments = (waits, calls.token, BATCH_ITEMS_MAX, block_token)
