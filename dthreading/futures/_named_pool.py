@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple
 
 from dthreading.asyncio import Queue as AsyncQueue
 from dthreading.errors import GroupUnreachable, ItemUnreadable, LimitExceeded, LockLost, ObjectGone, OutcomeUnknown
@@ -47,6 +47,8 @@ REPORTS_MAX: Final = 100
 """The reports that are fetched in one round trip."""
 
 _OUTAGE: Final = (GroupUnreachable, LockLost, OutcomeUnknown)
+_SUBMITTER_GONE: Final = (ObjectGone, ShutDown)
+"""What a queue of reports raises after its submitter has ended."""
 
 
 def open_queue(name: str) -> Queue[object]:
@@ -164,13 +166,17 @@ class NamedPool:
         The group may refuse the report because the batch itself fills the quota. Only the batch's own submitter can
         resolve that: it fails the calls without going through the group.
         """
+        addressed = _parse_item(item)
+        if addressed is None:
+            return
+        address, batch = addressed
         try:
-            _run_item(item, decode_item, lambda batch, send: send(BatchReport(batch.number, is_lost=True)))
+            with suppress(*_SUBMITTER_GONE):
+                _put_report(decode_item(address), BatchReport(batch.number, is_lost=True))
         except LimitExceeded as error:
-            address, *fields = cast("tuple[Any, ...]", item)
             if address != self._address:
                 raise
-            self._deliver(BatchReport.of_all(CallBatch(*fields), RAISED, encode_error(error)))
+            self._deliver(BatchReport.of_all(batch, RAISED, encode_error(error)))
 
     def _resend_purged(self) -> None:
         """Sends batches again that have left the queue without reaching a worker, as when an operator purges it."""
@@ -226,7 +232,12 @@ class NamedSource:
 
     async def _take(self, run: RunBatch) -> None:
         async with self._batches.task() as item:
-            _run_item(item, self._proxy_of, run)  # it blocks the loop, so only the wait can be cancelled
+            addressed = _parse_item(item)
+            if addressed is None:
+                return
+            with suppress(*_SUBMITTER_GONE):
+                send = functools.partial(_put_report, self._proxy_of(addressed.address))
+                run(addressed.batch, send)  # this blocks the loop, so only the wait can be cancelled
 
     def _proxy_of(self, address: bytes) -> Queue[object]:
         if address not in self._proxies:
@@ -248,14 +259,19 @@ def _retry_during_outage(call: Callable[[], object]) -> None:
         time.sleep(RETRY_S)
 
 
-def _run_item(item: object, proxy_of: Callable[[bytes], Queue[object]], run: RunBatch) -> None:
-    """Calls `run` for the batch in an item, with a function that reports to its address."""
+class _AddressedBatch(NamedTuple):
+    address: bytes
+    batch: CallBatch
+
+
+def _parse_item(item: object) -> _AddressedBatch | None:
+    """Returns the batch in an item of a pool's queue. For any other item, logs a warning and returns None."""
     match item:
         case (bytes(address), int(number), list(calls), int() | float() | None as time_limit, str(folder)):
-            with suppress(ObjectGone, ShutDown):  # the submitter has gone
-                run(CallBatch(number, calls, time_limit, folder), functools.partial(_put_report, proxy_of(address)))
+            return _AddressedBatch(address, CallBatch(number, calls, time_limit, folder))
         case _:
             logging.getLogger("dthreading").warning("dropped an item of a pool's queue that no Executor has put there")
+            return None
 
 
 def _put_report(reports: Queue[object], report: BatchReport) -> None:
