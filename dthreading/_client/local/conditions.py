@@ -30,9 +30,6 @@ from dthreading._client.proxies.holding.holds import Hold
 from dthreading._client.proxies.local import has_warning
 from dthreading.errors import DThreadingError
 
-if TYPE_CHECKING:
-    pass
-
 __all__ = ["LocalCondition"]
 
 _ALL_WAITERS: Final = -1

@@ -98,6 +98,8 @@ class _UnfinishedItems:
 
 
 class _Own(threading.local):
+    """The calling thread's unfinished items, by the record of their queue."""
+
     def __init__(self) -> None:
         self.items: dict[Taken, _UnfinishedItems] = {}
 
