@@ -14,8 +14,10 @@ from client_fake import Fake
 
 from dthreading._client.calls.client import Client
 from dthreading._client.connection import long_waits, session_events
+from dthreading._client.discovery import admin_client
 from dthreading._client.session.calls import ACQUIRE, READ, RELEASE
 from dthreading._client.settings.config import Settings
+from dthreading.errors import NotAllowed
 from tests.call_helpers import Caller, target, until
 from tests.cluster import Cluster
 
@@ -185,3 +187,20 @@ def test_log_handler_waiting_for_lock_does_not_recurse(group: Group) -> None:
         logger.removeHandler(handler)
         logger.setLevel(former)
     assert len(handled) == 1
+
+
+def test_client_that_may_not_list_locks_is_referred_to_an_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admin_client, "ask_server", Mock(side_effect=NotAllowed("for operators only")))
+    holders = long_waits._ask_for_holders(Mock(target=target()), Settings(servers=("127.0.0.1:1",)))
+    assert holders == "another client, which an operator can look up with `dthreading locks`"
+
+
+def test_claim_beyond_the_cap_may_be_removed_by_another_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Contended(dict[object, object]):
+        def setdefault(self, _: object, call: object = None) -> object:
+            """Acts as if other threads had at once removed the call as completed, and added their own."""
+            self.update(dict.fromkeys(range(long_waits.LOGGED_MAX + 1)))
+            return call
+
+    monkeypatch.setattr(long_waits, "_logged", Contended())
+    assert not long_waits._claim_log_line(Mock(target=target()))
