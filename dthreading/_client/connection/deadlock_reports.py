@@ -42,10 +42,18 @@ class _BlockedCall(NamedTuple):
     """False for a call that blocks a task only because it blocks the task's whole event loop."""
 
 
+class _Taker(NamedTuple):
+    """A thread that has taken `amount` permits or tasks of the probed object with that number."""
+
+    object_number: int
+    thread: int
+    amount: int
+
+
 def answer(probe: Probe, session: ClientSession) -> Waits:
     """Reports which of the probed threads and tasks are blocked, and on which calls."""
     threads = list(probe.threads)
-    threads += [thread for _, thread, _ in _probed_takers(probe, session)]
+    threads += [taker.thread for taker in _probed_takers(probe, session)]
     current_frames = sys._current_frames() if long_waits.endless else {}  # noqa: SLF001 - a documented function
     timer_cache: dict[object, set[int]] = {}
     waits: list[Wait] = []
@@ -60,12 +68,12 @@ def answer(probe: Probe, session: ClientSession) -> Waits:
     return Waits(session.id, tuple(waits), tuple(taken[:PROBED_MAX]))
 
 
-def _probed_takers(probe: Probe, session: ClientSession) -> Iterator[tuple[int, int, int]]:
-    """Yields (object number, thread, count taken) for each taker of a probed object, as in `Waits.takers`."""
+def _probed_takers(probe: Probe, session: ClientSession) -> Iterator[_Taker]:
+    """Yields the takers of each probed object."""
     for number, namespace, name in probe.objects:
         for count_taken in takers:
             for thread, count in count_taken(namespace, name, session.id).items():
-                yield number, thread, count
+                yield _Taker(number, thread, count)
 
 
 def _blocked_calls(
@@ -78,7 +86,7 @@ def _blocked_calls(
     """
     task = thread_ids.task_of(thread)
     calls = []
-    key = thread if task is None else task.get_loop()
+    key = thread if task is None else task.get_loop()  # a call that blocks the loop blocks all its tasks
     if (blocked := long_waits.endless.get(key)) is not None:
         call, caller = blocked
         frames = list(thread_ids.frames_of(caller, current_frames))
@@ -87,7 +95,7 @@ def _blocked_calls(
     if task is not None:
         from dthreading._client.process.task_waits import endless_calls  # noqa: PLC0415 - imports asyncio
 
-        calls += [_BlockedCall(call, frames, is_own=True) for call, frames in endless_calls(task, timer_cache)]
+        calls += [_BlockedCall(awaited, stack, is_own=True) for awaited, stack in endless_calls(task, timer_cache)]
     return calls
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import gc
 from collections import OrderedDict, deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -22,7 +22,7 @@ __all__ = ["UnusedObjects", "is_collecting"]
 # (`info` is never empty, so it acts as `last=True`.)
 # The callback has to be a C function: a KeyboardInterrupt raised in a Python callback would be discarded.
 _phases: Final = OrderedDict.fromkeys(("start", "stop"))
-_record_phase: Final[Any] = _phases.move_to_end
+_record_phase: Final[Any] = _phases.move_to_end  # `Any`, since `info` is not a bool
 gc.callbacks.append(_record_phase)
 
 
@@ -31,11 +31,12 @@ def is_collecting() -> bool:
     return list(_phases)[-1] == "start"
 
 
-class UnusedObjects(deque["tuple[Target, Callable[[], object] | None]"]):
-    """A queue of (target, pin). Any thread may append and take, also in finalizers.
+_Pin: TypeAlias = "Callable[[], object] | None"
+"""An optional weak reference. If its referent has survived the collection, the target stays attached."""
 
-    A *pin* is a weak reference, or None. If its referent has survived the collection, the target stays attached.
-    """
+
+class UnusedObjects(deque["tuple[Target, _Pin]"]):
+    """A queue of (target, pin). Any thread may append and take, also in finalizers, since a deque needs no lock."""
 
     def take(self) -> Iterator[Target]:
         """Removes and yields the targets that are gone for good."""

@@ -17,20 +17,19 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from dthreading._client.discovery import embedded, embedded_start, resolve
-from dthreading._client.discovery.client_credentials import with_credentials
+from dthreading._client.discovery.client_credentials import Destination, with_credentials
 from dthreading._client.discovery.group_check import GroupCheck
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.discovery.server_rotation import Route
 from dthreading._client.settings.config import Settings
 from dthreading._system.os_calls import NEVER, run_in_thread
 from dthreading.errors import DThreadingError, GroupUnreachable
-from dthreading.wire.auth.keys import Identity
 from dthreading.wire.messages import Welcome
 
 __all__ = ["Finder"]
 
 LOOK_UP_S: Final = 2.0
-"""How long one lookup delays the other servers: as long as a replica that does not answer (see `dialer`)."""
+"""How long one lookup delays the other servers: as long as a replica that does not answer (see `attempt_timer`)."""
 
 REFRESH_S_MIN: Final = 10.0
 """The shortest interval between lookups of a group's name while connected: a record's TTL may be tiny."""
@@ -117,7 +116,7 @@ class Finder:
             return self._group_check.until
         return self.route.dial_at
 
-    def next(self, now: float) -> tuple[Endpoint, Identity | None] | None:
+    def next(self, now: float) -> Destination | None:
         """The endpoint to dial now and its credentials; None while a lookup runs, or a replica is being replaced.
 
         Raises:
@@ -166,7 +165,7 @@ class Finder:
             raise GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
         return None
 
-    def endpoint_of(self, server: str, failures: int, now: float) -> tuple[Endpoint, Identity | None] | None:
+    def endpoint_of(self, server: str, failures: int, now: float) -> Destination | None:
         """As `next`, for the leader to which a connected client is about to move.
 
         `failures` counts the earlier attempts, so that each tries another of the server's addresses.
@@ -180,7 +179,7 @@ class Finder:
             endpoint = endpoints[failures % len(endpoints)]
         return self._with_credentials(server, endpoint)
 
-    def _with_credentials(self, server: str, endpoint: Endpoint) -> tuple[Endpoint, Identity | None]:
+    def _with_credentials(self, server: str, endpoint: Endpoint) -> Destination:
         host = self._hosts.get(endpoint.name, endpoint.host)
         return with_credentials(self._settings, endpoint._replace(forces_tls=server in self._relayed, host=host))
 

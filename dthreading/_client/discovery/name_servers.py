@@ -13,7 +13,7 @@ from __future__ import annotations
 import io
 import os
 import socket
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import dns.exception
 import dns.message
@@ -21,6 +21,7 @@ import dns.name
 import dns.query
 import dns.rcode
 import dns.resolver
+import dns.rrset
 
 from dthreading._system.text import family_of, is_numeric, rows_of
 
@@ -115,7 +116,7 @@ class NameServers:
             return [f"{name}.", *searched]
         return [*searched, f"{name}."]
 
-    def _ask(self, name: str, kind: str) -> Any:
+    def _ask(self, name: str, kind: str) -> dns.rrset.RRset | None:
         """The records from the first name server that gives a definite answer; None if there are none."""
         try:
             query = dns.message.make_query(name, kind)
@@ -125,6 +126,7 @@ class NameServers:
             try:
                 reply = self._exchange(query, host, port)
                 if reply.rcode() in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
+                    assert isinstance(reply, dns.message.QueryMessage)  # a response has the opcode of its query
                     return reply.resolve_chaining().answer
                 why = dns.rcode.to_text(reply.rcode())
             except (OSError, EOFError, dns.exception.DNSException) as error:
@@ -133,7 +135,7 @@ class NameServers:
             self.last_error = f"asking the name server {host} for {name} failed: {why}"
         return None
 
-    def _exchange(self, query: dns.message.Message, host: str, port: int) -> Any:
+    def _exchange(self, query: dns.message.Message, host: str, port: int) -> dns.message.Message:
         """Sends the query to one name server over UDP, and again over TCP if the reply is truncated."""
         with socket.socket(family_of(host) or socket.AF_INET, socket.SOCK_DGRAM) as udp:
             udp.settimeout(self._try_s)
