@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 __all__ = [
     "FIXED_BYTES",
+    "SessionOwner",
     "is_marked",
     "is_no_younger",
     "make_nonce",

@@ -17,6 +17,9 @@ T = TypeVar("T")
 PID_MAX: Final = 2**31 - 1
 """The largest C int. A pid may come from the network, and psutil cannot convert a larger one."""
 
+TICKS_PER_SECOND: Final = 100
+"""The unit of start times, as in /proc on Linux."""
+
 UNKNOWN_START: Final = 1
 """The start time of a process that may be running, but cannot be inspected."""
 
@@ -54,7 +57,7 @@ def start_time(pid: int) -> int:
         _, seconds = getattr(process, "_ident", (pid, None))
         if not seconds:
             seconds = process.create_time()
-        return round(100 * float(seconds)) or UNKNOWN_START  # 0 would mean that it is not running
+        return round(TICKS_PER_SECOND * float(seconds)) or UNKNOWN_START  # 0 would mean that it is not running
     except psutil.NoSuchProcess:
         return 0
     except (psutil.Error, OSError):

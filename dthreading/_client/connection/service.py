@@ -67,6 +67,13 @@ WATCHED_DOUBT_S: Final = 0.2
 """How long a lease may be in doubt if `on_lost` is set: its user wants work to stop when the lock is gone."""
 
 
+GOODBYE_CHECKS: Final = 100
+"""How many times within its time limit `say_goodbye` checks whether all output is written."""
+
+AT_ONCE: Final = 0.0
+"""A due time that is always in the past."""
+
+
 def _jitter() -> float:
     """A random number in [0, 1). Importing `random` for this would add a millisecond to every program."""
     return int.from_bytes(os.urandom(4), "big") / 2**32
@@ -133,6 +140,7 @@ class Service(ServiceThread):
         self.periodic_tasks: list[Callable[[float], float | None]] = []
         """Called with the time in each iteration. Each returns when it is next due, or None when it is done."""
         self.periodic_tasks_at = NEVER
+        """When the earliest of the periodic tasks is due."""
         self.closers: set[Callable[[], None]] = set()
         """For each kept lock, the function that gives it back. `KeepProtocol` adds and removes them."""
         self._open_waiters: deque[_thread.LockType] = deque()
@@ -174,7 +182,7 @@ class Service(ServiceThread):
         self._request(self._fail, call, error)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """Notes an unused target for a later iteration. For finalizers, so it wakes nobody."""
+        """Queues an unused target for a later iteration. Finalizers call this, so it does not wake the thread."""
         session = self.session
         if session is not None and target in session.handles:
             self._unused.append((target, pin))
@@ -210,8 +218,9 @@ class Service(ServiceThread):
             self._sleep(DOUBT_S)
 
     def received(self, call: PendingCall) -> bool:
-        """Acknowledges an item before its caller returns it. False: the session expired while this process was
-        suspended, and the item was put back.
+        """Acknowledges an item before its caller returns it.
+
+        Returns False if the session has expired while this process was suspended, so that the item was put back.
         """
         session = call.session
         if session is None or not self.holds(session):
@@ -404,12 +413,12 @@ class Service(ServiceThread):
             self.dialer.flush(self._now)
 
     def _due(self, session: ClientSession | None, now: float, most_s: float) -> float:
-        """When to stop polling: at the earliest deadline, or at once (0.0) if work is waiting."""
+        """When to stop polling: at the earliest deadline, or at once if work is waiting."""
         link = self.dialer.current
         if self._requests:
-            return 0.0
+            return AT_ONCE
         if link is not None and (link.broken is not None or link.inbox):
-            return 0.0
+            return AT_ONCE
         due = min(
             now + most_s,
             self.dialer.next_at(session),
@@ -542,7 +551,8 @@ class Service(ServiceThread):
             self._request(self._close)
             self.run_once(most_s=0.0)
             self.dialer.close()
-        elif not self._thread_claim.acquire(blocking=False):  # a thread runs; otherwise none can now
+        elif not self._thread_claim.acquire(blocking=False):
+            # The service thread has the claim. Had this call obtained it, no thread would ever serve or connect.
             self._request(self._close)
             if self.ended.acquire(True, STOP_S):
                 self.dialer.close()
@@ -562,7 +572,7 @@ class Service(ServiceThread):
         until = self._clock() + most_s
         while self._has_output() and self._clock() < until:
             self.wake()
-            sent.acquire(True, most_s / 100)  # serves as a short sleep
+            sent.acquire(True, most_s / GOODBYE_CHECKS)  # serves as a short sleep
 
     def _has_output(self) -> bool:
         link = self.dialer.link

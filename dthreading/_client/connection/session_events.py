@@ -120,15 +120,13 @@ class Reporter:
                 self._on_lost.handle(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
 
     def _has_state_to_lose(self, session: ClientSession) -> bool:
-        """Whether the session's end loses anything, or the user has set `on_lost`. Private objects end with the
-        session, and what users' classes keep for it is unknown here.
-        """
-        return (
-            self._settings.on_lost is not None
-            or session.cut_short
-            or any(target.lifetime == Lifetime.PRIVATE or target.kind == "Object" for target in list(session.handles))
-            or any(holds(session.id) for holds in holders)
-        )
+        """Whether the session's end loses anything, or the user has set `on_lost`."""
+        if self._settings.on_lost is not None or session.cut_short:
+            return True
+        # Private objects end with the session, and what users' classes keep for it is unknown here.
+        if any(target.lifetime == Lifetime.PRIVATE or target.kind == "Object" for target in list(session.handles)):
+            return True
+        return any(holds(session.id) for holds in holders)
 
 
 def _in_use(session: ClientSession) -> str:
@@ -148,7 +146,9 @@ class SilenceLog:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._silent_since: float | None = None
+        """When the current outage began; None while a replica answers."""
         self._is_logged = False
+        """Whether the warning about the current outage was logged."""
         self._over_at = NEVER
         """When the last session ended; NEVER while there is a session."""
 

@@ -19,10 +19,13 @@ __all__ = ["describe_error", "open_socket", "pass_on_interrupt"]
 
 
 class _Handle:
-    """Replaces `Descriptor` on Windows, where a socket is no file, and so is not closed with a program's files."""
+    """Replaces `Descriptor` on Windows, where a program that closes all its descriptors leaves sockets open."""
 
     def __init__(self, sock: socket.socket) -> None:
-        self.close = sock.close
+        self._socket = sock
+
+    def close(self) -> None:
+        self._socket.close()
 
     def is_ours(self) -> bool:
         return True
@@ -34,7 +37,8 @@ class _TcpDescriptor(Descriptor):
     def __init__(self, sock: socket.socket) -> None:
         super().__init__(sock.fileno())
         self._socket = sock
-        self._address: object = None  # known from the first check on, which follows `connect`
+        self._address: object = None
+        """The local address, which `connect` assigns. The first call of `is_ours` comes after that, and records it."""
 
     def is_ours(self) -> bool:
         if not super().is_ours():

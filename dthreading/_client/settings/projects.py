@@ -43,6 +43,9 @@ __all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
 TYPED_CODE_FILES: Final = ("<stdin>", "<python-input-")
 """The file names of code that is typed after `python -i program.py`, which runs in that program's globals."""
 
+DIGEST_DIGITS: Final = 32
+"""The length of the digest in a shortened namespace. Stored objects depend on it."""
+
 _PACKAGE_PREFIX: Final = PACKAGE_FOLDER + os.sep
 
 
@@ -71,7 +74,7 @@ class Place:
 
     def __init__(self, file: str | None) -> None:
         runner_process.detect_unittest()
-        if file is None:
+        if file is None:  # a random name, so that no other interpreter shares the unnamed objects
             origin = _Origin(f"typed in {os.urandom(8).hex()}", module="", is_own=False)
         else:
             origin = _origin_of(os.path.join(STARTED_IN, file))
@@ -145,7 +148,7 @@ def _within_limit(namespace: str) -> str:
         return encoded.decode()
     with loading():
         import hashlib  # noqa: PLC0415 - rarely needed, and loading OpenSSL takes milliseconds
-    prefix = hashlib.sha256(encoded).hexdigest()[:32] + "..."
+    prefix = hashlib.sha256(encoded).hexdigest()[:DIGEST_DIGITS] + "..."
     room = NAME_BYTES_MAX - len(prefix)
     return prefix + encoded[-room:].decode(errors="ignore")
 

@@ -36,8 +36,7 @@ def dotted_name(value: object, *, installed: bool = True) -> DottedName | None:
         installed: whether to search installed modules, too.
 
     """
-    loaded = list(sys.modules.values())  # a copy, since another thread may import meanwhile
-    modules = [module for module in map(attributes, loaded) if isinstance(module, dict)]
+    modules = _loaded_modules()
     if not installed:
         modules = [module for module in modules if is_own(module)]
     candidates = []
@@ -47,11 +46,16 @@ def dotted_name(value: object, *, installed: bool = True) -> DottedName | None:
             if dotted and _is_found_by_name(module):
                 candidates.append(DottedName(module, dotted))
         # Other processes may run another script, so a longer name in a module is better than one in the script.
-        if not all(map(_is_in_main, candidates)):
+        if any(not _is_in_main(candidate) for candidate in candidates):
             break
     if len(candidates) == 1:  # ranking it would load its module's code
         return candidates[0]
     return min(candidates, key=_rank, default=None)
+
+
+def _loaded_modules() -> list[dict[str, Any]]:
+    loaded = list(sys.modules.values())  # a copy, since another thread may import meanwhile
+    return [module for module in map(attributes, loaded) if isinstance(module, dict)]
 
 
 def _rank(name: DottedName) -> tuple[bool, bool]:
@@ -66,6 +70,7 @@ def _is_in_main(name: DottedName) -> bool:
 def attributes(owner: object) -> Mapping[str, Any]:
     """The object's own attributes. Avoids `vars`, which would load a lazy module or make a proxy call its target."""
     try:
+        # The built-in `__getattribute__` bypasses any that the class or metaclass defines.
         base: Any = type if issubclass(type(owner), type) else object
         namespace: Mapping[str, Any] = base.__getattribute__(owner, "__dict__")
     except Exception:  # noqa: BLE001 - the object has no `__dict__`, or a property of that name has failed

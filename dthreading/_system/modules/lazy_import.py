@@ -23,6 +23,10 @@ This prevents a deadlock: while a forking thread holds the lock, another fork ho
 class _ImportLock:
     """Held by a thread that imports, or by one that forks."""
 
+    lock: threading.RLock
+    process: int
+    """The pid of the process that has made `lock`."""
+
     def __init__(self) -> None:
         self.reset()
 
