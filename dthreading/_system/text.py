@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parses what people write: text files with or without a byte-order mark, addresses and paths."""
+"""Decodes configuration files, and parses the addresses and paths that occur in settings."""
 
 from __future__ import annotations
 

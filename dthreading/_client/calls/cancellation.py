@@ -18,8 +18,10 @@ deferred_tasks: Final[weakref.WeakSet[asyncio.Task[object]]] = weakref.WeakSet()
 
 
 class DeferredCancel:
-    """Defers the cancellation of an await that can no longer be undone. The task continues, and is cancelled at its
-    next await, unless it is uncancelled before, as at the end of an `asyncio.timeout` block.
+    """Defers the cancellation of an await that can no longer be undone. Create it before that await.
+
+    The task continues, and is cancelled at its next await, unless it is uncancelled before, as at the end of an
+    `asyncio.timeout` block.
 
     `cancel()` on a task that awaits this one is only passed down. So if this task finishes before another await, the
     outer task gets the result, and is cancelled at its own next await.
@@ -73,13 +75,17 @@ class _AwaitingTask(NamedTuple):
 
 
 def _awaiting(task: asyncio.Task[object] | None) -> list[_AwaitingTask]:
-    """The tasks that await `task`, directly or not."""
+    """The tasks that await `task`, directly or not.
+
+    asyncio has no public API for this. A task that awaits another adds one of its own methods to the other's
+    `_callbacks`, and stores the other in `_fut_waiter`. Tasks of a class without these attributes are not found.
+    """
     if task is None:
         return []
     awaiting = []
     tasks = [task]
     for awaited in tasks:  # breadth first: the loop appends to this list
-        for callback, _ in getattr(awaited, "_callbacks", None) or ():  # asyncio has no public API for this
+        for callback, _ in getattr(awaited, "_callbacks", None) or ():
             waiter: Any = getattr(callback, "__self__", None)
             if getattr(waiter, "_fut_waiter", None) is awaited:
                 tasks.append(waiter)

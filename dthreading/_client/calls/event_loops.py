@@ -2,8 +2,8 @@
 """Calls from coroutines: how they are awaited, and what happens to one that is cancelled.
 
 The service thread completes them like a thread's calls. Instead of a thread's lock it releases an `AsyncCall`, which
-resolves a future in its event loop (see `loop_wakeups`). A loop never reads the socket itself: that would save a lone
-task a quarter of its time, but be a second way to read.
+resolves a future in its event loop (see `loop_wakeups`). A loop never reads the socket itself. That would make a lone
+task's calls a quarter faster, but would need a second implementation of reading.
 
 There are three ways to call. `AsyncCall.answer` is awaited. `send_call` returns at once, and the call takes effect
 whatever happens to its caller. `call_blocking` blocks the loop for one round trip. All reach the group in the order
@@ -61,6 +61,8 @@ _unreachable_until: Final[weakref.WeakKeyDictionary[object, float]] = weakref.We
 class AsyncCall:
     """One call of a coroutine, retried in a new session if its policy allows.
 
+    Either await `answer`, followed after a cancellation by `outcome` or `leave`; or call `run` with a callback.
+
     Args:
         request: the request.
         on_late_answer: gets an answer that arrives after the caller has left. Without it, such a call is undone.
@@ -102,7 +104,10 @@ class AsyncCall:
                 return answer
 
     async def outcome(self) -> Answer | None:
-        """Withdraws the call and awaits its final answer, ignoring cancellations. None: it had no effect."""
+        """Withdraws the call and awaits its final answer, ignoring cancellations.
+
+        Returns None if the call has had no effect.
+        """
         if not self._calls:
             return None
         (call,) = self._calls
@@ -149,21 +154,24 @@ class AsyncCall:
             with contextlib.suppress(Exception):  # the session has ended, and its holds with it
                 self._on_late_answer(outcome)
 
-    # --- the interface of the lock that a thread sleeps on
+    # --- this object is the call's `wake`, which `Service.wake_callers` treats as a sleeping caller's lock
 
     def locked(self) -> bool:
         """Whether to deliver the answer. Not in a forked child: the call and the loop are the parent's."""
         return self._process == os.getpid()
 
     def release(self) -> None:
-        """Called when the call is completed. After `run` or `leave` it may also be called earlier."""
+        """Wakes the awaiting task, or passes the outcome to `_on_outcome` if that is set.
+
+        In the second case the call may not be completed yet, and two threads may get here at once.
+        """
         on_outcome = self._on_outcome
         sleeper = self._sleeper
         if on_outcome is None:
             if sleeper is not None:
                 sleeper.wake()
             return
-        for call in self._calls[:]:
+        for call in self._calls[:]:  # a copy, since another thread may empty the list
             if call.completed:
                 try:
                     self._calls.remove(call)

@@ -36,15 +36,23 @@ KEPT_MAX: Final = 100
 
 
 class KeepProtocol:
-    """One lock, from the request to keep it until it has gone back. `step` is a periodic task of the service thread."""
+    """One lock, from the request to keep it until it is given back. `step` is a periodic task of the service thread.
+
+    Threads change the state without a lock, so it consists of flags that are set once and never cleared:
+
+    1. `_is_requested`: `step` has asked the group.
+    2. `is_agreed`: the group has agreed, and threads acquire the lock locally. A refusal skips this stage.
+    3. `is_closed`: the lock was refused or recalled, is idle, or is unsafe to keep. This may precede the answer.
+    4. `_is_given_back`: `give_back` was sent, which is needed only if the group has agreed.
+    """
 
     def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
         self.is_agreed = False
-        """Whether the group has agreed to the keeping. Once True, it stays True."""
+        """Whether the group has agreed to the keeping."""
         self.fence = 0
         """The fence of the session's hold, once the group has agreed. A semaphore has no fence, and gets `_token`."""
         self.is_closed = False
-        """Whether threads may no longer acquire the lock locally. Once True, it stays True."""
+        """Whether threads may no longer acquire the lock locally."""
         self._client = client
         self._service = client.service
         self.clock = client.clock
@@ -65,7 +73,7 @@ class KeepProtocol:
     # --- implemented by `primitives.kept_locks.Kept`
 
     def _begin(self, now: float) -> bool:
-        """Called before the group is asked. False: it is kept already, or may not be kept now."""
+        """Called before the group is asked. Returns False if the lock is kept already, or may not be kept now."""
         raise NotImplementedError
 
     def _endangers_other_holds(self, now: float) -> bool:
@@ -127,7 +135,7 @@ class KeepProtocol:
     # --- the service thread
 
     def step(self, now: float) -> float | None:
-        """Advances the protocol. Returns when to be called again; None: keeping has ended."""
+        """Advances the protocol. Returns when to be called again, or None if keeping has ended."""
         is_safe = self._is_safe(now)
         if not self._is_requested:
             if not is_safe or len(self._service.periodic_tasks) > KEPT_MAX:

@@ -41,11 +41,11 @@ class AttemptTimer:
 
     @property
     def started_at(self) -> float:
-        """When the current attempt began, or would have begun without the time that it was given since."""
+        """When the current attempt began, moved forward by any time that `extend` or `postpone` has added."""
         return self.give_up_at - self.timeout_s
 
     def deadline(self, link: Link, *, failures: int) -> float:
-        """When to give up `link`, after so many failures to reach its replica.
+        """When to give up `link`, given the number of earlier failures to reach its replica.
 
         connect() gets only a part of the time, so that an unreachable host is skipped quickly.
         """
@@ -58,11 +58,11 @@ class AttemptTimer:
         self.give_up_at = now + self.timeout_s
 
     def extend(self, now: float) -> None:
-        """Leaves the current attempt at least a whole timeout from now."""
+        """Ensures that the current attempt has at least a whole timeout left."""
         self.give_up_at = max(self.give_up_at, now + self.timeout_s)
 
     def postpone(self, seconds: float) -> None:
-        """Gives the current attempt so many more seconds."""
+        """Delays the end of the current attempt by `seconds`."""
         self.give_up_at += seconds
 
     def double(self) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The *read role*: the right to read from one connection. The module `reader` decides who has it when."""
+"""The *read role*: the right to read from one connection. The module `reader` decides which thread has it."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ class ReadRole:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         """Held by the thread that has the role. It is never reentered, but only an RLock knows its owner."""
-        self.is_mine: Callable[[], bool] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001 - as Condition
-        """Whether the calling thread has the role, in an outer call."""
+        self.is_mine: Callable[[], bool] = self.lock._is_owned  # type: ignore[attr-defined]  # noqa: SLF001 - see below
+        """Whether the calling thread has the role already, as when a signal handler has interrupted its read.
+
+        An RLock has no public test of ownership. `threading.Condition` uses the same private method.
+        """
         self.lock.acquire()
         self.with_service = True
         """Whether the service thread has the role."""
@@ -39,7 +42,7 @@ class ReadRole:
         """Poll objects for callers. One is removed while in use, since a call may be nested in another's poll."""
 
     def take(self) -> bool:
-        """Takes the role for the service thread. False: a caller has it."""
+        """Takes the role for the service thread. Returns False if a caller has it."""
         if not self.with_service:
             self.with_service = self.lock.acquire(blocking=False)
         return self.with_service

@@ -98,6 +98,7 @@ class ClientSession:
         self.handles: dict[Target, int] = {}
         """The handle of each object that this session has attached."""
         self.news = news if news is not None else []
+        """The calls whose callers are to be woken."""
         self._call_slots = CallSlots()
         # These two methods are bound here to save a Python call in every operation.
         self.in_flight = self._call_slots.in_flight
@@ -379,7 +380,7 @@ class ClientSession:
         self._complete(call)
 
     def refuse(self, error: Exception) -> None:
-        """The group rejects this client: fails the calls that wait for the session to open."""
+        """Fails the calls that wait for the session to open, because the group has rejected this client."""
         waiting, self._calls_before_open = self._calls_before_open, deque()
         for call in waiting:
             call.error = error
@@ -456,7 +457,7 @@ class ClientSession:
         outbox.append(frame(encode(first)))
 
     def disconnected(self) -> None:
-        """The connection is gone; nothing else has changed."""
+        """Stops sending, because the connection is gone. Pending calls stay, and are resent on the next one."""
         self.is_flowing = False
         self._ready_outbox = None
         self._outbox = None

@@ -66,6 +66,6 @@ class ProcessNotes:
         return self.runs_joined.notes(session, self.describe())
 
     def about_raised_loss(self, session: int, target: Target) -> Attach:
-        """The message that a caller has been told of the loss of the target's data."""
+        """The message that a caller has raised `ObjectGone` for the loss of the target's data."""
         assert self.describe is not None
         return self.describe()._replace(has_raised=True).about(session, target.namespace, target.name)
