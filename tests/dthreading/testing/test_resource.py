@@ -90,3 +90,13 @@ assert store.read(6) == 100
 assert store.readers() == {{os.getpid(): True, child: False}}
 """
     subprocess.run([sys.executable, "-c", program], env={**os.environ, "PYTHONPATH": str(ROOT)}, check=True)
+
+
+def test_changing_a_read_value_does_not_write_it(tmp_path: Path) -> None:
+    store = Resource(tmp_path / "orders", {"open": []})
+    orders = store.read(5)
+    store.read(6)
+    orders["open"].append("late")
+    with pytest.raises(Outdated):
+        store.write(orders, 5)
+    assert store.read(6) == {"open": []}
