@@ -31,7 +31,7 @@ from dthreading._client.proxies.holding.holds import Holds
 from dthreading._client.proxies.process_records import outliving
 from dthreading._system.platforms import IS_POSIX
 from dthreading.testing import NotHere
-from dthreading.testing.history.recorded import from_plain, to_plain
+from dthreading.testing.history.recorded import copy_containers, from_plain, to_plain
 from dthreading.testing.local import current_client
 from dthreading.testing.story import Event
 
@@ -170,7 +170,7 @@ class Resource:
         return Resource, (self.path.absolute(), self._initial)
 
     def read(self, fence: int | None = None, *, who: str = "") -> Any:
-        """Returns the value. With a fence, all smaller fences are refused from now on.
+        """Returns a copy of the value. With a fence, all smaller fences are refused from now on.
 
         Args:
             fence: the fence of the lock that the caller holds, or None to skip the check.
@@ -180,7 +180,7 @@ class Resource:
             Outdated: a larger fence was seen here before.
 
         """
-        return self._append_line(fence, who, written=[])
+        return copy_containers(self._append_line(fence, who, written=[]))
 
     def write(self, value: Any, fence: int | None = None, *, who: str = "") -> None:
         """Stores `value`, which must be plain data. `fence`, `who` and the errors are as for `read`."""
