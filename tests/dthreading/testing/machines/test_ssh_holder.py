@@ -31,6 +31,16 @@ def test_files_are_private_and_removed_at_end_of_input(holder, tmp_path):
     assert not secret.parent.exists()
 
 
+def test_file_is_replaced_without_disturbing_its_readers(holder, tmp_path):
+    """A starting replica may be reading the secret when the holder for the workers of its host writes it again."""
+    secret = tmp_path / "secret"
+    secret.write_text("old")
+    with secret.open() as reader:
+        write_json(holder, {"files": {str(secret): "new"}, "remove": []})
+        assert read_line(holder) == "ready\n"
+        assert (reader.read(), secret.read_text()) == ("old", "new")
+
+
 def test_program_gets_folder_and_environment_and_sets_exit_code(holder, tmp_path):
     start(holder, 'echo "$A" "$(pwd)"; exit 3', tmp_path)
     assert (read_line(holder), holder.wait()) == (f"b {tmp_path}\n", 3)
