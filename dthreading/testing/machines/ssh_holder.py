@@ -18,6 +18,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 from pathlib import Path
 
@@ -41,9 +42,11 @@ def main() -> int:
 
 
 def _write_private_file(path: Path, text: str) -> None:
+    """Writes the file atomically, since the program of another holder may be reading it."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+    with tempfile.NamedTemporaryFile("w", dir=path.parent, delete=False) as file:  # its mode is 0o600
         file.write(text)
+    Path(file.name).replace(path)
 
 
 def _run_program(command: list[str], folder: str, environment: dict[str, str]) -> int:
