@@ -18,7 +18,7 @@ from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import MachineGroup
 from dthreading.testing.machines.real_hosts import SshGroup, read_hosts
-from dthreading.testing.plugin.remote import GroupServer
+from dthreading.testing.plugin.group_server import GroupServer
 from dthreading.testing.plugin.tests import RunSettings
 
 __all__ = ["RERUNS_PORT", "Starter"]

@@ -11,7 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 from dthreading.testing import NotHere
-from dthreading.testing.plugin.remote import GroupServer, RemoteGroup
+from dthreading.testing.plugin.group_server import GroupServer
+from dthreading.testing.plugin.remote import RemoteGroup
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
