@@ -4,7 +4,7 @@
 An object is known by its *subject*, "KIND NAME", as in a replica's list of sessions.
 """
 
-# ruff: noqa: SLF001 - this is about the insides of the process's client and of its records of holds
+# ruff: noqa: SLF001 - the client's session and link are inspected without creating either
 
 from __future__ import annotations
 
@@ -19,15 +19,13 @@ from dthreading._client.calls import runtime
 from dthreading._client.calls.client import Client
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.proxies import process_records
-from dthreading._client.proxies.holding.holds import Holds
-from dthreading._client.proxies.holding.levels import Levels
-from dthreading._client.proxies.holding.permits_and_tasks import Taken
-from dthreading._client.session.calls import CHANGE, RELEASE, Target
+from dthreading._client.session.calls import Target
 from dthreading._client.settings import config
 from dthreading._system.platforms import IS_LINUX
 from dthreading._system.processes import find
 from dthreading.errors import DThreadingError
 from dthreading.testing.groups import ask_each
+from dthreading.testing.plugin.forced_release import release_all
 from dthreading.wire.admin.answers import ShownSession
 from dthreading.wire.kinds.queue_options import QueueOptions
 
@@ -40,8 +38,6 @@ POLL_S: Final = 0.02
 
 HELD: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
 """The kinds that must be released. A call to an object of a user's class holds nothing."""
-
-SEMAPHORES: Final = kinds_of(Family.SEMAPHORE)
 
 QUEUES: Final = kinds_of(Family.QUEUE)
 """Most programs never call task_done(), which is harmless unless the queue redelivers."""
@@ -129,7 +125,7 @@ class Leftovers:
         holds = {leftover for leftover in own if leftover.is_hold and leftover.subject in targets}
         for hold in holds:
             with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
-                _release(client, targets[hold.subject])
+                release_all(client, targets[hold.subject])
         self.reported -= holds
         must_keep = any(leftover.session == client.session for leftover in self.reported - own)
         return bool(own - holds) and not must_keep
@@ -184,43 +180,6 @@ def _list_sessions(client: Client | None) -> Sequence[ShownSession]:
         settings = settings._replace(servers=(link.name, *settings.servers))
     answers = ask_each(settings, settings.servers, "sessions", (), CLEAN_UP_S)
     return next((answer for answer in answers if answer is not None), ())
-
-
-def _release(client: Client, target: Target) -> None:
-    """Releases all that this process holds of a lock or semaphore, from any thread, with or without a proxy."""
-    copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
-    if target.kind in SEMAPHORES:
-        _release_permits(client, copy, process_records.record_of(Taken, target))
-    elif target.kind == "ReadWriteLock":
-        _release_levels(client, copy, process_records.record_of(Levels, target))
-    else:
-        _release_holds(client, copy, process_records.record_of(Holds, target))
-
-
-def _release_permits(client: Client, target: Target, taken: Taken) -> None:
-    taken._count_handed()
-    permits = max(1, taken._counts.get(client.session, 0))
-    client.call(target, "release", (permits,), CHANGE)
-    taken.forget_all()
-
-
-def _release_levels(client: Client, target: Target, record: Levels) -> None:
-    held = {level for levels in list(record.by_thread.values()) for level in levels}
-    record.forget_all()
-    for level in held:
-        if level.session == client.session:
-            client.call(target, "release", (level.fence,), RELEASE)
-
-
-def _release_holds(client: Client, target: Target, holds: Holds) -> None:
-    for thread, hold in list(holds._by_thread.items()):
-        holds.forget(hold)
-        if hold.session != client.session:
-            continue
-        if target.kind == "RLock":
-            client.call(target, "release_save", (thread, hold.fence), RELEASE)
-        else:
-            client.call(target, "release", (hold.fence,), RELEASE)
 
 
 def _has_children() -> bool:

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Releases a lock or semaphore on behalf of the threads that a test has left holding it."""
+
+# ruff: noqa: SLF001 - only tests release the holds of other threads, so the records have no public way to list them
+
+from __future__ import annotations
+
+from typing import Final
+
+from dthreading._client.calls.client import Client
+from dthreading._client.kinds import Family, kinds_of
+from dthreading._client.proxies import process_records
+from dthreading._client.proxies.holding.holds import Holds
+from dthreading._client.proxies.holding.levels import Levels
+from dthreading._client.proxies.holding.permits_and_tasks import Taken
+from dthreading._client.session.calls import CHANGE, RELEASE, Target
+
+__all__ = ["release_all"]
+
+SEMAPHORES: Final = kinds_of(Family.SEMAPHORE)
+
+
+def release_all(client: Client, target: Target) -> None:
+    """Releases all that this process holds of a lock or semaphore, from any thread, with or without a proxy."""
+    copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
+    if target.kind in SEMAPHORES:
+        _release_permits(client, copy, process_records.record_of(Taken, target))
+    elif target.kind == "ReadWriteLock":
+        _release_levels(client, copy, process_records.record_of(Levels, target))
+    else:
+        _release_holds(client, copy, process_records.record_of(Holds, target))
+
+
+def _release_permits(client: Client, target: Target, taken: Taken) -> None:
+    taken._count_handed()
+    permits = max(1, taken._counts.get(client.session, 0))
+    client.call(target, "release", (permits,), CHANGE)
+    taken.forget_all()
+
+
+def _release_levels(client: Client, target: Target, record: Levels) -> None:
+    held = {level for levels in list(record.by_thread.values()) for level in levels}
+    record.forget_all()
+    for level in held:
+        if level.session == client.session:
+            client.call(target, "release", (level.fence,), RELEASE)
+
+
+def _release_holds(client: Client, target: Target, holds: Holds) -> None:
+    for thread, hold in list(holds._by_thread.items()):
+        holds.forget(hold)
+        if hold.session != client.session:
+            continue
+        if target.kind == "RLock":
+            client.call(target, "release_save", (thread, hold.fence), RELEASE)
+        else:
+            client.call(target, "release", (hold.fence,), RELEASE)
