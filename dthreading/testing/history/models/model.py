@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freeze
 
-__all__ = ["Answers", "Calls", "Estimates", "Model", "State", "may_fail", "ranked"]
+__all__ = ["Answers", "Calls", "Estimates", "Model", "State", "has_timeout", "may_fail", "ranked"]
 
 State: TypeAlias = Any
 """A hashable value, whose type each model chooses."""
@@ -113,6 +113,12 @@ def may_fail(call: Call, position: int = 0) -> bool:
     block = call.argument(position, default=True)
     timeout = call.argument(position + 1, default=None)
     return not block or timeout is not None
+
+
+def has_timeout(wait: Call) -> bool:
+    """Whether a call of `wait(timeout)` may time out."""
+    timeout = wait.argument(0, default=None)
+    return timeout is not None
 
 
 def ranked(calls: Iterable[Call]) -> Estimates:
