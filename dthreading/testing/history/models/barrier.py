@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, has_timeout
+from dthreading.testing.history.models.model import Answers, Calls, Estimate, Estimates, Model, has_timeout
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Barrier"]
@@ -183,7 +183,7 @@ class Barrier(Model):
                 end = call.end
                 if next_break < len(breaks):
                     end = min(end, breaks[next_break])
-                estimates[call.number] = (end, -1)  # ranks before every index
+                estimates[call.number] = Estimate(end, rank=-1)  # before every index
         return estimates
 
 
@@ -198,5 +198,5 @@ def _estimate_rounds(by_end: Calls) -> Estimates:
     estimates: Estimates = {}
     for together in rounds.values():
         first = min(call.end for call in together)
-        estimates |= {call.number: (first, int(call.value)) for call in together}
+        estimates |= {call.number: Estimate(first, rank=int(call.value)) for call in together}
     return estimates

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The models of the containers: Python's own `dict`, `list` and `set`.
 
-An operation has the name of their method, without underscores. Namespace and Value are dicts of their attributes. There
+Operations are named after their methods, without underscores. Namespace and Value are dicts of their attributes. There
 are two more operations: `replace(key, old, new)` is the write of a `change` whose function got `old`, and
 `wait_for(key)` answers the value. `set`, `add`, `touch` and `increment` have the arguments (key, value, ttl). A history
 has no clock, so an entry with a time to live may vanish at any moment, and then stays absent.
@@ -64,8 +64,8 @@ class _Container(Model):
         return self._content
 
     def answers(self, state: Content, call: Call, part: str) -> Answers:
-        for expired in _after_expiry(state, call, part):
-            yield from self._answers(expired, call, part)
+        for remaining in _after_expiry(state, call, part):
+            yield from self._answers(remaining, call, part)
 
     def _answers(self, state: Content, call: Call, part: str) -> Answers:
         """Returns the possible results of the call if no further entry expires."""

@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Final, NamedTuple
 
-from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, ranked
+from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, has_timeout, ranked
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
-__all__ = ["Lock", "RLock"]
+__all__ = ["Lock", "RLock", "acquire_may_fail"]
 
 ANYONE: Final = ""
 """In place of a session or thread that makes no difference: holds then compare equal, and fewer states are searched."""
@@ -253,8 +253,7 @@ def _pass_on_notifications(state: LockState, lost: list[Waiting], delivered: lis
 def _may_have_timed_out(wait: Call) -> bool:
     if wait.outcome is Outcome.RETURNED:
         return not wait.value
-    timeout = wait.argument(0, default=None)
-    return timeout is not None
+    return has_timeout(wait)
 
 
 def _after_notify(state: LockState, condition: str, n: int) -> LockState:

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freeze
 
-__all__ = ["Answers", "Calls", "Estimates", "Model", "State", "has_timeout", "may_fail", "ranked"]
+__all__ = ["Answers", "Calls", "Estimate", "Estimates", "Model", "State", "has_timeout", "may_fail", "ranked"]
 
 State: TypeAlias = Any
 """A hashable value, whose type each model chooses."""
@@ -26,8 +26,19 @@ State: TypeAlias = Any
 Answers: TypeAlias = Iterable[tuple[object, State]]
 """The possible results of a call, as pairs of an answer and the next state."""
 Calls: TypeAlias = Sequence[Call]
-Estimates: TypeAlias = dict[int, tuple[float, float]]
-"""By call number: the position before which it probably took effect, and its rank among calls with that position."""
+
+
+class Estimate(NamedTuple):
+    """A guess of when a call took effect."""
+
+    before: float
+    """The position before which the call probably took effect."""
+    rank: float
+    """Orders the calls that have the same position."""
+
+
+Estimates: TypeAlias = dict[int, Estimate]
+"""Estimates by the number of the call."""
 
 
 class Model:
@@ -131,5 +142,5 @@ def ranked(calls: Iterable[Call]) -> Estimates:
     for rank, call in reversed(list(enumerate(calls))):
         earliest_end = min(earliest_end, call.end)
         if earliest_end != math.inf:
-            estimates[call.number] = (earliest_end, rank)
+            estimates[call.number] = Estimate(earliest_end, rank)
     return estimates

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from dthreading.testing.history.recorded import Call
 
-__all__ = ["order_of_items"]
+__all__ = ["ItemOrder", "order_of_items"]
 
 WINDOW_MAX = 64
 """How many candidates for the next item are considered. A history with more overlap cannot be searched anyway."""
@@ -41,10 +41,15 @@ class _End(NamedTuple):
     """The index of the item's `_PutAndGet`."""
 
 
-def order_of_items(
-    calls: Sequence[Call], items: dict[int, object], received: dict[int, object]
-) -> tuple[list[Call], list[Call]]:
-    """Returns the puts in the guessed order of their items, and the gets that took those, in the same order.
+class ItemOrder(NamedTuple):
+    """The puts in the guessed order of their items, and the gets that took those items, in the same order."""
+
+    puts: list[Call]
+    gets: list[Call]
+
+
+def order_of_items(calls: Sequence[Call], items: dict[int, object], received: dict[int, object]) -> ItemOrder:
+    """Guesses the order of the items.
 
     `items` has the item of each put, and `received` that of each get, by the number of the call.
     """
@@ -63,7 +68,7 @@ def order_of_items(
         else:
             pairs.append(_PutAndGet(call, None))
     order = _sort(pairs)
-    return [pair.put for pair in order], [pair.get for pair in order if pair.get is not None]
+    return ItemOrder([pair.put for pair in order], [pair.get for pair in order if pair.get is not None])
 
 
 def _sort(pairs: list[_PutAndGet]) -> list[_PutAndGet]:

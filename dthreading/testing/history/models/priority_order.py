@@ -18,7 +18,7 @@ from fractions import Fraction
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import PurePath
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 __all__ = ["priority"]
@@ -30,6 +30,13 @@ PLAIN: Final = (int, float, str, bytes, bytearray)
 """The built-in types that are compared by value."""
 ORDERED: Final = (date, time, timedelta, Decimal, Fraction, Enum, PurePath, UUID, IPv4Address, IPv6Address)
 """The other types of the standard library that the queue can compare. An enum counts only if it supports `<`."""
+
+
+class _Prefix(NamedTuple):
+    """The comparable prefix of an item, and whether it is the whole item."""
+
+    key: object
+    is_whole: bool
 
 
 def priority(item: object) -> object:
@@ -46,8 +53,8 @@ def priority(item: object) -> object:
     return prefix
 
 
-def _prefix(item: Any) -> tuple[object, bool]:
-    """Returns the comparable prefix of the item, and whether the prefix is the whole item."""
+def _prefix(item: Any) -> _Prefix:
+    """Returns the comparable prefix of the item."""
     if type(item).__module__ == "numpy" and not item.ndim:  # a scalar, recognised without importing numpy
         if item != item:  # noqa: PLR0124 - NaN and NaT differ from themselves
             raise ValueError("NaN has no order")
@@ -58,12 +65,12 @@ def _prefix(item: Any) -> tuple[object, bool]:
     if isinstance(item, tuple | list | deque):
         return _prefix_of_sequence(item)
     if not _has_order(item):
-        return NO_PREFIX, False
+        return _Prefix(NO_PREFIX, is_whole=False)
     # A subclass of a plain type may override `<` in Python. Some of the ORDERED types are written in Python too.
     is_user_defined = isinstance(type(item).__lt__, FunctionType) and not isinstance(item, ORDERED)
     if is_user_defined or not isinstance(item, PLAIN + ORDERED):
         raise TypeError("only user code knows its order")
-    return item, True
+    return _Prefix(item, is_whole=True)
 
 
 def _compared_fields(item: object) -> object:
@@ -84,7 +91,7 @@ def _has_order(item: Any) -> bool:
     return isinstance(result, bool) and not isinstance(item, AbstractSet | Mapping)  # for these, `<` means subset
 
 
-def _prefix_of_sequence(items: Iterable[object]) -> tuple[object, bool]:
+def _prefix_of_sequence(items: Iterable[object]) -> _Prefix:
     """As `_prefix`, for a sequence. The prefix ends at the first element that is not wholly comparable."""
     prefixes = []
     for item in items:
@@ -92,5 +99,5 @@ def _prefix_of_sequence(items: Iterable[object]) -> tuple[object, bool]:
         if prefix is not NO_PREFIX:
             prefixes.append(prefix)
         if not is_whole:
-            return tuple(prefixes), False
-    return tuple(prefixes), True
+            return _Prefix(tuple(prefixes), is_whole=False)
+    return _Prefix(tuple(prefixes), is_whole=True)

@@ -23,17 +23,27 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import chain, product
-from typing import Final
+from typing import Final, TypeAlias
 
 from dthreading.testing.history.models.model import Calls
 from dthreading.testing.history.models.queue_order import Order
-from dthreading.testing.history.models.queue_state import Delayed, QueueState, Returned, TakenItem, with_return_count
+from dthreading.testing.history.models.queue_state import (
+    Delayed,
+    QueueState,
+    Returned,
+    TakenItem,
+    with_return_count,
+    without,
+)
 from dthreading.testing.history.recorded import UNDO, Call, Outcome, freeze
 
 __all__ = ["Gets", "ReturnRules"]
 
 RETURNS_TO_TAIL: Final = 3
 """After this many returns an item goes to the tail, so that it does not hold up the other items."""
+
+_Alternatives: TypeAlias = list[list[TakenItem]]
+"""The subsets of some adjacent items that may return to the queue, the most likely first."""
 
 
 class _Place(Enum):
@@ -81,10 +91,9 @@ class ReturnRules:
             # Another session may have called task_done() for some of these items. So no more than `in_progress` of
             # the items outside blocks are redelivered or lost, and the oldest count as done.
             outside_blocks = [taken for taken in returning if taken.block is None]
-            done = []
-            if self.redelivers:
-                done = outside_blocks[: max(0, len(outside_blocks) - in_progress)]
-            kept = [taken for taken in returning if not any(taken is other for other in done)]
+            surplus = max(0, len(outside_blocks) - in_progress)
+            done = outside_blocks[:surplus] if self.redelivers else []
+            kept = without(returning, done)
             lost = min(len(own) - len(returning), max(0, in_progress - len(outside_blocks)))
             for following in self.give_back(rest, [self.count_return(taken, is_certain=False) for taken in kept]):
                 yield _lose_tasks(following, lost)
@@ -103,8 +112,8 @@ class ReturnRules:
         Trying all subsets would take exponential time. But items that no get received again are interchangeable, so for
         a run of adjacent such items only its prefixes are tried.
         """
-        runs: list[list[list[TakenItem]]] = []  # for each run of items, the alternatives of which ones return
-        interchangeable = None  # the latest run of interchangeable items
+        runs: list[_Alternatives] = []
+        interchangeable: _Alternatives = []  # the latest run of interchangeable items
         for taken in own:
             if self.redelivers or taken.block is not None or taken.number in gets.unanswered:
                 runs.append([[taken]])  # it certainly returns
@@ -113,7 +122,8 @@ class ReturnRules:
             elif self.order.item_of(taken.entry) in gets.received_again:
                 runs.append([[taken], []])  # it probably does
             elif self.order.returned_items_stay_adjacent and interchangeable and runs[-1] is interchangeable:
-                interchangeable.append([*interchangeable[-1], taken])
+                longest_prefix = interchangeable[-1]
+                interchangeable.append([*longest_prefix, taken])
             else:
                 interchangeable = [[], [taken]]
                 runs.append(interchangeable)
@@ -151,7 +161,7 @@ class ReturnRules:
 
 
 def _lose_tasks(state: QueueState, lost: int) -> QueueState:
-    """The state after so many tasks were lost with their session."""
+    """The state after `lost` tasks were lost with their session."""
     if not lost:
         return state
     state = state._replace(unfinished=state.unfinished - lost, has_lost=state.has_lost or not state.joiners)

@@ -7,13 +7,13 @@ in a PriorityQueue.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from dthreading.testing.history.recorded import Call
 
-__all__ = ["Delayed", "QueueState", "Returned", "TakenItem", "with_return_count"]
+__all__ = ["Delayed", "QueueState", "Returned", "TakenItem", "with_return_count", "without"]
 
 CLOCK_RATE: Final = 0.98
 """The fraction of a delay that must have passed on a client's clock, which may run slower than the group's."""
@@ -47,6 +47,11 @@ class TakenItem(NamedTuple):
     """The group certainly knows that the getter received it."""
     block: tuple[str, int] | None = None
     """The process and the number of the block that has it."""
+
+
+def without(items: Sequence[TakenItem], removed: Sequence[TakenItem]) -> list[TakenItem]:
+    """Returns the items that are not in `removed`. They are compared by identity, since a batch may have equal ones."""
+    return [taken for taken in items if not any(taken is other for other in removed)]
 
 
 class Delayed(NamedTuple):

@@ -26,7 +26,7 @@ from dthreading.testing.history.models.ordering import order_of_items
 from dthreading.testing.history.models.priority_order import priority
 from dthreading.testing.history.models.queue_order import ByPriority, Fifo, Lifo, Order
 from dthreading.testing.history.models.queue_returns import Gets, ReturnRules
-from dthreading.testing.history.models.queue_state import Delayed, QueueState, TakenItem, with_return_count
+from dthreading.testing.history.models.queue_state import Delayed, QueueState, TakenItem, with_return_count, without
 from dthreading.testing.history.recorded import Call, Error, Outcome, freeze
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue", "delay_of"]
@@ -327,8 +327,7 @@ def _without_done(items: tuple[TakenItem, ...], session: str, thread: str, n: in
     updated = [_mark_arrived(taken, session, thread) for taken in items]
     own = [taken for taken in updated if taken.session == session and taken.block is None]
     done = sorted(own, key=lambda taken: taken.thread != thread)[:n]
-    # Compared by identity, since a batch may have equal items.
-    return tuple([taken for taken in updated if not any(taken is other for other in done)])
+    return tuple(without(updated, done))
 
 
 def _mark_arrived(taken: TakenItem, session: str, thread: str) -> TakenItem:

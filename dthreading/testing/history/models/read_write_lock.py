@@ -9,13 +9,16 @@ False, or the fence of the grant.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading.testing.history.models.locks import acquire_may_fail
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, ranked
 from dthreading.testing.history.recorded import Call, Error
 
 __all__ = ["ReadWriteLock"]
+
+READER: Final = False
+"""The value of `writes` that selects the reader."""
 
 
 class Hold(NamedTuple):
@@ -51,13 +54,13 @@ class ReadWriteLock(Model):
         fence = call.fence
         others = [hold for hold in state.holds if not hold.is_of_caller(call)]
         own_sides = {hold.writes for hold in state.holds if hold.is_of_caller(call) and not hold.unanswered}
-        if writes and own_sides == {False}:  # a reader cannot become the writer
+        if writes and own_sides == {READER}:  # a reader cannot become the writer
             yield Error("RuntimeError"), state
             return
         if state.holds and not own_sides and acquire_may_fail(call):
             yield False, state  # even a reader among readers may fail, since a writer may be waiting ahead of it
         if any(writes or hold.writes for hold in others):
-            return
+            return  # it conflicts with the hold of another thread, so it waits
         is_reentry = writes in own_sides  # it repeats its fence, whereas a new grant needs a higher one
         if fence is None or fence > state.fence or is_reentry:
             yield from self._grant(state, call, writes=writes)
