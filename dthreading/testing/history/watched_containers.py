@@ -118,22 +118,23 @@ class _Collection(_Wrapper):
     def _record_method(self, name: str, method: Callable[..., T], *arguments: object) -> T:
         return self._record(name, arguments, lambda: method(*arguments))
 
-    def _record_operator(self, operation: str, *arguments: object) -> object:
+    def _record_operator(self, function: Callable[..., object], *arguments: object) -> object:
+        """Applies a function of the module `operator` to the container, and records it under its name."""
         if any(isinstance(argument, slice) for argument in arguments):
             raise TypeError("a history does not record slices")
-        return self._record(operation, arguments, lambda: getattr(operator, operation)(self.watched, *arguments))
+        return self._record(function.__name__, arguments, lambda: function(self.watched, *arguments))
 
     def __getitem__(self, key: object) -> object:
-        return self._record_operator("getitem", key)
+        return self._record_operator(operator.getitem, key)
 
     def __setitem__(self, key: object, value: object) -> None:
-        self._record_operator("setitem", key, value)
+        self._record_operator(operator.setitem, key, value)
 
     def __delitem__(self, key: object) -> None:
-        self._record_operator("delitem", key)
+        self._record_operator(operator.delitem, key)
 
     def __contains__(self, key: object) -> bool:
-        return bool(self._record_operator("contains", key))
+        return bool(self._record_operator(operator.contains, key))
 
     def __len__(self) -> int:
         return self._record("len", (), lambda: len(self.watched))

@@ -15,9 +15,12 @@ from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, Outcome
 from dthreading.testing.history.recorded import Call, copy_containers
 from dthreading.testing.history.recording import Recording
 
-__all__ = ["NEVER_RETRIED", "Watcher"]
+__all__ = ["NEVER_RETRIED", "NO_SESSION", "Watcher"]
 
 T = TypeVar("T")
+
+NO_SESSION: Final = 0
+"""In place of a session's id: the client has none, or the primitive is one of the standard library."""
 
 ARGUMENT_ERRORS: Final = (TypeError, ValueError, OverflowError, AttributeError, NotImplementedError)
 """Errors in the arguments, for which the call never reached the object; except for those in OBJECT_ERRORS."""
@@ -29,7 +32,7 @@ TIMEOUT_ERRORS: Final = frozenset({"Empty", "Full", "BrokenBarrierError", "Timeo
 """The errors of a wait that has timed out."""
 
 TIMEOUT_POSITIONS: Final = {"acquire": 1, "get": 1, "get_many": 2, "tasks": 2, "put": 2, "put_many": 2, "wait": 0}
-"""The position of the timeout among the recorded arguments. That of any other operation is taken to be 0."""
+"""The position of the timeout among the recorded arguments. Any other operation has a timeout of 0 seconds."""
 
 GRANTING: Final = frozenset({"acquire", "get", "get_many", "tasks"})
 """Operations whose grant goes back if their caller gives up."""
@@ -43,15 +46,23 @@ class Watcher:
 
     def __init__(self, history: Recording) -> None:
         self.history = history
-        self.proxies: list[tuple[str, object]] = []
+        self._proxies: list[tuple[str, object]] = []
         """The watched objects, with their names."""
-        self._session = 0
-        """The id of the current session; 0 if there is none or it is lost."""
-        self._latest = 0
+        self._session = NO_SESSION
+        """The id of the current session; NO_SESSION once it is lost."""
+        self._latest_session = NO_SESSION
         """The id of the latest session that was noticed, even if it is lost."""
         self._session_lock = threading.RLock()  # a finalizer may make a call in the middle of it
         self._labels: dict[int, str] = {}
         """By session id, the session's name in the history."""
+
+    def add(self, name: str, proxy: object) -> None:
+        """Registers an object that is watched under `name`."""
+        self._proxies.append((name, proxy))
+
+    def name_of(self, proxy: object) -> str | None:
+        """The name under which the object was first watched, if it is watched."""
+        return next((name for name, watched in self._proxies if watched is proxy), None)
 
     def begin(self, target: str, operation: str, arguments: tuple[object, ...]) -> Call:
         """Records the beginning of a call."""
@@ -91,7 +102,7 @@ class Watcher:
             self.history.unknown(call, now, error=type(error).__name__)
         elif isinstance(error, GroupUnreachable):
             self.history.unknown(call, now, error=type(error).__name__)
-        elif not isinstance(error, Exception):
+        elif not isinstance(error, Exception):  # an interrupt, such as Ctrl-C
             self._record_unanswered(call, now)
         elif self._is_argument_error(call, error):
             self.history.forget(call)
@@ -109,7 +120,7 @@ class Watcher:
 
     def _is_session_lost(self) -> bool:
         """Whether the client has lost the session that the history takes to be current."""
-        return self._session != 0 and not runtime.client().holds_are_valid(self._session)
+        return self._session != NO_SESSION and not runtime.client().holds_are_valid(self._session)
 
     def _may_be_unanswered(self, call: Call) -> bool:
         """Whether a timeout may be the client's own and not the group's answer: the session was lost meanwhile, or the
@@ -143,27 +154,27 @@ class Watcher:
 
     def _has_group(self) -> bool:
         """Whether any watched object has a group behind it; those of the standard library have none."""
-        return any(isinstance(proxy, Proxy) for _, proxy in self.proxies)
+        return any(isinstance(proxy, Proxy) for _, proxy in self._proxies)
 
     def _notice_new_session(self) -> None:
         """If the process has a new session, records the loss of the former one."""
         if not self._has_group():
             return
         current = runtime.client().session
-        if current <= self._latest:
+        if current <= self._latest_session:
             return
         with self._session_lock:
-            if current > self._latest:  # else another thread was faster
+            if current > self._latest_session:  # else another thread was faster
                 self._record_lost_session()
                 self._labels[current] = self.history.session_of(self.history.process)
                 self._session = current
-                self._latest = current
+                self._latest_session = current
 
     def _record_lost_session(self) -> None:
         """Records that the session was lost, at an unknown time since its last answer."""
         with self._session_lock:
-            if self._session:
-                self._session = 0
+            if self._session != NO_SESSION:
+                self._session = NO_SESSION
                 self.history.session_lost_since()
 
 

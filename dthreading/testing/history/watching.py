@@ -33,20 +33,17 @@ def watch(watcher: Watcher, proxy: Any, name: str | None, made_with: tuple[objec
     if not name:
         name = getattr(proxy, "name", None) or f"{kind} {len(watcher.history.objects) + 1}"
     if isinstance(proxy, Shared):
-        watcher.proxies.append((name, proxy))
+        watcher.add(name, proxy)
         args, kwargs = proxy._shared_given  # noqa: SLF001 - the arguments of its constructor
         watcher.history.declare(name, kind, name_of(type(proxy)), args, tuple(kwargs.items()))
         return _record_methods(watcher, proxy, name)
     if kind == "Condition":
-        lock = proxy._lock  # noqa: SLF001 - a Condition has no public name for its lock
-        lock_name = _lock_name(watcher, lock, name)
-        watcher.history.declare(lock_name, _kind_of(lock))
-        watcher.history.declare(name, kind, lock_name)
+        _declare_condition(watcher, proxy, name)
     else:
         if made_with is None:
             made_with = _model_arguments(kind, proxy)
         watcher.history.declare(name, kind, *made_with)
-    watcher.proxies.append((name, proxy))
+    watcher.add(name, proxy)
     return Watched(watcher, proxy, name)
 
 
@@ -58,16 +55,16 @@ def _watch_container(
     if made_with is None:
         made_with = (content_of(kind, proxy),)
     watcher.history.declare(name, kind, *made_with)
-    watcher.proxies.append((name, proxy))
+    watcher.add(name, proxy)
     return WRAPPERS[kind](watcher, proxy, name)
 
 
-def _lock_name(watcher: Watcher, lock: object, condition: str) -> str:
-    """Returns the name for a condition's lock: that under which it is watched, else its own, else a new name."""
-    for name, watched in watcher.proxies:
-        if watched is lock:
-            return name
-    return getattr(lock, "name", None) or f"{condition}.lock"
+def _declare_condition(watcher: Watcher, condition: Any, name: str) -> None:
+    """Declares a condition together with its lock, which keeps any name that it already has."""
+    lock = condition._lock  # noqa: SLF001 - a Condition has no public name for its lock
+    lock_name = watcher.name_of(lock) or getattr(lock, "name", None) or f"{name}.lock"
+    watcher.history.declare(lock_name, _kind_of(lock))
+    watcher.history.declare(name, "Condition", lock_name)
 
 
 def _record_methods(watcher: Watcher, proxy: Shared, name: str) -> Shared:
