@@ -7,7 +7,7 @@ import contextlib
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings import config
@@ -24,6 +24,15 @@ POLL_S: Final = 0.02
 
 LOG_TAIL_CHARS: Final = 2000
 """How much of each replica's log a TimeoutError shows."""
+
+
+class _HasLog(Protocol):
+    """What `until` needs of a replica, which may belong to another process."""
+
+    @property
+    def name(self) -> str: ...
+
+    def log(self) -> str: ...
 
 
 def ask_each(
@@ -50,7 +59,7 @@ def ask_each(
         return list(pool.map(ask, servers))
 
 
-def until(condition: Callable[[], Any], replicas: Sequence[Any], timeout_s: float = READY_S) -> Any:
+def until(condition: Callable[[], Any], replicas: Sequence[_HasLog], timeout_s: float = READY_S) -> Any:
     """Polls `condition` until it returns a true value, and returns that. A connection error counts as false.
 
     Raises:

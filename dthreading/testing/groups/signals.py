@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import weakref
+from collections.abc import Callable
 from typing import Any, Final
 
 __all__ = ["REPLICA_INPUT", "SIGCONT", "SIGKILL", "SIGSTOP", "send_signal"]
@@ -37,19 +38,19 @@ else:
         if number == signal.SIGTERM and process.stdin is not None:
             process.stdin.close()
         elif number == SIGKILL:
-            psutil.wait_procs(_call_on_tree(process, "kill"))
+            psutil.wait_procs(_call_on_tree(process, psutil.Process.kill))
         elif number == SIGSTOP:
             if process not in _paused:
                 _paused.add(process)
-                _call_on_tree(process, "suspend")
+                _call_on_tree(process, psutil.Process.suspend)
         elif number == SIGCONT:
             if process in _paused:
                 _paused.remove(process)
-                _call_on_tree(process, "resume")
+                _call_on_tree(process, psutil.Process.resume)
         else:
             process.send_signal(number)
 
-    def _call_on_tree(process: subprocess.Popen[Any], method: str) -> list[psutil.Process]:
+    def _call_on_tree(process: subprocess.Popen[Any], method: Callable[[psutil.Process], None]) -> list[psutil.Process]:
         """Calls a method of `psutil.Process` on the process and its descendants, and returns them.
 
         Descendants are included because the `python.exe` of a virtual environment only starts the real interpreter.
@@ -61,5 +62,5 @@ else:
                 tree = [root, *root.children(recursive=True)]
         for member in tree:
             with contextlib.suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # it has exited, or is exiting
-                getattr(member, method)()
+                method(member)
         return tree

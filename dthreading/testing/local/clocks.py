@@ -9,8 +9,16 @@ import itertools
 import threading
 import time
 from collections.abc import Callable
+from typing import NamedTuple
 
 __all__ = ["Clock"]
+
+
+class _Sleeper(NamedTuple):
+    """The arguments of a `wait` in progress."""
+
+    until: float
+    wake: _thread.LockType
 
 
 class Clock:
@@ -24,8 +32,8 @@ class Clock:
     def __init__(self, on_advance: Callable[[float], object]) -> None:
         self._on_advance = on_advance
         self._ahead_s = 0.0
-        self._sleepers: dict[int, tuple[float, _thread.LockType]] = {}
-        """The deadline and the lock of each `wait` in progress, under a unique number."""
+        self._sleepers: dict[int, _Sleeper] = {}
+        """Each `wait` in progress, under a unique number."""
         self._numbers = itertools.count()
         self._advance_lock = threading.Lock()
 
@@ -57,7 +65,7 @@ class Clock:
         number = next(self._numbers)
         # Register before reading the time, so that no jump is missed: a later jump releases `wake`, and an earlier
         # jump is included in `now()`.
-        self._sleepers[number] = until, wake
+        self._sleepers[number] = _Sleeper(until, wake)
         try:
             wake.acquire(timeout=max(0.0, until - self.now()))
         finally:

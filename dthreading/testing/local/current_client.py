@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol
 from dthreading._client.calls import runtime
 from dthreading._client.session.calls import Target
 
-__all__ = ["CurrentClient", "Entered", "known_as"]
+__all__ = ["CurrentClient", "known_as"]
 
 
 def known_as() -> str:
@@ -26,7 +26,7 @@ class _Client(Protocol):
     def detach(self, target: Target, pin: Callable[[], object] | None, /) -> None: ...
 
 
-class Entered(NamedTuple):
+class _Entered(NamedTuple):
     """A client that a thread has entered, and the token (the thread's id as a lock owner) to restore on exit."""
 
     client: _Client
@@ -37,7 +37,7 @@ class _ClientStack(threading.local):
     """For each thread, the clients that it has entered."""
 
     def __init__(self) -> None:
-        self.entered: list[Entered] = []
+        self.entered: list[_Entered] = []
 
 
 class CurrentClient:
@@ -48,13 +48,20 @@ class CurrentClient:
     def __init__(self) -> None:
         self.clients: list[_Client] = []
         """All clients; each `LocalClient` adds itself. The first serves the threads that have entered no client."""
-        self.local = _ClientStack()
-        """The `with` statement of a `LocalClient` pushes onto this stack, and pops from it."""
+        self._stack = _ClientStack()
 
     def __getattr__(self, name: str) -> Any:
-        entered = self.local.entered
+        entered = self._stack.entered
         client = entered[-1].client if entered else self.clients[0]
         return getattr(client, name)
+
+    def push(self, client: _Client, former_token: int) -> None:
+        """Makes `client` that of the calling thread, and keeps the thread's former token for `pop`."""
+        self._stack.entered.append(_Entered(client, former_token))
+
+    def pop(self) -> int:
+        """Undoes the calling thread's latest `push`, and returns its former token."""
+        return self._stack.entered.pop().former_token
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Detaches the object from all clients, since a proxy's finalizer does not know which of them used it."""
