@@ -55,6 +55,7 @@ class Striker:
         self._every = every
         self._lasts = every / 2 if lasts is None else lasts
         self._undone_count = 0
+        """How many strikes have been undone."""
         self._awaited_count = 0
         """How many strikes `wait` has waited for."""
         self._began = 0.0
@@ -91,7 +92,7 @@ class Striker:
         return "\n".join([head, *self._log])
 
     def wait(self, strikes: int = 1) -> None:
-        """Waits until `strikes` more strikes are over than were waited for before.
+        """Waits until `strikes` strikes have been undone, not counting those that earlier calls have waited for.
 
         Raises:
             RuntimeError: the `with` block has ended before that many strikes.

@@ -43,6 +43,9 @@ _alive: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDic
 LOST_MAX: Final = 10
 """How many lost writes are reported."""
 
+VALUE_CHARS_MAX: Final = 80
+"""How much of a value the timeline shows."""
+
 READ_BYTES: Final = 1 << 20
 
 
@@ -70,7 +73,8 @@ class _Line(NamedTuple):
 
     @property
     def pid(self) -> int:
-        return int(self.id.partition(".")[0])
+        pid, _, _ = self.id.partition(".")
+        return int(pid)
 
 
 class _Seen(NamedTuple):
@@ -221,23 +225,19 @@ class Resource:
     def events(self) -> Iterator[Event]:
         """All reads and writes, as events for the timeline of a test."""
         state = _State(self._initial)
+        name = self.path.name
         for at, line in _dated(_parse(self._read_whole_lines(0))):
             lost_before = len(state.lost)
             accepted = state.apply(line)
+            has_lost_write = len(state.lost) > lost_before
             process = f"process {line.pid}"
             if not accepted:
-                yield Event(
-                    at, process, f"is refused by {self.path.name}: fence {line.fence} after {state.highest_fence}"
-                )
-            elif len(state.lost) > lost_before and lost_before < LOST_MAX:
+                yield Event(at, process, f"is refused by {name}: fence {line.fence} after {state.highest_fence}")
+            elif has_lost_write and lost_before < LOST_MAX:
                 what = state.lost[-1].removeprefix(f"{line.who} ")
-                yield Event(at, process, f"LOST WRITE in {self.path.name}: {what}")
+                yield Event(at, process, f"LOST WRITE in {name}: {what}")
             else:
-                verb = "writes" if line.is_write else "reads"
-                what = f"{verb} {self.path.name} = {state.value!r:.80}"
-                if line.held:
-                    what += f", holding fence {line.held}"
-                yield Event(at, process, what, routine=True)
+                yield Event(at, process, _describe_access(line, name, state.value), routine=True)
 
     @property
     def _prefix(self) -> str:
@@ -282,6 +282,14 @@ def in_use() -> list[Resource]:
     """The resources of this process, one for each file."""
     by_path = {resource.path: resource for resource in list(_alive.values())}
     return list(by_path.values())
+
+
+def _describe_access(line: _Line, name: str, value: object) -> str:
+    verb = "writes" if line.is_write else "reads"
+    description = f"{verb} {name} = {value!r:.{VALUE_CHARS_MAX}}"
+    if line.held:
+        description += f", holding fence {line.held}"
+    return description
 
 
 def _parse(text: bytes) -> list[_Line]:

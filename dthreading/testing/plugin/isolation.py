@@ -68,7 +68,8 @@ class Isolation:
         self._original_resolve = Proxy._proxy_resolve
         self._original_call = Client.call
         self._excepthook = threading.excepthook
-        self._patch()
+        self._patch_resolve()
+        self._patch_call()
 
     @property
     def can_replay_imports(self) -> bool:
@@ -168,20 +169,25 @@ class Isolation:
 
     # --- tracking
 
-    def _patch(self) -> None:
-        """Wraps the methods by which proxies are bound and calls are made.
-
-        The wrapper of calls records the source lines for reports of leftovers, the main thread's wait so that it can be
-        interrupted, and the calls of imports so that they can be replayed.
-        """
+    def _patch_resolve(self) -> None:
+        """Wraps the method that binds a proxy, so that `leave` knows which proxies to reset."""
         resolve = self._original_resolve
-        call = self._original_call
 
         @functools.wraps(resolve)
         def tracked_resolve(proxy: Proxy) -> None:
             resolve(proxy)
             self.call_count += 1
             self._used_proxies[id(proxy)] = weakref.ref(proxy)
+
+        Proxy._proxy_resolve = tracked_resolve  # type: ignore[method-assign, assignment]
+
+    def _patch_call(self) -> None:
+        """Wraps the method that makes a call.
+
+        The wrapper records the source lines for reports of leftovers, the main thread's wait so that it can be
+        interrupted, and the calls of imports so that they can be replayed.
+        """
+        call = self._original_call
 
         @functools.wraps(call)
         def tracked_call(
@@ -219,7 +225,6 @@ class Isolation:
                 self._imports.note(self._proxy_of(target), operation, arguments, policy)
             return answer
 
-        Proxy._proxy_resolve = tracked_resolve  # type: ignore[method-assign, assignment]
         Client.call = tracked_call  # type: ignore[method-assign, assignment]
 
     def _proxy_of(self, target: Target) -> Proxy | None:

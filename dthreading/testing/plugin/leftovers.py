@@ -95,7 +95,7 @@ class Leftovers:
         self.reported.clear()
 
     def report(self, namespace: str, *, has_called: bool) -> list[str]:
-        """Returns a message for each new leftover. `has_called`: this process itself has used the namespace."""
+        """Returns a message for each new leftover. `has_called` is whether this process used the namespace."""
         deadline = time.monotonic() + CLEAN_UP_S
         while True:
             messages = self._find(namespace, has_called=has_called)
@@ -118,17 +118,20 @@ class Leftovers:
         """
         client = runtime.client()
         own = {leftover for leftover in self._last_report if leftover.session == client.session}
-        settings = config.current()
-        for session in {leftover.session for leftover in self._last_report - own}:
-            ask_each(settings, settings.servers, "end", (session, "the end of a test"), CLEAN_UP_S)
+        _end_sessions({leftover.session for leftover in self._last_report - own})
+        released = self._release_holds(client, own)
+        self.reported -= released
+        must_keep = any(leftover.session == client.session for leftover in self.reported - own)
+        return bool(own - released) and not must_keep
+
+    def _release_holds(self, client: Client, leftovers: set[Leftover]) -> set[Leftover]:
+        """Releases the locks and permits among `leftovers`, and returns them."""
         targets = {subject: call.target for subject, call in self.call_sites.items() if call.target.kind in HELD}
-        holds = {leftover for leftover in own if leftover.is_hold and leftover.subject in targets}
+        holds = {leftover for leftover in leftovers if leftover.is_hold and leftover.subject in targets}
         for hold in holds:
             with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
                 release_all(client, targets[hold.subject])
-        self.reported -= holds
-        must_keep = any(leftover.session == client.session for leftover in self.reported - own)
-        return bool(own - holds) and not must_keep
+        return holds
 
     def _find(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
         """Returns the leftovers that are not reported yet, each with its message."""
@@ -170,6 +173,12 @@ class Leftovers:
         if not line:
             return ""
         return f", since {line}"
+
+
+def _end_sessions(sessions: set[int]) -> None:
+    settings = config.current()
+    for session in sessions:
+        ask_each(settings, settings.servers, "end", (session, "the end of a test"), CLEAN_UP_S)
 
 
 def _list_sessions(client: Client | None) -> Sequence[ShownSession]:

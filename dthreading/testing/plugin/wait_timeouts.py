@@ -42,6 +42,13 @@ class Wait(NamedTuple):
     since: float
 
 
+class _Interruption(NamedTuple):
+    """A wait to interrupt, and the error to raise in it."""
+
+    wait: Wait
+    error: Exception
+
+
 def _wake_main_thread() -> None:
     if IS_POSIX:
         main_id = threading.main_thread().ident
@@ -60,8 +67,8 @@ class Waits:
         self.counts: Counter[str] = Counter()
         """How often the current test has waited for each object. The plugin clears it before each test."""
         self._checks: list[Callable[[Wait], Exception | None]] = []
-        self._interruption: tuple[Wait, Exception] | None = None
-        """The wait to interrupt and its error, which the polling thread leaves for the signal handler."""
+        self._interruption: _Interruption | None = None
+        """What the polling thread leaves for the signal handler."""
         self._polling_pid = 0
         """The id of the process in which the polling thread runs; a forked child needs its own."""
 
@@ -99,17 +106,19 @@ class Waits:
             while True:
                 wait = self.present
                 time.sleep(POLL_S)
-                for check in list(self._checks):
-                    if wait is None or wait is not self.present:
-                        break  # only a wait that has lasted for a whole interval is checked
-                    if error := check(wait):
-                        self._interruption = wait, error
-                        _wake_main_thread()
+                if wait is not None:  # only a wait that lasts for a whole interval is checked
+                    self._run_checks(wait)
+
+    def _run_checks(self, wait: Wait) -> None:
+        for check in list(self._checks):
+            if wait is not self.present:
+                return
+            if error := check(wait):
+                self._interruption = _Interruption(wait, error)
+                _wake_main_thread()
 
     def _raise_if_still_waiting(self, *_: object) -> None:
         """The signal handler. It raises the error in the main thread, unless the wait has ended meanwhile."""
         interruption, self._interruption = self._interruption, None
-        if interruption is not None:
-            wait, error = interruption
-            if wait is self.present:
-                raise error
+        if interruption is not None and interruption.wait is self.present:
+            raise interruption.error
