@@ -72,25 +72,32 @@ class _Request(NamedTuple):
 
 
 def run(verb: str, words: Sequence[str]) -> None:
-    """Prints the steps, and performs them.
+    """Prints the steps of `verb`, which is "install" or "uninstall", and performs them.
 
     Raises:
         BadOptions: nothing was changed.
         FatalError: a step has failed.
 
     """
-    arguments = _PARSERS[verb](words)
+    is_install = verb == "install"
+    arguments = _parse_install(words) if is_install else _parse_uninstall(words)
     root = _resolve_root(arguments.root)
     if os.geteuid() != 0 and not arguments.dry_run:
         raise BadOptions(f"{verb} takes root; --dry-run says what it would do")
     try:
-        plan: _InstallPlan = arguments.make_plan(arguments, root)
+        if is_install:
+            plan = _plan_install(arguments.server_words, root)
+        else:
+            plan = _plan_uninstall(root, purge=arguments.purge)
     except OSError as error:
         raise BadOptions(f"{error.filename}: {error.strerror}") from None
     for number, step in enumerate(plan.steps, 1):
         print(f"{number}. {step}", flush=True)
-    if arguments.dry_run:
-        return
+    if not arguments.dry_run:
+        _carry_out(plan, root)
+
+
+def _carry_out(plan: _InstallPlan, root: str) -> None:
     if not root:
         _check_host(plan.programs)
     try:
@@ -111,7 +118,6 @@ def _common_parser(verb: str, description: str) -> argparse.ArgumentParser:
 
 def _parse_install(words: Sequence[str]) -> argparse.Namespace:
     parser = _common_parser("install", INSTALL_HELP)
-    parser.set_defaults(make_plan=_plan_install)
     arguments, server_words = parser.parse_known_args(words)
     arguments.server_words = server_words
     return arguments
@@ -119,12 +125,8 @@ def _parse_install(words: Sequence[str]) -> argparse.Namespace:
 
 def _parse_uninstall(words: Sequence[str]) -> argparse.Namespace:
     parser = _common_parser("uninstall", UNINSTALL_HELP)
-    parser.set_defaults(make_plan=_plan_uninstall)
     parser.add_argument("--purge", action="store_true", help=f"delete {DATA}, the secret, options and user, too")
     return parser.parse_args(words)
-
-
-_PARSERS: Final = {"install": _parse_install, "uninstall": _parse_uninstall}
 
 
 def _resolve_root(folder: str | None) -> str:
@@ -147,9 +149,9 @@ def _check_host(programs: Sequence[str]) -> None:
             )
 
 
-def _plan_install(arguments: argparse.Namespace, root: str) -> _InstallPlan:
+def _plan_install(server_words: Sequence[str], root: str) -> _InstallPlan:
     """Combines the given options of the server with those that are installed, checks them, and plans the steps."""
-    namespace = option_table.parser().parse_args(arguments.server_words)
+    namespace = option_table.parser().parse_args(server_words)
     installed_values = {}
     if Path(root + CONFIG).exists():
         installed_values = option_table.read_file(root + CONFIG)
@@ -295,8 +297,7 @@ def _copy_of_secret(secret_source: str, path: Path) -> bytes | None:
     return None
 
 
-def _plan_uninstall(arguments: argparse.Namespace, root: str) -> _InstallPlan:
-    purge: bool = arguments.purge
+def _plan_uninstall(root: str, *, purge: bool) -> _InstallPlan:
     steps = list(
         systemd_service.uninstall(
             root,

@@ -16,7 +16,7 @@ import re
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterator
 from importlib import metadata
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -67,7 +67,7 @@ def version() -> str:
     return f"{__version__}+{_digest(PACKAGES)}"
 
 
-def libraries_for(options: Iterable[str]) -> tuple[str, ...]:
+def libraries_for(options: Container[str]) -> tuple[str, ...]:
     """The libraries that a replica with these options needs."""
     return (*LIBRARIES, *(library for option, library in LIBRARY_BY_OPTION.items() if option in options))
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -19,13 +19,13 @@ from replicas.installing.steps import StepFailed
 __all__ = ["check_existing", "check_members", "check_ready", "check_secret_of", "ensure_secret"]
 
 
-def check_ready(plan: Plan, hosts: list[RemoteHost], peers: Iterable[str]) -> None:
+def check_ready(plan: Plan, hosts: list[RemoteHost], peers: Collection[str]) -> None:
     """Refuses hosts that cannot take a new replica, which has to reach the addresses in `peers`."""
     _check_secret(plan.secret_file)
     problems = in_parallel(lambda host: host.find_problems(peers), hosts)
     lines = []
-    for host, own in zip(hosts, problems, strict=True):
-        lines += [f"  {host.name}: {problem}" for problem in own]
+    for host, host_problems in zip(hosts, problems, strict=True):
+        lines += [f"  {host.name}: {problem}" for problem in host_problems]
     if lines:
         raise BadOptions("\n".join(["not every host is ready:", *lines]))
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Hosts:
-    """Each selection is in the order of the plan. Only `all` includes the hosts whose state is unknown."""
+    """Selections of the hosts, in the order of the plan. Only `all` includes the hosts whose state is unknown."""
 
     def __init__(self, hosts: list[RemoteHost]) -> None:
         self.all = hosts
@@ -47,11 +47,11 @@ class Hosts:
         """Whether this run of `up` has begun to change any host."""
         return any(host.is_changed for host in self.all)
 
-    def at(self, addresses: Iterable[str]) -> list[RemoteHost]:
+    def at(self, addresses: Container[str]) -> list[RemoteHost]:
         """Returns the hosts whose replicas have these addresses in the plan."""
         return [host for host in self.reachable if host.address in addresses]
 
-    def spares(self, members: Iterable[str]) -> list[RemoteHost]:
+    def spares(self, members: Container[str]) -> list[RemoteHost]:
         """Returns the hosts that are not among the addresses `members`, and run no replica."""
         return [host for host in self.reachable if host.address not in members and not host.facts.is_running]
 

@@ -12,7 +12,9 @@ import os
 import signal
 import time
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict
+
+__all__ = ["FoundProcesses", "find", "stop"]
 
 STOP_S: Final = 90.0
 """The time from SIGTERM to SIGKILL, as with systemd."""
@@ -20,11 +22,30 @@ STOP_S: Final = 90.0
 POLL_S: Final = 0.05
 
 
-def find(folder: str) -> dict[str, list[int]]:
-    """The pids of this user's replica that was started from `folder`, and of the watcher that restarts it.
+class FoundProcesses(TypedDict):
+    """Process ids. They are wrapped, since the caller looks for a JSON object in the output."""
 
-    They are under the key "processes", since the caller looks for a JSON object in the output.
-    """
+    processes: list[int]
+
+
+def find(folder: str) -> FoundProcesses:
+    """Finds this user's replica that was started from `folder`, and the watcher that restarts it."""
+    return FoundProcesses(processes=_pids(folder))
+
+
+def stop(folder: str) -> FoundProcesses:
+    """Stops the processes that `find` returns. Returns any that survive."""
+    for stop_signal in (signal.SIGTERM, signal.SIGKILL):
+        for pid in _pids(folder):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, stop_signal)
+        deadline = time.monotonic() + STOP_S
+        while _pids(folder) and time.monotonic() < deadline:
+            time.sleep(POLL_S)
+    return find(folder)
+
+
+def _pids(folder: str) -> list[int]:
     # /proc/PID/cmdline has a NUL after each argument.
     endings = (
         os.fsencode(f"\0-m\0replicas.cli\0--config\0{folder}/server.toml\0"),
@@ -35,16 +56,4 @@ def find(folder: str) -> dict[str, list[int]]:
         with contextlib.suppress(OSError):  # the process may exit meanwhile
             if process.stat().st_uid == os.geteuid() and (process / "cmdline").read_bytes().endswith(endings):
                 pids.append(int(process.name))
-    return {"processes": pids}
-
-
-def stop(folder: str) -> dict[str, list[int]]:
-    """Stops the processes that `find` returns. Returns any that survive, in the same form."""
-    for stop_signal in (signal.SIGTERM, signal.SIGKILL):
-        for pid in find(folder)["processes"]:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, stop_signal)
-        deadline = time.monotonic() + STOP_S
-        while find(folder)["processes"] and time.monotonic() < deadline:
-            time.sleep(POLL_S)
-    return find(folder)
+    return pids

@@ -242,13 +242,18 @@ def _resolve_path(text: str, base: Path) -> Path:
 
 def _check_conflicts(hosts: list[HostEntry], file: str) -> None:
     """Refuses hosts that share an address or a folder, or that could not reach each other."""
-    seen: dict[object, str] = {}
-    for host in hosts:
-        for what, value in (("address", host.address.lower()), ("folder", (host.ssh, host.folder))):
-            first = seen.setdefault(value, host.name)
-            if first != host.name:
-                raise BadOptions(f"{file}: [{first}] and [{host.name}] have the same {what}")
+    for index, host in enumerate(hosts):
+        earlier = hosts[:index]
+        for other in earlier:
+            if other.address.lower() == host.address.lower():
+                raise BadOptions(f"{file}: [{other.name}] and [{host.name}] have the same address")
+        for other in earlier:
+            if other.ssh == host.ssh and other.folder == host.folder:
+                raise BadOptions(f"{file}: [{other.name}] and [{host.name}] have the same folder")
     # A loopback address works only if all replicas have one, and are on the same machine.
     local = [host for host in hosts if Address.parse(host.address).is_local]
-    if local and any(host.ssh != local[0].ssh or host not in local for host in hosts):
-        raise BadOptions(f"{file}: [{local[0].name}] is at {local[0].address}, where the other hosts cannot reach it")
+    if not local:
+        return
+    first = local[0]
+    if local != hosts or any(host.ssh != first.ssh for host in hosts):
+        raise BadOptions(f"{file}: [{first.name}] is at {first.address}, where the other hosts cannot reach it")

@@ -3,19 +3,22 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 import shlex
 import sysconfig
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from types import ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from replicas.installing.remote.plan import HostEntry
 from replicas.installing.remote.ssh import LOGIN_FAILED
 from replicas.installing.steps import Runner, StepFailed
 
 __all__ = ["CommandResult", "RemoteShell", "json_in"]
+
+Result = TypeVar("Result", bound=Mapping[str, object])
 
 PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", *(f"python3.{n}" for n in range(15, 10, -1)))
 """The interpreters to try. Our own version comes first, since our libraries fit it."""
@@ -65,20 +68,21 @@ class RemoteShell:
         errors = result.stderr.decode(errors="replace").strip()
         return CommandResult(result.returncode, output, errors)
 
-    def call(self, module: ModuleType, function: str, *arguments: object) -> dict[str, Any]:
-        """Runs a function of `module` on the host, and returns its result, a dict that travels as JSON.
+    def call(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Runs a top-level function on the host, and returns its result, a dict that travels as JSON.
 
-        The host may have none of our code yet, so the source of the module is sent along.
+        The host may have none of our code yet, so the source of the function's module is sent along.
         """
-        call = f"import json; print(); print(json.dumps({function}(*{arguments!a})))"
+        # The empty `print` ends any line that a wrapper script has begun, so that `json_in` finds the result.
+        call = f"import json; print(); print(json.dumps({function.__name__}(*{arguments!a})))"
         pythons = (self._python,) if self._python else PYTHONS
-        stdin = Path(str(module.__file__)).read_bytes() + call.encode()
+        stdin = Path(inspect.getfile(function)).read_bytes() + call.encode()
         reply = self.run("sh", "-c", _RUN_PYTHON, "sh", *pythons, stdin=stdin)
         if reply.code == _NO_PYTHON:
             raise StepFailed(f"it has no {self._python or 'Python'} of 3.11 or later: install one, or name `python`")
         result = json_in(reply.output)
         if reply.code == 0 and result is not None:
-            return result
+            return cast("Result", result)
         reason = f"exit code {reply.code}"
         if reply.text:
             reason = reply.text.splitlines()[-1]

@@ -20,12 +20,15 @@ import tomllib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypedDict
 
-__all__ = ["Facts", "PlatformTags", "facts", "platform_tags", "problems"]
+__all__ = ["Facts", "PlatformTags", "ProblemReport", "facts", "platform_tags", "problems"]
 
 FREE_BYTES_MIN: Final = 300_000_000
 """The disk space for two versions of the package, and for a log until its first snapshot."""
+
+PROBE_BYTES: Final = 4096
+"""How much is written to test the disk: one block."""
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """A host that has not even refused a connection by then is behind a firewall that drops it."""
@@ -78,7 +81,16 @@ class PlatformTags(NamedTuple):
     glibc: str
 
 
-def facts(folder: str, unit: str, identity: str) -> dict[str, object]:
+class ProblemReport(TypedDict):
+    """The result of `problems`, which travels as JSON."""
+
+    problems: list[str]
+    """One sentence for each."""
+    time: float
+    """The host's time, which the caller compares with its own."""
+
+
+def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
     """Returns the `Facts` as a dict, for JSON.
 
     Args:
@@ -88,10 +100,7 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, object]:
 
     """
     root = Path.home() / Path(folder).expanduser()
-    files = {}
-    for name in ("secret", "server.toml", "version", "bin/dthreading", "bin/dthreading-server", unit):
-        with contextlib.suppress(FileNotFoundError):
-            files[name] = (root / name).read_bytes()
+    files = _read_files(root, unit)
     properties = {}
     if not (root / "pid").exists():  # a replica that was started without systemd is also stopped without it
         properties = _properties("systemctl", "--user", "show", unit)
@@ -121,6 +130,15 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, object]:
     )._asdict()
 
 
+def _read_files(root: Path, unit: str) -> dict[str, bytes]:
+    """Returns the contents of the files that `up` has written, by name."""
+    files = {}
+    for name in ("secret", "server.toml", "version", "bin/dthreading", "bin/dthreading-server", unit):
+        with contextlib.suppress(FileNotFoundError):
+            files[name] = (root / name).read_bytes()
+    return files
+
+
 def _lingers() -> bool:
     return _properties("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes"
 
@@ -141,11 +159,8 @@ def platform_tags() -> PlatformTags:
     return PlatformTags(abi, f"{sys.platform} {platform.machine()}", glibc)
 
 
-def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> dict[str, object]:
-    """Checks that a replica could use `folder`, listen at `ports` and reach `peers`, both lists of (host, port).
-
-    Returns the "problems", one sentence each, and this host's "time", which the caller compares with its own.
-    """
+def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> ProblemReport:
+    """Checks that a replica could use `folder`, listen at `ports` and reach `peers`, both lists of (host, port)."""
     if sys.platform != "linux":
         return {"problems": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
     with ThreadPoolExecutor() as pool:
@@ -202,7 +217,7 @@ def _disk_problems(folder: Path) -> Iterator[str]:
         yield f"no program may run in {existing} (noexec): name another `folder`"
     try:
         with tempfile.TemporaryFile(dir=existing, buffering=0) as file:
-            file.write(bytes(4096))
+            file.write(bytes(PROBE_BYTES))
             os.fsync(file.fileno())
     except OSError as error:
         yield f"nothing can be written and synced in {existing} ({error.strerror}): name another `folder`"
