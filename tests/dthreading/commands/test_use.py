@@ -37,6 +37,16 @@ def test_use_keeps_other_lines_and_replaces_credentials(host):
     assert host.user.read_text() == '# ours\nservers = "b:2"\nlease = 5  # short\nsecret-file = "/s"\n'
 
 
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_use_keeps_lines_after_unicode_line_separator(host, newline):
+    """U+2028 ends a line for `str.splitlines`, but not in TOML."""
+    text = "# pasted\u2028from a page\nlease = 5\n"
+    write(host.user, "")
+    host.user.write_text(text, encoding="utf-8", newline=newline)
+    assert main(["use", "b:2"]) == 0
+    assert host.user.read_bytes().decode() == f'{text}servers = "b:2"\n'
+
+
 def test_use_system_is_readable_by_all_users(host):
     before = os.umask(0o077)
     try:
