@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import json
 import os
 import tempfile
@@ -84,8 +85,8 @@ def _entries(text: str) -> Iterator[tuple[str, str]]:
     `tomllib` reports no positions, so an entry is found by adding lines until they parse.
     """
     entry = ""
-    for line in text.splitlines():
-        entry += line
+    for line in io.StringIO(text):  # `splitlines` would also split at characters such as U+2028, unlike TOML
+        entry += line.rstrip("\r\n")
         try:
             table = tomllib.loads(entry)
         except tomllib.TOMLDecodeError:  # a list or string that continues on the next line
