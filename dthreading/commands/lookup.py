@@ -28,8 +28,10 @@ __all__ = [
     "add_projects",
     "find_failed_queue",
     "find_one",
+    "in_place",
     "list_objects",
     "own_place",
+    "preferring",
     "similar_name_hint",
 ]
 
@@ -58,16 +60,11 @@ def find_one(
         CommandRefused: there is no such object, or more than one.
 
     """
-    status, listed = list_objects(settings, arguments.name)
     name = arguments.name
     namespace = arguments.namespace
+    status, listed = list_objects(settings, name)
     named = _entries_named(listed, name, or_failed=or_failed)
-    objects = named
-    if namespace is not None:
-        objects = [entry for entry in named if namespace in {entry["namespace"], entry.get("project")}]
-    preferred = [entry for entry in objects if place_of(entry) == own]
-    if preferred:
-        objects = preferred
+    objects = preferring(in_place(named, namespace), own)
     if len(objects) == 1:
         return status, objects[0]
     if objects:
@@ -83,6 +80,18 @@ def find_one(
         hint = similar_name_hint(settings, status["asked"], name) or "; `dthreading locks` lists all objects"
         why = f"there is no object of the name {name!r} (an empty queue that nobody uses is forgotten){hint}"
     raise CommandRefused(why)
+
+
+def in_place(entries: list[ShownObject], place: str | None) -> list[ShownObject]:
+    """The entries in that namespace or project; all entries if `place` is None."""
+    if place is None:
+        return entries
+    return [entry for entry in entries if place in {entry["namespace"], place_of(entry)}]
+
+
+def preferring(entries: list[ShownObject], place: str | None) -> list[ShownObject]:
+    """The entries in that place if there are any, and otherwise all entries."""
+    return [entry for entry in entries if place_of(entry) == place] or entries
 
 
 def _entries_named(listed: list[ShownObject], name: str, *, or_failed: bool) -> list[ShownObject]:

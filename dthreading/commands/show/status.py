@@ -10,7 +10,7 @@ from typing import Final
 from dthreading._client.discovery import resolve
 from dthreading.commands.failures import FAILED
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
-from dthreading.commands.queries import ask_all, configure_client
+from dthreading.commands.queries import ask_all, configure_client, has_answered
 from dthreading.commands.show.diagnosis import is_stray, member_ids, problems, upgrade_warning, zone_warning
 from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.status import ReplicaStatus
@@ -82,7 +82,7 @@ def _status_row(answer: ReplicaStatus, columns: tuple[str, ...], ids: dict[str, 
     """One replica's row. Most columns show the status field of the same name. `ids` has the members' ids by address."""
     cells: dict[str, object] = dict(answer)
     cells["role"] = _role(answer)
-    if "error" in answer:
+    if not has_answered(answer):
         cells["replica"] = ids.get(answer["address"], "-")
     else:
         cells["group"] = answer["cluster"] or "-"
@@ -98,7 +98,7 @@ def _role(answer: ReplicaStatus) -> str:
         return "no member"
     if answer.get("refused"):
         return "no access"
-    if "error" in answer:
+    if not has_answered(answer):
         return "unreachable"
     return answer["role"]
 
