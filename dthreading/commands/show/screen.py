@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from dthreading.commands.printing import cut
 
@@ -56,8 +56,14 @@ _PAGES_OF_KEY: Final = {
 _STDIN: Final = 0
 _READ_BYTES: Final = 1024
 
-Line = tuple[str, str]
-"""(style, text): one of the styles above, and text whose control characters are escaped."""
+
+class Line(NamedTuple):
+    """One line of the view."""
+
+    style: str
+    """One of the styles above."""
+    text: str
+    """The caller must escape control characters before the line is shown."""
 
 
 @contextlib.contextmanager
@@ -143,7 +149,7 @@ def _footer(above: int, below: int) -> Line:
     text = f"{below} more lines; arrow keys scroll"
     if above:
         text = f"{above} lines above, {text}"
-    return FAINT, f"... {text}"
+    return Line(FAINT, f"... {text}")
 
 
 def _draw(lines: list[Line], width: int) -> None:

@@ -47,7 +47,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json(overview)
     elif not _can_redraw():
-        say("\n".join(text for _, text in _lines_of(overview)))
+        say("\n".join(line.text for line in _lines_of(overview)))
     else:
         with contextlib.suppress(KeyboardInterrupt), alternate_screen() as read_keys:
             _watch(Viewer(read_keys), overviews, overview)
@@ -67,7 +67,7 @@ def _watch(viewer: Viewer, overviews: _Overviews, overview: OverviewDocument) ->
         try:
             overview = overviews.fetch()
         except CommandFailed as error:
-            failure = [(RED, escaped(f"This overview is out of date. {error}"))]
+            failure = [Line(RED, escaped(f"This overview is out of date. {error}"))]
 
 
 class _Overviews:
@@ -99,7 +99,7 @@ def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list
     queues.sort(key=lambda entry: -entry["backlog"]["queued"])
     objects = [_object_row(entry) for entry in overview["objects"]]
 
-    lines = [(style, escaped(text)) for style, text in _headlines(overview)]
+    lines = [Line(style, escaped(text)) for style, text in _headlines(overview)]
     lines += _table(("replica", "address", "role", "behind", "zone"), members)
     lines += _table(("time", "within the last hour"), events)
     lines += _table((*_BACKLOG_COLUMNS, "oldest", "kind", "name", "namespace"), [_queue_row(entry) for entry in queues])
@@ -110,19 +110,19 @@ def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list
 def _headlines(overview: OverviewDocument) -> Iterator[Line]:
     """The title, and what needs attention. The text is not escaped yet."""
     totals = "".join(f"  {name} {count}" for name, count in overview["totals"].items())
-    yield BOLD, f"{_time_of_day(overview['at'])}  group {overview['group']}{totals}"
+    yield Line(BOLD, f"{_time_of_day(overview['at'])}  group {overview['group']}{totals}")
     for deadlock in overview["deadlocks"]:
         head, *waits = format_deadlock(deadlock)
-        yield RED, f"Deadlock: {head}"
+        yield Line(RED, f"Deadlock: {head}")
         for wait in waits:
-            yield PLAIN, f"  {wait}"
+            yield Line(PLAIN, f"  {wait}")
     for problem in overview["worries"]:
-        yield YELLOW, problem
+        yield Line(YELLOW, problem)
     for session in overview["endangered"]:
         text = f"{session['label']} is silent: its lease ends in {session['lease_left_s']:.0f} s"
         if session["holds"]:
             text += f"; it holds {', '.join(session['holds'])}"
-        yield YELLOW, text
+        yield Line(YELLOW, text)
     for entry in overview["objects"]:
         if entry["is_stuck"]:
             yield from _stuck_lines(entry)
@@ -131,8 +131,8 @@ def _headlines(overview: OverviewDocument) -> Iterator[Line]:
 def _stuck_lines(entry: OverviewObject) -> Iterator[Line]:
     """Describes an object whose waiters are stuck: its holder, and the chain of objects that the holder waits for."""
     verb = "waits" if entry["waiting"] == 1 else "wait"
-    yield PLAIN, ""
-    yield BOLD, f"{entry['waiting']} {verb} for {described(entry)}, {duration_of(entry['waiters'][0])}"
+    yield Line(PLAIN, "")
+    yield Line(BOLD, f"{entry['waiting']} {verb} for {described(entry)}, {duration_of(entry['waiters'][0])}")
     yield from _holder_lines("held by", entry["holders"])
     for link in entry["chain"]:
         yield from _holder_lines(f"which waits for {described(link)}, held by", link["holders"])
@@ -140,11 +140,11 @@ def _stuck_lines(entry: OverviewObject) -> Iterator[Line]:
 
 def _holder_lines(prefix: str, holders: list[ShownParty]) -> Iterator[Line]:
     if not holders:
-        yield PLAIN, f"  {prefix} nobody"
+        yield Line(PLAIN, f"  {prefix} nobody")
         return
-    yield PLAIN, f"  {prefix} {and_more(who(holders[0]), len(holders))}"
+    yield Line(PLAIN, f"  {prefix} {and_more(who(holders[0]), len(holders))}")
     if line := holders[0].get("line"):
-        yield YELLOW, f"    at {line}"
+        yield Line(YELLOW, f"    at {line}")
 
 
 def _member_row(member: OverviewMember) -> tuple[str, ...]:
@@ -186,10 +186,10 @@ def _table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[Li
     if not rows:
         return
     header, *others = table_of(columns, rows)
-    yield PLAIN, ""
-    yield FAINT, header
+    yield Line(PLAIN, "")
+    yield Line(FAINT, header)
     for row in others:
-        yield PLAIN, row
+        yield Line(PLAIN, row)
 
 
 def _time_of_day(moment_s: float) -> str:

@@ -55,52 +55,62 @@ _DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
 def record(settings: Settings, replica: ReplicaStatus, entry: ShownObject, arguments: argparse.Namespace) -> None:
     """Records the object `entry` in the file `arguments.trace`, even if the replica is lost midway."""
     seconds = DEFAULT_DURATION_S if arguments.seconds is None else arguments.seconds
-    server = replica["asked"]
-    trace: _Trace | None = None
-    failure: NoAnswer | None = None
+    recorder = _Recorder(replica["asked"], entry, arguments.trace, seconds)
+    recorder.run(settings)
+    if recorder.trace is not None:
+        _print_result(recorder.trace, arguments)
+    if recorder.failure is not None:
+        raise recorder.failure
 
-    def follow(ask: Callable[..., Any]) -> None:
-        nonlocal trace, failure
-        ends_s = time.monotonic() + seconds
-        fetch_changes = functools.partial(ask, "trace", entry["namespace"], entry["name"])
-        first = fetch_changes()
+
+class _Recorder:
+    """Polls `server` for the changes of the object `entry`, and writes them to the file at `path`."""
+
+    def __init__(self, server: str, entry: ShownObject, path: str, duration_s: float) -> None:
+        self._server = server
+        self._entry = entry
+        self._path = path
+        self._duration_s = duration_s
+        self._is_interrupted = False
+        self.trace: _Trace | None = None
+        """What was recorded; None until the replica's first answer."""
+        self.failure: NoAnswer | None = None
+        """The error of the connection, if that has ended the recording."""
+
+    def run(self, settings: Settings) -> None:
+        """Records until the time is up, a signal comes or the connection fails. Then closes the file."""
+        try:
+            admin_client.with_connection(settings, self._server, self._poll)
+        except (OSError, DThreadingError) as error:
+            self.failure = NoAnswer.of(self._server, error)
+        if self.trace is not None:
+            self.trace.close()
+
+    def _poll(self, ask: Callable[..., Any]) -> None:
+        ends_s = time.monotonic() + self._duration_s
+        fetch_changes = functools.partial(ask, "trace", self._entry["namespace"], self._entry["name"])
+        first: TracePart = fetch_changes()
         if "refused" in first:
             raise CommandRefused(first["refused"])
-        trace = _Trace(_EventFile(arguments.trace), described(entry), first)
-        interrupts = _catch_interrupts()
-        print_error(f"recording {described(entry)} for {seconds:g} s; Ctrl-C ends it sooner")
+        self.trace = _Trace(_EventFile(self._path), described(self._entry), first)
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, self._on_signal)
+        print_error(f"recording {described(self._entry)} for {self._duration_s:g} s; Ctrl-C ends it sooner")
         is_over = False
         while not is_over:
             time.sleep(max(0, min(POLL_S, ends_s - time.monotonic())))
-            is_over = bool(interrupts) or time.monotonic() >= ends_s
+            is_over = self._is_interrupted or time.monotonic() >= ends_s
             try:
                 changes = fetch_changes()
             except OSError as error:
-                # If this were raised, `follow` would run again at the host's next address, and overwrite the file.
-                failure = NoAnswer.of(server, error)
+                # If this were raised, `_poll` would run again at the host's next address, and overwrite the file.
+                self.failure = NoAnswer.of(self._server, error)
                 return
-            trace.add(changes)
+            self.trace.add(changes)
 
-    try:
-        admin_client.with_connection(settings, server, follow)
-    except (OSError, DThreadingError) as error:
-        failure = NoAnswer.of(server, error)
-    if trace is not None:
-        trace.close()
-        _print_result(trace, arguments)
-    if failure:
-        raise failure
-
-
-def _catch_interrupts() -> list[int]:
-    """Returns a list to which SIGINT and SIGTERM are appended from now on, instead of stopping the process.
-
-    The recording can then fetch its last changes, and never writes half an event.
-    """
-    interrupts: list[int] = []
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda received, _: interrupts.append(received))
-    return interrupts
+    def _on_signal(self, *_: object) -> None:
+        """Only sets a flag, so that the last changes are still fetched, and no event is left half written."""
+        self._is_interrupted = True
 
 
 def _category_of(party: SpanStart) -> str:

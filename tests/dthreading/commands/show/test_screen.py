@@ -18,7 +18,7 @@ def _terminal_of_eleven_lines(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def numbered(count: int) -> list[screen.Line]:
-    return [(screen.PLAIN, str(number)) for number in range(count)]
+    return [screen.Line(screen.PLAIN, str(number)) for number in range(count)]
 
 
 def last_screen(capsys: pytest.CaptureFixture[str]) -> list[str]:
