@@ -24,6 +24,10 @@ ABOUT: Final = "save the servers for this user's programs in client.toml"
 
 CREDENTIALS: Final[tuple[str, ...]] = ("secret", "tls_cert", "tls_key", "tls_ca")
 OPTIONS: Final = ("servers", "namespace", *CREDENTIALS)
+"""The settings that have an option. `client_file.KEYS` maps these names to the keys in the file."""
+
+SAVED: Final = (*OPTIONS, "nameservers")
+"""All settings that are written. The nameservers come only from their environment variable."""
 
 
 def add_parser(commands: Subcommands) -> None:
@@ -51,26 +55,30 @@ def _run(arguments: argparse.Namespace) -> int:
         if any(value is not None for value in typed.values()):
             raise CommandRefused("--undo removes all that `use` writes, so it takes no option but --system")
         _undo(path, is_system=arguments.system)
-        return 0
-    options = _with_variables(typed)
+    else:
+        _save(path, _with_variables(typed), is_system=arguments.system)
+    return 0
+
+
+def _save(path: Path, options: dict[str, str], *, is_system: bool) -> None:
+    """Validates the options, writes them to the file, and prints the new entries and any warnings."""
     # The existing files are left out, so that this command can replace a bad value in them.
     settings = config.parse(
         {name: client_file.RawSetting(key, options.get(name)) for name, key in client_file.KEYS.items()}
     )
     new = _values_to_write(options, settings)
-    set_keys(path, new, is_system=arguments.system)
+    set_keys(path, new, is_system=is_system)
     say(f"Wrote {path}:")
     for key, value in new.items():
         if value is not None:
             say(f"    {format_entry(key, value)}")
     for warning in (*_reasons_ignored(path, options), *_credential_warnings(path, settings)):
         print_error(f"dthreading: {escaped(warning)}")
-    return 0
 
 
 def _with_variables(typed: dict[str, str | None]) -> dict[str, str]:
     """The options that were typed, completed from the environment. After --secret-file, no credential is added."""
-    variables = {name: os.environ.get(config.VARIABLES[name]) for name in (*typed, "nameservers")}
+    variables = {name: os.environ.get(config.VARIABLES[name]) for name in SAVED}
     if typed["secret"]:
         variables |= dict.fromkeys(CREDENTIALS)
     options = {name: value for name, value in variables.items() if value}
@@ -78,7 +86,7 @@ def _with_variables(typed: dict[str, str | None]) -> dict[str, str]:
 
 
 def _undo(path: Path, *, is_system: bool) -> None:
-    keys = [client_file.KEYS[name] for name in (*OPTIONS, "nameservers")]
+    keys = [client_file.KEYS[name] for name in SAVED]
     had_group = remove_keys(path, keys, is_system=is_system)
     if had_group:
         say(f"Removed the group from {path}.")

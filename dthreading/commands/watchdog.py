@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A forked process that stops the command of `dthreading lock` if that is killed, since its lock passes on then.
+"""A forked process that stops the user's command if `dthreading lock` is killed, and so loses its lock.
 
 The watchdog reads pids from a pipe, and acts when the pipe closes. After a normal end it is killed before that.
 """
@@ -43,7 +43,7 @@ class Watchdog:
                 os._exit(0)
 
     def watch(self, pid: int) -> None:
-        """Has that process stopped if we are killed. Takes no lock, so it may be called between fork and exec."""
+        """Adds a process to stop if the parent dies. Takes no lock, so it may be called between fork and exec."""
         os.write(self._write_end, b"%d\n" % pid)
 
     def note_reaped(self, pids: list[int]) -> None:

@@ -34,6 +34,9 @@ class WindowsSupervisor:
 
     """
 
+    _job: windows.Job
+    """Made by `__enter__`."""
+
     def __init__(self, grace_s: float | None) -> None:
         self._may_stop = grace_s is not None
         self.was_interrupted = False
