@@ -112,6 +112,9 @@ _FIELDS: Final = {name: _parse_fields(fields) for name, fields in _GRAMMAR.items
 
 _ELLIPSIS: Final = "..."
 
+_QUOTED_NAME_MAX: Final = 64
+"""How many characters of an invalid node's name an error message quotes."""
+
 
 class Refusal(TypeError):
     """A class cannot be replicated. The message is the reason `why`, after the file and line if those are known."""
@@ -203,7 +206,7 @@ def _decode_node(value: Any, line: int, depth: int) -> object:
     name, own_line, *values = value
     fields = _FIELDS.get(name)
     if fields is None or len(fields) != len(values):
-        raise ProtocolError(f"a syntax tree with {len(values)} fields in {name[:64]!r}")
+        raise ProtocolError(f"a syntax tree with {len(values)} fields in {name[:_QUOTED_NAME_MAX]!r}")
     if depth == 0:
         raise ProtocolError(f"a syntax tree of more than DEPTH_MAX = {DEPTH_MAX} levels")
     line = own_line or line

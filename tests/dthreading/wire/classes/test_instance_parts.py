@@ -15,10 +15,10 @@ class Frozen:
 
 
 def rebuilt(value):
-    arguments, state = decompose(value)
-    made = begun(*arguments)
-    if state is not None:
-        filled(made, state)
+    parts = decompose(value)
+    made = begun(type(value), parts.argument, parts.early)
+    if parts.state is not None:
+        filled(made, parts.state)
     return made
 
 
@@ -64,7 +64,8 @@ def test_instance_can_be_hashed_before_it_is_filled():
 
     node = Node()
     node.path, node.neighbors = ["a"], []
-    made = begun(*decompose(node)[0])
+    parts = decompose(node)
+    made = begun(Node, parts.argument, parts.early)
     assert hash(made) == hash(node)
     assert not hasattr(made, "neighbors")
 
