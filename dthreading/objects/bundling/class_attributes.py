@@ -6,11 +6,14 @@ from __future__ import annotations
 import ast
 from abc import ABCMeta
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading.objects.bundling.statements import assigned_attributes, assigned_names, set_up_of
 
 __all__ = ["ClassSource", "computed_attributes", "environment_attributes"]
+
+_GENERATED_PREFIXES: Final = ("__", "_abc_", "_field")
+"""The prefixes of the attributes that Python, `abc` and `NamedTuple` add to a class."""
 
 
 class ClassSource(NamedTuple):
@@ -29,7 +32,7 @@ def computed_attributes(source: ClassSource) -> Iterator[tuple[str, object]]:
     fixed = {node.id for node in assigned_names(*literal)}
     fixed -= assigned_attributes(*set_up_of(source.cls.__name__, source.file))
     for name, value in vars(source.cls).items():
-        if name not in fixed and not name.startswith(("__", "_abc_", "_field")):
+        if name not in fixed and not name.startswith(_GENERATED_PREFIXES):
             yield name, value
 
 

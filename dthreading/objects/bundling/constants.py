@@ -88,15 +88,21 @@ class ConstantWriter:
         if type(value) is frozenset:
             parts = [self.write(part, use, scope) for part in sorted(value, key=repr)]
             return call_of("frozenset", ast.Tuple(parts, ast.Load()))
-        if isinstance(value, tuple) and hasattr(value, "_fields"):
+        if isinstance(value, tuple) and hasattr(value, "_fields"):  # a named tuple
             cls = self._reference_to(type(value), use, scope)
-            parts = [self.write(part, use, scope) for part in value]
-            return ast.Call(cls, parts, [])
+            return ast.Call(cls, [self.write(part, use, scope) for part in value], [])
         options = getattr(value, "__dataclass_params__", None)
         if options is not None and options.frozen:
-            arguments = {field.name: getattr(value, field.name) for field in fields(value) if field.init}
-            keywords = [ast.keyword(name, self.write(part, use, scope)) for name, part in arguments.items()]
-            return ast.Call(self._reference_to(type(value), use, scope), [], keywords)
+            return self._write_dataclass(value, use, scope)
+        return self._write_type_alias(value, use, scope)
+
+    def _write_dataclass(self, value: Any, use: Use, scope: Scope) -> ast.expr:
+        arguments = {field.name: getattr(value, field.name) for field in fields(value) if field.init}
+        keywords = [ast.keyword(name, self.write(part, use, scope)) for name, part in arguments.items()]
+        return ast.Call(self._reference_to(type(value), use, scope), [], keywords)
+
+    def _write_type_alias(self, value: Any, use: Use, scope: Scope) -> ast.expr | None:
+        """Writes a union or a parameterized class. Returns None for other values."""
         if isinstance(value, UnionType) or get_origin(value) is Union:  # `isinstance` takes a tuple in its place
             return ast.Tuple([self._write_class(member, use, scope) for member in get_args(value)], ast.Load())
         if isinstance(get_origin(value), type):  # `list[int]` becomes `list`

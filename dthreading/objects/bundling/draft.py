@@ -48,12 +48,16 @@ class Draft:
         self.class_sources: list[ClassSource] = []
         """The classes whose attributes may be computed."""
         self._set_up: list[Part] = []
+        """The statements that were passed to `append_set_up`."""
         self._keep_alive: list[object] = []
         """References that keep the ids in `definitions` from being reused."""
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
-        """Undoes the block's statements and bindings if it raises Refusal."""
+        """Undoes the block's statements and bindings if it raises Refusal.
+
+        `packages`, `_set_up` and `_keep_alive` only grow. An extra entry in one of them adds no statement.
+        """
         parts = self.parts.copy()
         classes = self.classes.copy()
         definitions = self.definitions.copy()
@@ -79,7 +83,8 @@ class Draft:
 
     def append(self, part: Part) -> None:
         """Appends a statement of the user's, unless it is there already as set-up."""
-        if part not in self._set_up or part not in self.parts:
+        is_present = part in self._set_up and part in self.parts  # a failed transaction may have removed it
+        if not is_present:
             self.parts.append(part)
 
     def append_set_up(self, part: Part) -> None:

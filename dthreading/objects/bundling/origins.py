@@ -11,6 +11,7 @@ from types import FunctionType
 from typing import Final
 
 from dthreading._client.proxies.proxy import Proxy
+from dthreading.objects.bundling.draft import GlobalName
 from dthreading.objects.bundling.own_modules import package_of
 from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
 from dthreading.wire.classes import marks
@@ -31,7 +32,7 @@ PUBLIC_MODULES: Final = (
 _QUEUES: Final = frozenset({"LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"})
 
 
-def origin_of(value: object, use: Use, scope: Scope) -> tuple[str, str] | None:
+def origin_of(value: object, use: Use, scope: Scope) -> GlobalName | None:
     """Returns the module from which a worker imports a function or class, and its name there.
 
     Returns None if the value is not imported: it is the user's own code, a ready-made class, or no function or class.
@@ -46,14 +47,14 @@ def origin_of(value: object, use: Use, scope: Scope) -> tuple[str, str] | None:
         return None
     defined_in = getattr(value, "__module__", None) or ""
     if defined_in == marks.__name__:
-        return OBJECTS, name
+        return GlobalName(OBJECTS, name)
     if scope.is_user_module(defined_in) or defined_in == READY:
         return None
     if package_of(defined_in) == "dthreading" and not defined_in.endswith(".errors"):
-        return _module_of_equivalent(value, name, use, scope), name
+        return GlobalName(_module_of_equivalent(value, name, use, scope), name)
     module = _exporting_module(value, name, defined_in)
     if module is not None:
-        return module, name
+        return GlobalName(module, name)
     if has_source(value) and defined_in in sys.modules:
         raise NotByValue(f"{use.name}, which {scope.subject} uses, cannot be imported from {defined_in}", use.line)
     return None

@@ -48,9 +48,9 @@ class NotByValue(Refusal):
 
 def global_uses(statement: ast.stmt) -> list[Use]:
     """The global names that a statement uses and does not define, read from its bytecode."""
-    code = compile(ast.fix_missing_locations(ast.Module([statement], [])), "<names>", "exec", dont_inherit=True)
+    module_code = compile(ast.fix_missing_locations(ast.Module([statement], [])), "<names>", "exec", dont_inherit=True)
     lines: dict[str, int] = {}
-    pending = [code]
+    pending = [module_code]
     while pending:
         code = pending.pop()
         instructions = list(dis.get_instructions(code))

@@ -16,13 +16,13 @@ import typing
 from collections.abc import Container, Iterator
 from contextlib import suppress
 from types import ModuleType
-from typing import Final
+from typing import Final, NamedTuple
 
 from dthreading.objects.bundling.own_modules import is_own
 from dthreading.objects.bundling.statements import assigned_names, changed_by
 from dthreading.wire.classes.program import READY
 
-__all__ = ["CONSTANT_CONTAINERS", "annotation_values", "locals_of", "strip"]
+__all__ = ["CONSTANT_CONTAINERS", "ModuleAttribute", "annotation_values", "locals_of", "replaced_attribute", "strip"]
 
 CONSTANT_CONTAINERS: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
@@ -37,6 +37,19 @@ _FOR_CHECKERS: Final = frozenset({"final", "no_type_check", "override", "runtime
 
 _FIELD_MARKS: Final = frozenset({"InitVar", "KW_ONLY"})
 """Annotations that a dataclass reads."""
+
+
+class ModuleAttribute(NamedTuple):
+    """A name in another module."""
+
+    module: ModuleType
+    name: str
+
+
+def replaced_attribute(name: str, names: dict[str, object]) -> ModuleAttribute | None:
+    """The attribute of a module that `strip` has replaced with `name`; None if `strip` has not added that name."""
+    attribute = names.get(f"${name}")
+    return attribute if isinstance(attribute, ModuleAttribute) else None
 
 
 def resolve(node: ast.AST, names: dict[str, object]) -> object:
@@ -81,7 +94,7 @@ def strip(
     Args:
         statement: a class or function.
         names: the values of its names. Each attribute of a user's module, as in `helpers.total()`, is replaced by a new
-            name, which is added here; "$" plus that name gives its module and original name.
+            name, which is added here. `replaced_attribute` looks up the original.
         keeps_annotations: whether a library reads the annotations of its attributes, which then stay as strings.
         filled: the containers that are filled at import. Unlike other constants, they are not copied in a statement
             that fills them.
@@ -133,7 +146,7 @@ class _Stripper(ast.NodeTransformer):
         if is_taken:
             return None
         self._names[name] = value
-        self._names[f"${name}"] = module, node.attr
+        self._names[f"${name}"] = ModuleAttribute(module, node.attr)
         return name
 
     def visit_Name(self, node: ast.Name) -> ast.expr:
