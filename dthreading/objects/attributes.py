@@ -21,6 +21,16 @@ from dthreading.wire.values import decode_item, encode_item
 
 __all__ = ["check_watched", "read_only", "watch"]
 
+_REFUSED_METHODS: Final = (*MUTATORS, "__setitem__", "__delitem__")
+"""The methods of a read-only container that raise."""
+
+_COPYING_METHODS: Final = (
+    "__add__", "__mul__", "__or__", "__and__", "__sub__", "__xor__",
+    "__iadd__", "__imul__", "__ior__", "__iand__", "__isub__", "__ixor__",
+    "__ror__", "__repr__", "__reduce_ex__",
+)  # fmt: skip
+"""The methods of a read-only container that work on a plain copy."""
+
 
 # --- copies of other objects
 
@@ -121,10 +131,8 @@ def _read_only_class(base: type) -> type:
 
     Its `__class__` is `base`, so that it passes for the plain container.
     """
-    operators = [f"__{prefix}{name}__" for prefix in ("", "i") for name in ("add", "mul", "or", "and", "sub", "xor")]
-    members: dict[str, object] = dict.fromkeys((*MUTATORS, "__setitem__", "__delitem__"), _refuse)
-    members |= {name: _on_writable_copy(name) for name in (*operators, "__ror__", "__repr__", "__reduce_ex__")}
-    members = {name: member for name, member in members.items() if hasattr(base, name)}
+    members: dict[str, object] = {name: _refuse for name in _REFUSED_METHODS if hasattr(base, name)}
+    members |= {name: _on_writable_copy(name) for name in _COPYING_METHODS if hasattr(base, name)}
     if base is defaultdict:  # the default is not stored, so it is read-only too
         members["__missing__"] = lambda self, key: read_only(defaultdict(self.default_factory)[key])
     members |= {"copy": _writable, "__copy__": _writable, "__class__": property(lambda _: base), "__slots__": ()}
@@ -134,3 +142,4 @@ def _read_only_class(base: type) -> type:
 _READ_ONLY: Final = {
     base: _read_only_class(base) for base in (list, set, deque, dict, defaultdict, Counter, OrderedDict)
 }
+"""The read-only subclass of each container."""
