@@ -6,6 +6,6 @@
 - `class_loader` and `program_modules` turn a program into classes, with the stand-ins of `library`.
 - `instance` runs the calls, which `methods` looks up; `answers` encodes their results, and `batch` collects them.
 - `images` and `tables` turn the state into bytes, and `hunks` finds what has changed in them.
-- `outside_state` finds what a method must not change.
+- `outside_state` finds what a method must not change, and `failures` has the exceptions that end a call.
 - `legacy_objects` and `legacy_rows` convert what machine version 2 has stored.
 """

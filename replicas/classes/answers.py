@@ -11,7 +11,7 @@ from dthreading.wire.classes.data import SCALARS, Iterated, NotPlain
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from replicas.classes.batch import OpenBatch
 from replicas.classes.class_loader import LoadedProgram
-from replicas.classes.images import CallRefused
+from replicas.classes.failures import CallRefused
 
 __all__ = ["ANSWER_BYTES_MAX", "AnswerEncoder", "EncodedError"]
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replicas.classes.class_loader import LoadedProgram
-from replicas.classes.instance import Corrupted
+from replicas.classes.failures import Corrupted
 from replicas.classes.library import Clock
 from replicas.classes.object_run import ObjectRun
 from replicas.classes.restoring import MESSAGE_MAX, class_mismatch

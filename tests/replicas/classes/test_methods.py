@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.classes.marks import ATTRIBUTE, at, left, when
-from replicas.classes.images import CallRefused
+from replicas.classes.failures import CallRefused
 from replicas.classes.methods import Methods
 
 
