@@ -49,7 +49,8 @@ class Worker:
 
     def step(self, message: tuple[Any, ...]) -> None:
         """Takes a message from the leader."""
-        tag, number, self._leader_ms, fields = message
+        tag, number, now_ms, fields = message
+        self._leader_ms = now_ms
         if tag == Tag.LOAD:
             self._begin_run(number, Stored(*fields))
         elif tag == Tag.DROP:
@@ -86,7 +87,7 @@ class Worker:
         except Corrupted as corrupted:
             self._runs = {}
             self._busy = {}
-            return WorkerFailed(run.number, self._key, *corrupted.args)
+            return WorkerFailed(run.number, self._key, corrupted.code, corrupted.message)
         if run.has_work_left:
             self._busy[run.number] = run
         return done
