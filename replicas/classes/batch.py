@@ -23,7 +23,7 @@ class OpenBatch:
         self._clock = clock
         self.steps: list[Step] = []
         """What has become of each call, for the log."""
-        self.seen: list[tuple[Key, object]] = []
+        self._read_answers: list[tuple[Key, object]] = []
         """The answers to reads that have changed nothing. They are not logged."""
         self._size = 0
         self._deadline_s = 0.0
@@ -36,7 +36,7 @@ class OpenBatch:
     @property
     def is_full(self) -> bool:
         """Whether the batch has reached a limit. An empty one never has."""
-        count = len(self.steps) + len(self.seen)
+        count = len(self.steps) + len(self._read_answers)
         if count == 0:
             return False
         return self._size >= BATCH_BYTES or count >= BATCH_STEPS or self._clock.time() > self._deadline_s
@@ -50,15 +50,15 @@ class OpenBatch:
         self.steps.append((outcome, key, value))
 
     def unlog_last_answer(self) -> None:
-        """Moves the last step to `seen`, if it is an answer."""
+        """Keeps the last step out of the log, if it is an answer. Its call must have changed nothing."""
         outcome, key, answer = self.steps[-1]
         if outcome == CallOutcome.ANSWERED:
             self.steps.pop()
-            self.seen.append((key, answer))
+            self._read_answers.append((key, answer))
 
     def take(self) -> tuple[list[Step], list[tuple[Key, object]]]:
-        """Removes and returns `steps` and `seen`."""
-        results = self.steps, self.seen
+        """Removes and returns the steps, and the (key, answer) pairs of the reads that are not logged."""
+        results = self.steps, self._read_answers
         self.steps = []
-        self.seen = []
+        self._read_answers = []
         return results

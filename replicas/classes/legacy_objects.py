@@ -8,7 +8,7 @@ A snapshot has such an object's state as rows (see `legacy_rows`). The log after
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
@@ -18,19 +18,24 @@ from replicas.classes.worker_messages import CallOutcome, Key, Step, Stored, Tag
 
 __all__ = ["Past", "replay"]
 
+_MakeImage: TypeAlias = Callable[[LoadedProgram, int, Stored], Image]
+
 
 class Past(NamedTuple):
     """The result of replaying a journal."""
 
     stored: Stored
-    """The resulting state; the very same object if there was no journal."""
+    """The resulting state."""
     steps: list[Step]
     """The outcomes of the journal's calls that the log still has as waiting."""
 
 
-def replay(
-    stored: Stored, make_image: Callable[[LoadedProgram, int, Stored], Image], report_progress: Callable[[], None]
-) -> Past:
+class _WaitingCall(NamedTuple):
+    method: str
+    arguments: bytes
+
+
+def replay(stored: Stored, make_image: _MakeImage, report_progress: Callable[[], None]) -> Past:
     """Runs the journal.
 
     Args:
@@ -44,18 +49,13 @@ def replay(
     state = _Replay(stored, make_image, report_progress)
     for tag, *fields in stored.journal:
         state.apply(tag, fields)
-    return state.past()
+    return state.finish()
 
 
 class _Replay:
     """An object while its journal is replayed. The instance is made when an event needs it."""
 
-    def __init__(
-        self,
-        stored: Stored,
-        make_image: Callable[[LoadedProgram, int, Stored], Image],
-        report_progress: Callable[[], None],
-    ) -> None:
+    def __init__(self, stored: Stored, make_image: _MakeImage, report_progress: Callable[[], None]) -> None:
         self._stored = stored._replace(journal=())
         self._make_image = make_image
         self._report_progress = report_progress
@@ -63,7 +63,7 @@ class _Replay:
         self._version = stored.version
         self._program = stored.program
         self._instance: Instance | None = None
-        self._waiting: dict[Key, tuple[str, bytes]] = {}
+        self._waiting: dict[Key, _WaitingCall] = {}
         """The waiting calls, while there is no instance."""
         self._still_waiting = {key for key, _ in stored.waiting}
         """The calls that the log has not answered. The outcomes of all other calls are discarded."""
@@ -79,7 +79,7 @@ class _Replay:
             self._stored = self._stored._replace(image=b"", tables={}, rows=())
         elif tag == Tag.WAITING:
             key, method, arguments = fields
-            self._waiting[key] = method, arguments
+            self._waiting[key] = _WaitingCall(method, arguments)
         elif tag == Tag.GONE and self._instance is None:
             (key,) = fields
             self._waiting.pop(key, None)
@@ -105,10 +105,10 @@ class _Replay:
     def _serve(self, instance: Instance) -> None:
         """Resumes all waiters whose guards hold, and collects the steps."""
         while True:
-            for outcome, key, value in instance.batch.steps:
+            steps, _reads = instance.batch.take()
+            for outcome, key, value in steps:
                 if key in self._still_waiting:
                     self._steps[key] = outcome, key, value
-            instance.batch.steps = []
             instance.batch.begin()
             if instance.is_served:
                 return
@@ -118,16 +118,15 @@ class _Replay:
         """Returns the instance, which is made on first use; None if making it fails."""
         if self._instance is None:
             try:
-                image = self._make_image(
-                    LoadedProgram(self._program, self._clock, dates=True), self._version, self._stored
-                )
+                loaded = LoadedProgram(self._program, self._clock, dates=True)
+                image = self._make_image(loaded, self._version, self._stored)
             except MemoryError:
                 raise
             except Exception:  # noqa: BLE001 - it failed originally too, and changed nothing
                 return None
             self._instance = Instance(image, self._clock, lambda _: self._report_progress())
-            for key, payload in self._waiting.items():
-                self._instance.restore_waiter(key, *payload)
+            for key, call in self._waiting.items():
+                self._instance.restore_waiter(key, call.method, call.arguments)
             self._serve(self._instance)
         return self._instance
 
@@ -139,11 +138,13 @@ class _Replay:
             image, tables = instance.image.last_capture()
             written_by = self._version, instance.image.loaded.digest
             self._stored = self._stored._replace(written_by=written_by, image=image, tables=tables, rows=())
-            self._waiting = {key: (waiter.method.name, waiter.arguments) for key, waiter in instance.waiting.items()}
+            self._waiting = {
+                key: _WaitingCall(waiter.method.name, waiter.arguments) for key, waiter in instance.waiting.items()
+            }
 
-    def past(self) -> Past:
+    def finish(self) -> Past:
         """Ends the replay. Each call that still waits is reported as `SENT_ON`, which records its present method."""
         self._unload()
-        waiting = [(key, payload) for key, payload in self._waiting.items() if key in self._still_waiting]
+        waiting = [(key, tuple(call)) for key, call in self._waiting.items() if key in self._still_waiting]
         steps = self._steps | {key: (CallOutcome.SENT_ON, key, payload) for key, payload in waiting}
         return Past(self._stored._replace(waiting=waiting), [*steps.values()])

@@ -57,6 +57,7 @@ class Tracker:
         self.base = table.base
         self.number = number
         self.rows: dict[object, _Row] = {}
+        """The entries of the last image by key, in the order of their serials."""
         self.mutable: set[object] = set()
         """Keys whose values can change in place, so that reading one counts as touching it."""
         self.resident: dict[object, None] = {}
@@ -91,7 +92,7 @@ class Tracker:
         return size
 
     def touch_all(self) -> None:
-        """Has the next `prepare` look at every entry."""
+        """Makes the next `prepare` check every entry."""
         self.touched |= dict.fromkeys(self.rows)
 
     def pieces(self) -> dict[int, bytes]:
@@ -148,8 +149,9 @@ class Tracker:
         start: list[object] = [self.base.__getitem__(self.table, key), []]
         parts, inside = _mutable_parts(start, root, shared)
         if parts:
-            overhead, *outside = [sys.getrefcount(part) - inside[id(part)] for part in parts]
-            if sum(outside) - overhead * len(outside) == 1:  # the table's own reference
+            overhead, *counts = [sys.getrefcount(part) - inside[id(part)] for part in parts]  # the probe comes first
+            outside_references = sum(counts) - overhead * len(counts)
+            if outside_references == 1:  # the table's own reference
                 return True
         _, probe = start
         shared.update(inside.keys() - {id(probe)})
