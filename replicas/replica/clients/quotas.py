@@ -38,27 +38,6 @@ BATCH: Final = 61
 
 _BATCH_BYTES_MAX: Final = BATCH * ITEM_BYTES_MAX
 
-STORING: Final = frozenset(
-    {
-        "put",
-        "put_many",
-        "put_back",
-        "offer",
-        "put_later",
-        "put_many_later",
-        "offer_later",
-        "add_part",
-        "store",
-        "update",
-        "splice",
-        "stage",
-        "store_for",
-        "increment",
-        "revise",
-    }
-)
-"""The operations that add bytes to a queue or a container."""
-
 WINDOW_MS: Final = 1000
 """The window in which calls are counted."""
 
@@ -122,7 +101,7 @@ class Quotas:
             self._near_limit.add(namespace)
         is_near = self._is_session_near(session, target)
         if is_near and _takes(target, call) and not _is_copy(session, call):
-            excess = self._excess(session, target, stores=call.operation in STORING)
+            excess = self._excess(session, target, stores=target.operations[call.operation].stores)
             if excess is not None and not self._try_to_make_room(machine, namespace, excess.limit, now_ms):
                 return 0, _with_advice(excess, is_temporary=target.is_temporary)
         batch = 1 if is_near else BATCH

@@ -43,6 +43,16 @@ def test_subclass_inherits_operations_unless_it_overrides_them_undecorated() -> 
     assert "value" not in Counter.operations
 
 
+def test_stores_implies_takes() -> None:
+    class Shelf(Counter):
+        @operation(stores=True)
+        def put(self, call: Caller) -> None: ...
+
+    assert Shelf.operations["put"].stores
+    assert Shelf.operations["put"].takes
+    assert not Shelf.operations["take"].stores
+
+
 def test_undo_implies_follow() -> None:
     add, take = Counter.operations["add"], Counter.operations["take"]
     assert (add.undoable, add.followed, add.takes, add.since) == (False, False, False, 1)

@@ -129,7 +129,7 @@ class Container(ContainerBatches):
 
     # --- writes
 
-    @operation(takes=True)
+    @operation(stores=True)
     def store(self, call: Caller, place: bytes | int, value: bytes, expected: int | None) -> tuple[bool, Row | None]:
         """Sets one value if the entry has the expected version. A missing key of a mapping is added.
 
@@ -148,7 +148,7 @@ class Container(ContainerBatches):
             return False, None
         return True, entry.row(with_value=False)
 
-    @operation(takes=True, since=EXPIRY_SINCE)
+    @operation(stores=True, since=EXPIRY_SINCE)
     def store_for(
         self, call: Caller, key: bytes, ttl_us: int, value: bytes, expected: int | None
     ) -> tuple[bool, Row | None]:
@@ -168,7 +168,7 @@ class Container(ContainerBatches):
             self._set_ttl(entry.serial, ttl_us)
         return entry is not None
 
-    @operation(takes=True, since=INCREMENT_SINCE)
+    @operation(stores=True, since=INCREMENT_SINCE)
     def increment(self, call: Caller, key: bytes, amount: bytes, ttl_us: int | None) -> bytes | None:
         """Adds to an int or float, and answers the sum. A missing key counts as 0, and gets the time to live.
 
@@ -187,7 +187,7 @@ class Container(ContainerBatches):
             self._replace(entry, total, call.session, assigns=False)
         return total
 
-    @operation(takes=True)
+    @operation(stores=True)
     def update(self, call: Caller, batch: bytes, only_first: bool) -> object:
         """Adds the values of a batch to a sequence, or its keys and values to a mapping.
 
@@ -199,7 +199,7 @@ class Container(ContainerBatches):
             return None
         return self._put_all(call, call.session, batch, answer=None)
 
-    @operation(takes=True, since=BULK_CHANGES_SINCE)
+    @operation(stores=True, since=BULK_CHANGES_SINCE)
     def revise(self, call: Caller, batch: bytes, expected: int | None) -> object:
         """As `update` of a mapping, but an empty value removes its key. Answers whether the version was as expected."""
         batch = self._received(call.session, batch)
@@ -220,7 +220,7 @@ class Container(ContainerBatches):
             return False
         return self._put_all(call, call.session, batch, answer=True, discards=True)
 
-    @operation(takes=True)
+    @operation(stores=True)
     def splice(self, call: Caller, start: int | None, stop: int | None, batch: bytes, expected: int | None) -> bool:
         """Replaces a slice of a sequence. Answers False if the container's version is not as expected."""
         batch = self._received(call.session, batch)
@@ -271,7 +271,7 @@ class Container(ContainerBatches):
             self._remove(entry.serial)
         return entry.row(with_value=with_value)
 
-    @operation(takes=True)
+    @operation(stores=True)
     def stage(self, call: Caller, item_ref: bytes, index: int, part: bytes) -> None:
         """Adds a part to a large value or batch. A write then names it by its item reference."""
         if not is_item_ref(item_ref):
