@@ -22,6 +22,7 @@ from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.containers.container import Container
 from replicas.replica.clients.quota_limits import QuotaLimits
+from replicas.replica.clients.quota_refusal import Quota, QuotaRefusal
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,24 +42,12 @@ _BATCH_BYTES_MAX: Final = BATCH * ITEM_BYTES_MAX
 WINDOW_MS: Final = 1000
 """The window in which calls are counted."""
 
-# The fields of `QuotaLimits` under which ending an unused object makes room.
-_NAMESPACE_BYTES: Final = "queued_bytes_per_namespace_max"
-_NAMESPACE_OBJECTS: Final = "objects_per_namespace_max"
-
-_SESSION_BYTES: Final = "queued_bytes_per_session_max"
-_SESSION_LIMITS: Final = frozenset(
-    {_SESSION_BYTES, "objects_per_session_max", "waiters_per_session_max", "calls_per_second_and_session_max"}
-)
-"""The fields of `QuotaLimits` that limit one session. The others limit a namespace."""
-
 
 class _Excess(NamedTuple):
-    """A limit that is reached."""
+    """A quota that is reached, and its limit."""
 
-    limit: str
-    """The name of its field in `QuotaLimits`."""
-    reason: str
-    """The message for the client. It begins with "<limit> = ", by which `RefusalLog` counts it."""
+    quota: Quota
+    limit: int
 
 
 class Quotas:
@@ -79,18 +68,18 @@ class Quotas:
         self.refused: Counter[str] = Counter()
         """How many calls were refused since the replica started, by the name of the limit."""
 
-    def check(self, machine: Machine, call: Call, now_ms: int) -> tuple[int, str]:
+    def check(self, machine: Machine, call: Call, now_ms: int) -> tuple[int, QuotaRefusal | None]:
         """Checks a call against the quotas, and counts it together with the rest of its batch.
 
-        Returns how many further calls of its connection may pass unchecked, and the reason for refusing this one, which
-        is empty if the call is allowed.
+        Returns how many further calls of its connection may pass unchecked, and the refusal of this call, which is
+        None if the call is allowed.
         """
         session = machine.sessions.get(call.session)
         if session is None:
-            return 0, ""  # the state machine will refuse the call
+            return 0, None  # the state machine will refuse the call
         target = session.handles.get(call.handle)
         if not isinstance(target, Replicated):
-            return 0, ""  # the handle is invalid, or its `Attach` is not applied yet
+            return 0, None  # the handle is invalid, or its `Attach` is not applied yet
         if now_ms - self._window_began_ms >= WINDOW_MS:
             self._window_began_ms = now_ms
             self._session_calls.clear()
@@ -101,13 +90,13 @@ class Quotas:
             self._near_limit.add(namespace)
         is_near = self._is_session_near(session, target)
         if is_near and _takes(target, call) and not _is_copy(session, call):
-            excess = self._excess(session, target, stores=target.operations[call.operation].stores)
-            if excess is not None and not self._try_to_make_room(machine, namespace, excess.limit, now_ms):
-                return 0, _with_advice(excess, is_temporary=target.is_temporary)
+            excess = self._call_excess(session, target, stores=target.operations[call.operation].stores)
+            if excess is not None and not self._try_to_make_room(machine, namespace, excess.quota, now_ms):
+                return 0, _refusal(excess, session, namespace, is_temporary=target.is_temporary)
         batch = 1 if is_near else BATCH
         self._session_calls[session.id] = self._session_calls.get(session.id, 0) + batch
         self._namespace_calls[namespace] = self._namespace_calls.get(namespace, 0) + batch
-        return batch - 1, ""
+        return batch - 1, None
 
     def _is_namespace_near(self, target: Replicated) -> bool:
         """Whether a whole batch of calls might exceed a limit of the target's namespace."""
@@ -128,64 +117,68 @@ class Quotas:
             or not session.namespaces.keys().isdisjoint(self._near_limit)  # a view iterates over the smaller one
         )
 
-    def _excess(self, session: Session, target: Replicated, *, stores: bool) -> _Excess | None:
+    def _call_excess(self, session: Session, target: Replicated, *, stores: bool) -> _Excess | None:
         """Returns the first limit on calls that is reached, if any.
 
         The limits on bytes apply only to a call that `stores`, since a consumer may need a lock to empty the queues.
         """
+        limits = self.limits
         usage = target.usage
-        used = {"waiters_per_session_max": len(session.waits), "waiters_per_namespace_max": usage.waiters}
-        if stores:
-            used[_SESSION_BYTES] = usage.putters.get(session.id, 0)
-            used[_NAMESPACE_BYTES] = usage.bytes
-        used["calls_per_second_and_session_max"] = self._session_calls.get(session.id, 0)
-        used["calls_per_second_and_namespace_max"] = self._namespace_calls.get(target.namespace, 0)
-        return self._first_reached(used, session, target.namespace)
+        if len(session.waits) >= limits.waiters_per_session_max:
+            return _Excess(Quota.SESSION_WAITERS, limits.waiters_per_session_max)
+        if usage.waiters >= limits.waiters_per_namespace_max:
+            return _Excess(Quota.NAMESPACE_WAITERS, limits.waiters_per_namespace_max)
+        if stores and usage.putters.get(session.id, 0) >= limits.queued_bytes_per_session_max:
+            return _Excess(Quota.SESSION_BYTES, limits.queued_bytes_per_session_max)
+        if stores and usage.bytes >= limits.queued_bytes_per_namespace_max:
+            return _Excess(Quota.NAMESPACE_BYTES, limits.queued_bytes_per_namespace_max)
+        if self._session_calls.get(session.id, 0) >= limits.calls_per_second_and_session_max:
+            return _Excess(Quota.SESSION_CALLS, limits.calls_per_second_and_session_max)
+        if self._namespace_calls.get(target.namespace, 0) >= limits.calls_per_second_and_namespace_max:
+            return _Excess(Quota.NAMESPACE_CALLS, limits.calls_per_second_and_namespace_max)
+        return None
 
-    def check_attach(self, machine: Machine, attach: Attach, now_ms: int) -> str:
-        """Returns the reason for refusing an `Attach`, or "" if it is allowed. An existing object is always allowed."""
+    def check_attach(self, machine: Machine, attach: Attach, now_ms: int) -> QuotaRefusal | None:
+        """Returns the refusal of an `Attach`, or None if it is allowed. An existing object is always allowed."""
         session = machine.sessions.get(attach.session)
         if session is None or attach.handle <= session.handle_top:
-            return ""  # the session has ended, or this is a copy of an applied `Attach`
-        usage = machine.registry.usages.get(attach.namespace)
-        used = {"objects_per_session_max": len(session.handles)}
-        if usage is not None:
-            used[_NAMESPACE_OBJECTS] = usage.objects
-            if _has_content(attach):
-                used[_NAMESPACE_BYTES] = usage.bytes
-        excess = self._first_reached(used, session, attach.namespace)
+            return None  # the session has ended, or this is a copy of an applied `Attach`
+        excess = self._attach_excess(machine, session, attach)
         if excess is None:
-            return ""
+            return None
         if machine.registry.find(attach.namespace, attach.name) is not None:
-            return ""  # it may be held by this very session, which has to reach it to release it
-        if self._try_to_make_room(machine, attach.namespace, excess.limit, now_ms):
-            return ""
-        return _with_advice(excess, is_temporary=bool(flags_of(attach.handle) & TEMPORARY))
+            return None  # the session may hold the object, and needs a handle to release it
+        if self._try_to_make_room(machine, attach.namespace, excess.quota, now_ms):
+            return None
+        return _refusal(excess, session, attach.namespace, is_temporary=bool(flags_of(attach.handle) & TEMPORARY))
 
-    def _try_to_make_room(self, machine: Machine, namespace: str, limit: str, now_ms: int) -> bool:
-        """Proposes to end unused objects that count against a namespace's limit. Returns whether there are any."""
-        if limit not in {_NAMESPACE_BYTES, _NAMESPACE_OBJECTS}:
+    def _attach_excess(self, machine: Machine, session: Session, attach: Attach) -> _Excess | None:
+        """Returns the first limit on new objects that is reached, if any."""
+        limits = self.limits
+        if len(session.handles) >= limits.objects_per_session_max:
+            return _Excess(Quota.SESSION_OBJECTS, limits.objects_per_session_max)
+        usage = machine.registry.usages.get(attach.namespace)
+        if usage is None:
+            return None  # the namespace has no objects
+        if usage.objects >= limits.objects_per_namespace_max:
+            return _Excess(Quota.NAMESPACE_OBJECTS, limits.objects_per_namespace_max)
+        if _has_content(attach) and usage.bytes >= limits.queued_bytes_per_namespace_max:
+            return _Excess(Quota.NAMESPACE_BYTES, limits.queued_bytes_per_namespace_max)
+        return None
+
+    def _try_to_make_room(self, machine: Machine, namespace: str, quota: Quota, now_ms: int) -> bool:
+        """Proposes to end unused objects that count against a namespace's quota. Returns whether there are any."""
+        if quota not in {Quota.NAMESPACE_BYTES, Quota.NAMESPACE_OBJECTS}:
             return False
         failed_ms = self._all_in_use.get(namespace)
         if failed_ms is not None and now_ms - failed_ms < WINDOW_MS:
             return False  # the search is slow, and has just failed
-        key = _finished_owner(machine, namespace, needs_bytes=limit == _NAMESPACE_BYTES)
+        key = _finished_owner(machine, namespace, needs_bytes=quota is Quota.NAMESPACE_BYTES)
         if key is None:
             self._all_in_use[namespace] = now_ms
             return False
         self._submit(Reset(key, machine.registry.owners.idle[key], *machine.ballot_in_force))
         return True
-
-    def _first_reached(self, used: dict[str, int], session: Session, namespace: str) -> _Excess | None:
-        """Returns the first limit that is reached. `used` has the amounts, by their fields in `QuotaLimits`."""
-        for name, amount in used.items():
-            most = getattr(self.limits, name)
-            if amount >= most:
-                who = "all its programs together"
-                if name in _SESSION_LIMITS:
-                    who = f"this process (session {session.id})"
-                return _Excess(name, f"{name} = {most} is reached in namespace {namespace!r} by {who}")
-        return None
 
 
 def _finished_owner(machine: Machine, namespace: str, *, needs_bytes: bool) -> str | None:
@@ -203,15 +196,17 @@ def _finished_owner(machine: Machine, namespace: str, *, needs_bytes: bool) -> s
     return None
 
 
-def _with_advice(excess: _Excess, *, is_temporary: bool) -> str:
-    """Returns the reason for a refusal, with advice if unused temporary objects may be the cause."""
-    limits_data = excess.limit in {_SESSION_BYTES, _NAMESPACE_BYTES, _NAMESPACE_OBJECTS}
-    if not is_temporary or not limits_data:
-        return excess.reason
-    return (
-        f"{excess.reason}. A temporary object keeps its data while a process that has used it runs: end it with"
-        " dthreading.delete(name)"
-    )
+def _refusal(excess: _Excess, session: Session, namespace: str, *, is_temporary: bool) -> QuotaRefusal:
+    """Describes the excess for the client, with advice if unused temporary objects may be the cause."""
+    quota = excess.quota
+    who = f"this process (session {session.id})" if quota.is_per_session else "all its programs together"
+    message = f"{quota.value} = {excess.limit} is reached in namespace {namespace!r} by {who}"
+    if is_temporary and quota in {Quota.SESSION_BYTES, Quota.NAMESPACE_BYTES, Quota.NAMESPACE_OBJECTS}:
+        message += (
+            ". A temporary object keeps its data while a process that has used it runs: end it with"
+            " dthreading.delete(name)"
+        )
+    return QuotaRefusal(quota, message)
 
 
 def _takes(target: Replicated, call: Call) -> bool:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
+from replicas.replica.clients.quota_refusal import QuotaRefusal
 from replicas.replica.output import ReplicaOutput
 
 __all__ = ["RefusalLog"]
@@ -25,13 +26,12 @@ class RefusalLog:
         self._interval_began_ms = 0
         self._logged: set[str] = set()
 
-    def record(self, reason: str, now_ms: int, output: ReplicaOutput) -> None:
-        """Counts a refusal, and logs it if it is new. `reason` comes from `Quotas`, and begins with "<limit> = "."""
-        limit, _, _ = reason.partition(" = ")
-        self._counts[limit] += 1
+    def record(self, refusal: QuotaRefusal, now_ms: int, output: ReplicaOutput) -> None:
+        """Counts a refusal, and logs it if it is new."""
+        self._counts[refusal.quota.value] += 1
         if now_ms - self._interval_began_ms >= LOG_INTERVAL_MS:
             self._interval_began_ms = now_ms
             self._logged.clear()
-        if reason not in self._logged and len(self._logged) < LOGGED_MAX:
-            self._logged.add(reason)
-            output.notices.append(f"a client's call was refused by a quota: {reason}")
+        if refusal.message not in self._logged and len(self._logged) < LOGGED_MAX:
+            self._logged.add(refusal.message)
+            output.notices.append(f"a client's call was refused by a quota: {refusal.message}")

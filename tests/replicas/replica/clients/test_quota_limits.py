@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
+from dataclasses import fields
+
 from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX, QuotaLimits
+from replicas.replica.clients.quota_refusal import Quota
 
 
 def test_session_gets_half_of_namespace_quota() -> None:
@@ -17,3 +20,9 @@ def test_session_gets_half_of_namespace_quota() -> None:
 
 def test_default_options_give_default_quotas() -> None:
     assert QuotaLimits.of(CALLS_PER_SECOND_MAX, QUEUED_MB_MAX) == QuotaLimits()
+
+
+def test_each_limit_has_a_quota_of_its_name() -> None:
+    """Errors and metrics name a limit as the manual does."""
+    assert [quota.value for quota in Quota] == [field.name for field in fields(QuotaLimits)]
+    assert all(quota.is_per_session == ("session" in quota.value) for quota in Quota)
