@@ -33,7 +33,11 @@ class ReadyItems:
     @property
     def next_store(self) -> Store | None:
         """The store that has the next item to deliver, or None if no item is ready."""
-        return self.store or self.postponed or None
+        if self.store.size:
+            return self.store
+        if self.postponed.size:
+            return self.postponed
+        return None
 
     def peek(self, most: int) -> list[QueueEntry]:
         """Returns the next entries that getters would get."""

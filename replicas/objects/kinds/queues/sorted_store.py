@@ -104,10 +104,11 @@ class Sorted:
         self._greatest: list[SortKey] = []  # of each block
         self._serial_bound: float = 0
         """An upper bound of all serials, or infinity if none is known. It is not part of the replicated state."""
-        self._length = 0
+        self.size = 0
+        """The number of entries. Unlike `len()`, reading it costs no Python call."""
 
     def __len__(self) -> int:
-        return self._length
+        return self.size
 
     def append(self, entry: QueueEntry) -> None:
         self._serial_bound = entry.serial
@@ -149,7 +150,7 @@ class Sorted:
                 block.add(entry, record, is_new=is_new)
         if isinstance(block, list):
             insort(block, entry)
-        self._length += 1
+        self.size += 1
         if len(block) > BLOCK_MAX:
             self._split(index)
 
@@ -201,7 +202,7 @@ class Sorted:
             del block[:left]
             if not block:
                 del self._blocks[0], self._greatest[0]
-        self._length -= n
+        self.size -= n
         return entries
 
     def peek(self, n: int) -> Iterable[QueueEntry]:
@@ -238,7 +239,7 @@ class Sorted:
         """Removes the entry at that position of that block."""
         block = self._unpack(index)
         entry = block.pop(position)
-        self._length -= 1
+        self.size -= 1
         if not block:
             del self._blocks[index], self._greatest[index]
         elif position == len(block):
@@ -256,7 +257,7 @@ class Sorted:
             self._serial_bound = math.inf
         self._blocks.insert(index, block)
         self._greatest.insert(index, greatest)
-        self._length += len(block)
+        self.size += len(block)
 
     def dump_rows(self) -> Iterable[object]:
         """Each entry, and whether it begins a block."""
@@ -299,4 +300,4 @@ class Sorted:
         self._unpack(-1).extend(entries)
         self._serial_bound = math.inf
         self._greatest[-1] = sort_key_of(entries[-1])
-        self._length += len(entries)
+        self.size += len(entries)
