@@ -76,7 +76,9 @@ class _Taker:
 
     def add(self, ticket: int, delivery: Delivery) -> None:
         self.items[ticket] = delivery
-        self.threads.setdefault(delivery.thread, OrderedDict())[ticket] = None
+        if delivery.thread not in self.threads:
+            self.threads[delivery.thread] = OrderedDict()
+        self.threads[delivery.thread][ticket] = None
         if not delivery.has_arrived:
             self.call_slots[delivery.call_slot] = ticket
 
