@@ -51,7 +51,7 @@ def image_of_owners(owners: Owners) -> Image:
     for key, finished_us in owners.finished.items():
         yield (RecordType.FINISHED, key, finished_us)
     for process_and_name, loss in owners.losses.items():
-        yield (RecordType.LOSS, process_and_name, loss)
+        yield (RecordType.LOSS, process_and_name, tuple(loss))
 
 
 def image_of_session(
