@@ -37,9 +37,20 @@ class PartialChange:
     """The session whose quota the entries count against. Not in snapshots."""
 
     @property
+    def is_complete(self) -> bool:
+        """Whether all removals are done, and all strings are taken."""
+        return self.done == self.count and not self.removals
+
+    @property
     def is_being_checked(self) -> bool:
         """Whether its new keys are still being counted, so that nothing of it is written yet."""
         return self.new_keys is not None
+
+    def end_check(self) -> None:
+        """Ends the counting of new keys, and returns to the start of the batch in order to write it."""
+        self.new_keys = None
+        self.done = 0
+        self.done_bytes = 0
 
     def take(self, most: int) -> list[bytes]:
         """Returns up to `most` further strings of the batch, and advances past them."""
