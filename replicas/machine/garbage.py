@@ -34,10 +34,11 @@ class Garbage:
         if not self._batches:
             return
         batch = self._batches[0]
-        if len(batch[-1]) <= FREED_AT_ONCE:
-            batch.pop()
+        last = batch[-1]
+        if len(last) <= FREED_AT_ONCE:
+            batch.pop()  # Python frees the dict, unless it is still shared
         else:
             for _ in range(FREED_AT_ONCE):
-                batch[-1].popitem()
+                last.popitem()
         if not batch:
             self._batches.popleft()

@@ -110,9 +110,9 @@ class Roster:
 
     def find(self, incarnation: bytes) -> int:
         """The id of the member or learner whose data directory has this incarnation; 0 if there is none."""
-        members = {member.incarnation: member.id for member in self.members.values()}
-        learners = {learner.incarnation: learner.id for learner in self.learners.values()}
-        return {**learners, **members}.get(incarnation, 0)
+        replicas: list[Learner | Member] = [*self.learners.values(), *self.members.values()]
+        ids = {replica.incarnation: replica.id for replica in replicas}
+        return ids.get(incarnation, 0)
 
     def has_left(self, replica: int) -> bool:
         """Whether this id was assigned once and is no longer in use. That is final."""

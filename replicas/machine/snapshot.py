@@ -21,6 +21,7 @@ __all__ = ["SnapshotWriter", "without_secrets"]
 
 
 _SESSION_FIELDS: Final = 7
+"""How many fields follow the type in a session's record: see `image_of_session`."""
 _SESSION_PREFIX: Final = pack_state((int(RecordType.SESSION), *range(_SESSION_FIELDS)))[:2]
 """The first two bytes of a session's record: the length of its array, and its type."""
 
@@ -99,8 +100,11 @@ class SnapshotWriter:
 def without_secrets(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """The same snapshot without the sessions' nonces, which authenticate them: for files that leave the group."""
     for body in split_records(chunks):
-        if body.startswith(_SESSION_PREFIX):
-            # Nonces must differ between sessions, so the id takes the place of the nonce.
-            kind, session_id, _nonce, *others = unpack_state(body)
-            body = pack_state((kind, session_id, b"%d" % session_id, *others))  # noqa: PLW2901 - the same record
-        yield length_prefix(body) + body
+        public = _without_nonce(body) if body.startswith(_SESSION_PREFIX) else body
+        yield length_prefix(public) + public
+
+
+def _without_nonce(session_record: bytes) -> bytes:
+    """Replaces the nonce with the session's id, since nonces must differ between sessions."""
+    kind, session_id, _nonce, *others = unpack_state(session_record)
+    return pack_state((kind, session_id, b"%d" % session_id, *others))

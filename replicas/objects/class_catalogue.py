@@ -107,7 +107,7 @@ class Catalogue:
         self.definitions[namespace, definition.name] = definition
 
 
-@lru_cache(32)
+@lru_cache(maxsize=32)  # bounded, since clients choose the names
 def _ready_made(name: str) -> Definition:
     return Definition(namespace="", version=1, data=Program(name, ()).encode())
 

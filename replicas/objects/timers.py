@@ -21,6 +21,7 @@ class Timers:
 
     def __init__(self) -> None:
         self.due: dict[int, int] = {}
+        """The time of each timer, by the number of its object."""
         # Invariant: each item of `due` is in the heap, as (time, number). Other items of the heap are out of date.
         self._heap: list[tuple[int, int]] = []
         self.earliest: int | None = None
@@ -34,7 +35,7 @@ class Timers:
             self.due[number] = due
             heappush(self._heap, (due, number))
         if len(self._heap) > 2 * len(self.due) + _STALE_ALLOWED:
-            self._heap = [(time, number) for number, time in self.due.items()]
+            self._heap = [(time, owner) for owner, time in self.due.items()]
             heapify(self._heap)
         # Discard outdated items until a current one is at the top.
         self.earliest = None

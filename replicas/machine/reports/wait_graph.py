@@ -82,7 +82,7 @@ class Graph:
         """By call, the threads that may be waiting for another thread to release their own hold, as a signal."""
         self._edges: dict[Node, list[Node]] = {}
         self._needs_all: dict[Node, bool] = {}
-        """Whether a wait queue is stuck only when all its successors are."""
+        """Whether a wait queue is stuck only when all its successors are, since any one of them can free it."""
 
     def add(self, reported: Waits, slots: tuple[int, ...]) -> Steps[None]:
         """Adds one client's report. `slots`: the slot in which each of its calls parked."""

@@ -44,11 +44,12 @@ class Blocks(Generic[T]):
 
     def slice(self, start: int, stop: int) -> MutableSequence[T]:
         """Returns a copy of the elements from `start` up to `stop`, in a sequence of the same type as the blocks."""
-        first, offset = self._locate(start)
-        copy = self._blocks[first][offset : offset + stop - start]
-        while len(copy) < stop - start:
-            first += 1
-            copy += self._blocks[first][: stop - start - len(copy)]
+        length = stop - start
+        number, offset = self._locate(start)
+        copy = self._blocks[number][offset : offset + length]
+        while len(copy) < length:
+            number += 1
+            copy += self._blocks[number][: length - len(copy)]
         return copy
 
     def replace(self, start: int, stop: int, elements: Iterable[T]) -> None:

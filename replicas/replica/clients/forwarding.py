@@ -39,11 +39,15 @@ class Forwarding:
         """What the next `take` forwards."""
         self._stream = life
         self._number = 0
+        """The number of the stream's next message."""
         self._quiet_since_ms = now_ms
+        """Since when commands have been outstanding without any being applied."""
         self._broken = False
+        """Whether the next `retry` has to start a new stream."""
         self._skipped: tuple[bytes, ...] = ()
         """The commands that were pending when a snapshot was installed, and may have been applied within it."""
         self._skipped_ms = 0
+        """When that snapshot was installed."""
 
     def add(self, body: bytes) -> None:
         """Queues a client's command, which must be pending in the `ClientTable`."""
@@ -114,8 +118,9 @@ class Forwarding:
         return forwards
 
     def _next_message(self, bodies: list[bytes]) -> Forward:
+        forward = Forward(self._stream, self._number, tuple(bodies))
         self._number += 1
-        return Forward(self._stream, self._number - 1, tuple(bodies))
+        return forward
 
 
 class Streams:

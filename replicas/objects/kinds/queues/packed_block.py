@@ -113,7 +113,9 @@ class PackedBlock:
     shape: object
     data: bytearray
     putters: array[int]
+    """The session that has put each entry, in the order of the records."""
     item_bytes: int
+    """The total size of the items before they were packed."""
     is_by_serial: bool = True
     """Whether the records are in the order of their serials, as snapshots need them. A requeued entry ends that."""
 
@@ -163,8 +165,9 @@ class PackedBlock:
 
     def first_serial(self) -> int:
         """The serial of the entry that was added first. The others stay packed."""
-        unpacker = msgpack.Unpacker(max_buffer_size=2 * PACKED_BYTES_MAX)
-        unpacker.feed(self.data[: 2 * PACKED_BYTES_MAX])
+        head_bytes = 2 * PACKED_BYTES_MAX  # ample for the largest priority and a serial
+        unpacker = msgpack.Unpacker(max_buffer_size=head_bytes)
+        unpacker.feed(self.data[:head_bytes])
         unpacker.read_array_header()
         unpacker.skip()  # the priority
         return int(unpacker.unpack())
