@@ -46,54 +46,6 @@ class _PackedRow(NamedTuple):
 _Block: TypeAlias = list[QueueEntry] | PackedBlock
 
 
-def _try_to_pack(block: _Block) -> _Block:
-    """The block packed in the order of its serials; or as it is, if it cannot be packed."""
-    if isinstance(block, PackedBlock) and block.is_by_serial:
-        return block
-    return PackedBlock.of(_in_order(block)) or block
-
-
-def _in_order(block: _Block) -> list[QueueEntry]:
-    if isinstance(block, PackedBlock):
-        return block.entries()
-    return block
-
-
-def _oldest_serial(block: _Block) -> int:
-    if isinstance(block, PackedBlock):
-        return block.first_serial()
-    return min(entry.serial for entry in block)
-
-
-def _rows(block: _Block, greatest: SortKey) -> Iterator[tuple[object, ...]]:
-    """Yields a block's snapshot rows: one `_PackedRow` if it can be packed, or else `RunRow`s of bounded size.
-
-    The rows depend only on the entries, and not on the block's form in memory, so all replicas agree.
-    """
-    packed = _try_to_pack(block)
-    if isinstance(packed, PackedBlock):
-        yield tuple(_PackedRow(bytes(packed.data), len(packed), packed.item_bytes, greatest))
-        return
-    entries = _in_order(block)
-    start = 0
-    most = ROW_ENTRIES_MAX
-    while start < len(entries):
-        run, priorities = _fitting_run(entries[start : start + most])
-        yield tuple(RunRow.of(run, priorities, begins_block=start == 0))
-        start += len(run)
-        most = min(2 * len(run), ROW_ENTRIES_MAX)  # after large entries, few are likely to fit
-
-
-def _fitting_run(entries: list[QueueEntry]) -> tuple[list[QueueEntry], bytes]:
-    """Returns the first entries whose items and priorities fit a `RunRow`, and their packed priorities."""
-    count = count_fitting(item_sizes(entries, len(entries)), ROW_BYTES_MAX)
-    while True:
-        priorities = pack_state([entry.priority for entry in entries[:count]])
-        if len(priorities) <= ROW_BYTES_MAX or count <= 1:
-            return entries[:count], priorities
-        count //= 2
-
-
 class Sorted:
     """A `Store` that hands out the smallest entry first. `Fifo` documents the methods that all stores have."""
 
@@ -301,3 +253,51 @@ class Sorted:
         self._serial_bound = math.inf
         self._greatest[-1] = sort_key_of(entries[-1])
         self.size += len(entries)
+
+
+def _try_to_pack(block: _Block) -> _Block:
+    """The block packed in the order of its serials; or as it is, if it cannot be packed."""
+    if isinstance(block, PackedBlock) and block.is_by_serial:
+        return block
+    return PackedBlock.of(_in_order(block)) or block
+
+
+def _in_order(block: _Block) -> list[QueueEntry]:
+    if isinstance(block, PackedBlock):
+        return block.entries()
+    return block
+
+
+def _oldest_serial(block: _Block) -> int:
+    if isinstance(block, PackedBlock):
+        return block.first_serial()
+    return min(entry.serial for entry in block)
+
+
+def _rows(block: _Block, greatest: SortKey) -> Iterator[tuple[object, ...]]:
+    """Yields a block's snapshot rows: one `_PackedRow` if it can be packed, or else `RunRow`s of bounded size.
+
+    The rows depend only on the entries, and not on the block's form in memory, so all replicas agree.
+    """
+    packed = _try_to_pack(block)
+    if isinstance(packed, PackedBlock):
+        yield tuple(_PackedRow(bytes(packed.data), len(packed), packed.item_bytes, greatest))
+        return
+    entries = _in_order(block)
+    start = 0
+    most = ROW_ENTRIES_MAX
+    while start < len(entries):
+        run, priorities = _fitting_run(entries[start : start + most])
+        yield tuple(RunRow.of(run, priorities, begins_block=start == 0))
+        start += len(run)
+        most = min(2 * len(run), ROW_ENTRIES_MAX)  # after large entries, few are likely to fit
+
+
+def _fitting_run(entries: list[QueueEntry]) -> tuple[list[QueueEntry], bytes]:
+    """Returns the first entries whose items and priorities fit a `RunRow`, and their packed priorities."""
+    count = count_fitting(item_sizes(entries, len(entries)), ROW_BYTES_MAX)
+    while True:
+        priorities = pack_state([entry.priority for entry in entries[:count]])
+        if len(priorities) <= ROW_BYTES_MAX or count <= 1:
+            return entries[:count], priorities
+        count //= 2
