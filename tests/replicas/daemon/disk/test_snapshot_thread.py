@@ -6,12 +6,17 @@ from __future__ import annotations
 import asyncio
 import threading
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from dthreading.errors import ProtocolError
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
-from replicas.storage import StorageFailed
+from replicas.paxos.values import Configuration
+from replicas.replica.output import KeepSnapshotPart
+from replicas.replica.peer_messages import SnapshotPart
+from replicas.storage import SnapshotHeader, StorageFailed
+from replicas.storage.snapshot_header import CHECKSUM_BYTES
 
 
 class Slow:
@@ -83,3 +88,23 @@ def test_only_storage_errors_are_reported_as_disk_failures(error: Exception) -> 
         keeper.close()
 
     asyncio.run(scenario())
+
+
+def test_refused_header_aborts_the_transfer_in_progress() -> None:
+    """Otherwise the file of that transfer stays open."""
+    header = SnapshotHeader(7, Configuration("group", 1, (), b""), chain=0, digest=b"", checksum=bytes(CHECKSUM_BYTES))
+    first = SnapshotPart(7, header.encode(), offset=0, data=b"half", last=False, total=8)
+    writer = Mock(offset=0)
+
+    async def scenario() -> None:
+        keeper = SnapshotKeeper(Mock(receive_snapshot=lambda _: writer), asyncio.get_running_loop(), Mock())
+        for part in (first, first._replace(slot=8)):
+            keeper.submit(KeepSnapshotPart(2, part), b"")
+        done = asyncio.Event()
+        keeper.run_then(lambda: None, lambda _: done.set())
+        await asyncio.wait_for(done.wait(), 10)
+        keeper.close()
+
+    asyncio.run(scenario())
+    writer.write.assert_called_once_with(b"half")
+    writer.abort.assert_called_once_with()
