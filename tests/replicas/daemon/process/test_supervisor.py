@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import MagicMock
+
 import pytest
 
+from replicas.daemon.process import supervisor
 from replicas.daemon.process.supervisor import notify_supervisor
 
 
@@ -14,3 +17,16 @@ def test_notify_supervisor_ignores_missing_socket(path: str, monkeypatch: pytest
     if path:
         monkeypatch.setenv("NOTIFY_SOCKET", path)
     notify_supervisor("READY=1")
+
+
+def test_timeout_is_logged_as_such(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A socket's timeout has no errno."""
+    sockets = MagicMock()
+    sockets.socket().__enter__().sendto.side_effect = TimeoutError("timed out")
+    lines = []
+    monkeypatch.setenv("NOTIFY_SOCKET", "/busy")
+    monkeypatch.setattr(supervisor, "IS_LINUX", True)
+    monkeypatch.setattr(supervisor, "socket", sockets)
+    monkeypatch.setattr(supervisor.log, "debug", lambda text, *values: lines.append(text % values))
+    notify_supervisor("READY=1")
+    assert lines == ["sd_notify to /busy failed: timed out"]
