@@ -29,4 +29,4 @@ def notify_supervisor(state: str) -> None:
             supervisor.settimeout(SUPERVISOR_S)
             supervisor.sendto(state.encode(), address)
     except OSError as error:
-        log.debug("sd_notify to %s failed: %s", path, os.strerror(error.errno or 0))
+        log.debug("sd_notify to %s failed: %s", path, error.strerror or error)
