@@ -18,11 +18,12 @@ import psycopg
 
 from dthreading.wire.admin.status import ReplicaStatus
 from replicas.daemon.database import saved_states
-from replicas.daemon.database.dialing import SILENCE_S, reason
+from replicas.daemon.database.dialing import reason
 from replicas.daemon.database.heartbeats import Heartbeats
 from replicas.daemon.database.postgres_link import PostgresLink
+from replicas.daemon.database.secret_recorder import SecretRecorder
 from replicas.daemon.database.tables import Tables
-from replicas.daemon.disk.snapshot_thread import SnapshotKeeper, restore_machine
+from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 from replicas.daemon.process.loop import Loop
@@ -70,39 +71,6 @@ def _secret_names(credentials: Credentials) -> list[str]:
     return [key.group for key in credentials.keys.all]
 
 
-class _SecretRecorder:
-    """Records the name of the leader's secret when it changes, and in each term, since a failover may have lost it."""
-
-    def __init__(self, tables: Tables, thread: SnapshotKeeper, loop: Loop) -> None:
-        self._tables = tables
-        self._thread = thread
-        self._loop = loop
-        self._recorded: tuple[int, str] | None = None  # the term and name that were last sent to the database
-
-    def record_if_new(self, term: int, secret_names: list[str]) -> None:
-        """Has the thread record the first of the names, or that there is none."""
-        name = secret_names[0] if secret_names else ""
-        if self._recorded != (term, name):
-            self._recorded = term, name
-            self._thread.run_then(partial(self._write, term, name), self._on_written)
-
-    def _write(self, term: int, name: str) -> bool:
-        """Returns whether the name was recorded. Runs on the thread."""
-        try:
-            self._tables.record_secret(term, name)
-        except (psycopg.Error, FatalError) as error:
-            log.info("the name of the group's secret was not recorded in the database: %s", reason(error))
-            return False
-        return True
-
-    def _on_written(self, has_succeeded: bool) -> None:
-        if not has_succeeded:
-            self._loop.call_later(SILENCE_S, self._allow_retry)
-
-    def _allow_retry(self) -> None:
-        self._recorded = None
-
-
 class DatabaseDaemon(Daemon):
     """A daemon over a `DatabaseLog`. Its storage is in memory, and holds the snapshot that it has loaded."""
 
@@ -136,7 +104,7 @@ class DatabaseDaemon(Daemon):
         self._last_read: Found | None = None
         self._times_given_back = 0  # how often this replica has restored a lost end of the log
         self._times_renewed = 0  # how often this replica has renewed the group
-        self._secret_recorder = _SecretRecorder(self._tables, self.snapshots, loop)
+        self._secret_recorder = SecretRecorder(self._tables, self.snapshots, loop)
 
     def _start_mode(self) -> Admission:
         """Loads the group's snapshot, and registers this replica in the database."""
