@@ -16,6 +16,26 @@ from typing import Final, NamedTuple, TypeAlias
 from dthreading.wire.group_ids import descends
 from replicas.paxos.values import Member
 
+__all__ = [
+    "NO_LEADER",
+    "Answer",
+    "Append",
+    "Confirm",
+    "ConnectionLost",
+    "DatabaseRequest",
+    "Doubt",
+    "EntryBatch",
+    "Found",
+    "Load",
+    "Location",
+    "Read",
+    "Save",
+    "SnapshotTask",
+    "Take",
+    "Written",
+    "are_related",
+]
+
 NO_LEADER: Final = 0
 """Stands for the leader's id in a term that has no leader."""
 
@@ -44,7 +64,7 @@ class Location(NamedTuple):
     """Which database this is."""
 
     system: str
-    """PostgreSQL's system identifier, which a primary shares with its physical standbys."""
+    """PostgreSQL's system identifier and the oids of our database and table. Physical standbys have the same."""
     timeline: str
     """Changes with each failover."""
 

@@ -65,7 +65,14 @@ _SUCCESS: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
 
 
 class PostgresLink:
-    """The connection to the database. It connects when it is asked something.
+    """The connection to the database. It is opened by the first request, and again after each loss.
+
+    Its state follows from which of `_connection` and `_request` are set:
+
+    - Neither: disconnected. If `_error` is set, the next request is answered with that loss.
+    - Only `_request`: a thread is connecting, or `_report_loss` is scheduled.
+    - Both: a statement is in progress.
+    - Only `_connection`: idle.
 
     Args:
         replica: this replica's id.
@@ -141,7 +148,7 @@ class PostgresLink:
         """Connects. Runs on a thread of its own."""
         former, self._abandoned = self._abandoned, None
         if former is not None:
-            # A backend that waits for a standby does not see that we are gone: each try would leave one behind.
+            # A backend that waits for a standby misses our disconnection, so each retry would leak a backend.
             with contextlib.closing(former), contextlib.suppress(psycopg.Error):
                 former.cancel_safe(timeout=CANCEL_S)
         try:

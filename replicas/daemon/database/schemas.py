@@ -65,11 +65,11 @@ def choose_schema(connection: Connection[TupleRow], address: str) -> str | None:
             f"the database has a group in the schema {' and '.join(writable)}, which is not on the search path. To"
             f" serve that group, or to found another one beside it, {_ADVICE}",
         )
-    if schemas and current is not None:
-        others = " and ".join(schema.name for schema in schemas)
-        log.warning("founding a new group in the schema %s; it shares no locks with the group in %s", current, others)
     if current is None:
         return None
+    if schemas:
+        others = " and ".join(schema.name for schema in schemas)
+        log.warning("founding a new group in the schema %s; it shares no locks with the group in %s", current, others)
     return str(current)
 
 

@@ -57,6 +57,11 @@ READ_BATCHES: Final = 512
 READ_BYTES: Final = 1024 * 1024
 """A read ends with the batch that reaches either limit, since all of it is applied in one iteration."""
 
+# The kinds of rows that the statement "read" returns, in this order.
+_GROUP_ROW: Final = 0
+_SERVER_ROW: Final = 1
+_BATCH_ROW: Final = 2
+
 STATEMENTS: Final = {
     # $2 term, $3 first slot, $4 last slot, $5 chain, $6 entries.
     "append": f"{_INSERT} {_IN_TERM} AND {_FOLLOWS_LOG} FOR SHARE",
@@ -72,12 +77,12 @@ STATEMENTS: Final = {
             system = $6::text, timeline = $7::text, synchronous = {_SYNCHRONOUS}
         WHERE {_TERM}""",
     # $2 the slot to read after, $3 the reader's id. Each row is a kind, an array of numbers, bytes, and a sort key:
-    #   0, the group: [term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy] as in `Found`,
-    #      and four lines with its id, system, timeline and the table's oid;
-    #   1, a connected server: [id, machine version], and its address;
-    #   2, a batch: [first, last, chain], and its entries.
+    #   - the group: [term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy] as in `Found`,
+    #     and four lines with its id, system, timeline and the table's oid;
+    #   - a connected server: [id, machine version], and its address;
+    #   - a batch: [first, last, chain], and its entries.
     "read": f"""
-        SELECT 0, ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
+        SELECT {_GROUP_ROW}, ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
                 g.slot, greatest(l.last, g.slot), CASE WHEN l.last > g.slot THEN l.chain ELSE g.chain END,
                 CASE WHEN g.id = $1::text AND g.leader = $3::integer THEN nextval('dthreading_beat')
                     ELSE (SELECT last_value * is_called::integer FROM dthreading_beat) END,
@@ -87,10 +92,10 @@ STATEMENTS: Final = {
             convert_to(concat_ws(E'\\n', g.id, g.system, g.timeline, g.tableoid), 'UTF8'), 0::bigint AS place
         FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true
         UNION ALL
-        SELECT 1, ARRAY[id, version]::text, convert_to(address, 'UTF8'), id
+        SELECT {_SERVER_ROW}, ARRAY[id, version]::text, convert_to(address, 'UTF8'), id
         FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})
         UNION ALL
-        SELECT 2, ARRAY[first, last, chain]::text, entries, last FROM (
+        SELECT {_BATCH_ROW}, ARRAY[first, last, chain]::text, entries, last FROM (
             SELECT *, sum(octet_length(entries)) OVER (ORDER BY last) - octet_length(entries) AS before
             FROM dthreading_log WHERE last > $2::bigint ORDER BY last LIMIT {READ_BATCHES}
         ) l WHERE before < {READ_BYTES}
@@ -99,11 +104,6 @@ STATEMENTS: Final = {
 """The requests of `replicas.database.requests`: each is one statement, and so one transaction. The first
 parameter is the id of the group.
 """
-
-# The kinds of rows that the statement "read" returns, in this order.
-_GROUP_ROW: Final = 0
-_SERVER_ROW: Final = 1
-_BATCH_ROW: Final = 2
 
 
 class _Row(NamedTuple):

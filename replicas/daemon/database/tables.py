@@ -272,14 +272,16 @@ class Tables:
         _delete_parts(connection, self._unfinished_name)
         self._unfinished_name = name
         is_whole = _write_parts(connection, name, header, contents)
-        self._unfinished_name = ""  # the statement that puts it to use may take effect even if it seems to fail
+        # From here on the parts must be kept: `_switch_snapshot` may commit even if it raises.
+        self._unfinished_name = ""
         return is_whole
 
 
 def _create_missing_tables(connection: DatabaseConnection) -> None:
     are_missing = "SELECT WHERE to_regclass('dthreading_group') IS NULL"
     if connection.execute(are_missing).rowcount:
-        # The lock is the session's, so that the next transaction sees what its last owner has made.
+        # Servers may start together. A session-level lock lets the second check run in a new transaction, which sees
+        # any tables that the lock's previous holder has created. Closing the connection releases the lock.
         connection.execute("SELECT pg_advisory_lock(hashtext('dthreading_group'))")
         if connection.execute(are_missing).rowcount:
             connection.execute(SCHEMA)
@@ -298,9 +300,14 @@ def _insert_group(connection: DatabaseConnection, name: str, header: SnapshotHea
     """Inserts the row of a group that begins with the snapshot `name`. Returns False if there is a row already."""
     statement = """
         INSERT INTO dthreading_group (id, term, snapshot, slot, chain, system, timeline)
-        VALUES (%s, %s, %s, %s, %s, %s, %s) ON CONFLICT DO NOTHING"""
-    values = header.configuration.cluster, header.promised.round, name, header.slot, header.chain
-    return bool(connection.execute(statement, (*values, *_location_of(connection))).rowcount)
+        VALUES (%(id)s, %(term)s, %(name)s, %(slot)s, %(chain)s, %(system)s, %(timeline)s) ON CONFLICT DO NOTHING"""
+    values = {**_snapshot_values(name, header), "term": header.promised.round, **_location_of(connection)._asdict()}
+    return bool(connection.execute(statement, values).rowcount)
+
+
+def _snapshot_values(name: str, header: SnapshotHeader) -> dict[str, object]:
+    """The parameters of a statement that puts this snapshot into the group's row."""
+    return {"id": header.configuration.cluster, "name": name, "slot": header.slot, "chain": header.chain}
 
 
 def _switch_snapshot(
@@ -308,12 +315,12 @@ def _switch_snapshot(
 ) -> bool:
     """Names the snapshot in the group's row. Returns False if the term is over, or the row has a newer snapshot."""
     statement = """
-        UPDATE dthreading_group SET id = %s, snapshot = %s, slot = %s, chain = %s, doubt = least(doubt, %s)
-        WHERE id = %s AND term = %s AND leader = %s AND slot < %s"""
+        UPDATE dthreading_group SET id = %(id)s, snapshot = %(name)s, slot = %(slot)s, chain = %(chain)s,
+            doubt = least(doubt, %(doubt_max)s)
+        WHERE id = %(group)s AND term = %(term)s AND leader = %(replica)s AND slot < %(slot)s"""
     doubt_max = Doubt.NONE if renews else max(Doubt)
-    values = header.configuration.cluster, name, header.slot, header.chain, int(doubt_max)
-    conditions = connection.group, leadership.term, leadership.replica, header.slot
-    if not connection.execute(statement, (*values, *conditions)).rowcount:
+    values = {**_snapshot_values(name, header), **leadership._asdict(), "doubt_max": int(doubt_max)}
+    if not _write_to_group(connection, statement, **values).rowcount:
         return False
     connection.group = header.configuration.cluster  # a renewed group may have a new id
     return True
@@ -332,7 +339,7 @@ def _delete_parts(connection: DatabaseConnection, name: str) -> None:
 
 
 def _write_to_group(connection: DatabaseConnection, statement: str, **values: object) -> psycopg.Cursor[TupleRow]:
-    """Executes a statement that has the condition `_HOLDS_OUR_GROUP`."""
+    """Executes a statement that is conditional on the parameter `group`, as with `_HOLDS_OUR_GROUP`."""
     return connection.execute(statement, {**values, "group": connection.group})
 
 
@@ -351,16 +358,16 @@ def _write_parts(connection: DatabaseConnection, name: str, header: SnapshotHead
 def _location_of(connection: DatabaseConnection) -> Location:
     """Identifies the database. Where a managed service hides that, each restart counts as a failover."""
     # Restoring a dump changes the table's oid, and copying the database changes the database's.
-    table = "'dthreading_group'::regclass::oid"
-    (place,) = first_row(
-        connection, f"SELECT oid || '/' || {table} FROM pg_database WHERE datname = current_database()"
+    (oids,) = first_row(
+        connection,
+        "SELECT oid || '/' || 'dthreading_group'::regclass::oid FROM pg_database WHERE datname = current_database()",
     )
-    timeline_sql = "substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)"
+    timeline_sql = "substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)"  # a WAL file's name begins with its timeline
     try:
         system, timeline = first_row(connection, f"SELECT system_identifier, {timeline_sql} FROM pg_control_system()")
     except (psycopg.ProgrammingError, psycopg.NotSupportedError, psycopg.errors.ObjectNotInPrerequisiteState):
         system, timeline = first_row(connection, "SELECT '', extract(epoch FROM pg_postmaster_start_time())::text")
-    return Location(f"{system}/{place}", timeline)
+    return Location(f"{system}/{oids}", timeline)
 
 
 def _first_text(connection: DatabaseConnection, statement: str) -> str:
