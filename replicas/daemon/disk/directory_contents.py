@@ -5,15 +5,17 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from dthreading.errors import ProtocolError
 from replicas.daemon.disk.data_directory import exit_on_storage_error
 from replicas.daemon.disk.snapshot_thread import restore_machine
+from replicas.daemon.disk.unclean_end import configuration_after
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.machine.core import Machine
-from replicas.paxos.values import Configuration, Durable, EntryKind, decode_configuration
+from replicas.paxos.values import Configuration, Durable, Entry
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.replica.members.admission import Admission
 from replicas.storage import SnapshotHeader, Storage, StorageLocked
@@ -80,7 +82,7 @@ def _load_snapshot(path: Path, storage: Storage, genesis: Configuration) -> Mach
 
 
 def _replay(path: Path, storage: Storage, *, include_unchosen: bool) -> DirectoryContents:
-    """Applies the log to the snapshot, up to the first unreadable entry, and follows the changes of members."""
+    """Applies the log to the snapshot."""
     identity = storage.identity
     durable = storage.recovered.durable
     if storage.recovered.rot is not None:  # data that was once synced is damaged
@@ -92,24 +94,26 @@ def _replay(path: Path, storage: Storage, *, include_unchosen: bool) -> Director
     formation = identity.formation if mark is None else mark.formation
     admission = Admission.of(formation, identity.incarnation)
     machine = _load_snapshot(path, storage, admission.genesis)
-    configuration = durable.configuration or admission.genesis
-    first_unreadable = min(durable.doubtful, default=None)
-    for entry in durable.entries:
-        if entry.slot == first_unreadable:
-            break
-        if entry.slot > durable.chosen and not include_unchosen:
-            break
+    entries = list(_entries_to_apply(durable, include_unchosen=include_unchosen))
+    for entry in entries:
         machine.apply(entry)
-        if entry.kind == EntryKind.CONFIGURATION:
-            changed = decode_configuration(entry.value)
-            if changed.epoch == configuration.epoch + 1:
-                configuration = changed
     return DirectoryContents(
         replica=admission.replica,
         genesis=admission.genesis,
         durable=durable,
         snapshot=storage.snapshot,
         machine=machine,
-        configuration=configuration,
+        configuration=configuration_after(entries, durable.configuration or admission.genesis),
         mark=mark,
     )
+
+
+def _entries_to_apply(durable: Durable, *, include_unchosen: bool) -> Iterator[Entry]:
+    """Yields the log's entries, and stops before the first that is unreadable."""
+    first_unreadable = min(durable.doubtful, default=None)
+    for entry in durable.entries:
+        if entry.slot == first_unreadable:
+            return
+        if entry.slot > durable.chosen and not include_unchosen:
+            return
+        yield entry

@@ -7,14 +7,15 @@ a crash any fence in that range may have been granted, and the whole range is sk
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from replicas.objects.machine_limits import Limits
-from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, decode_configuration, encode_configuration
+from replicas.paxos.values import Configuration, Entry, EntryKind, decode_configuration, encode_configuration
 from replicas.replica.members.admission import Admission
 from replicas.storage import Storage
 
-__all__ = ["skip_reserved_fences"]
+__all__ = ["configuration_after", "skip_reserved_fences"]
 
 
 def skip_reserved_fences(storage: Storage) -> None:
@@ -30,7 +31,7 @@ def skip_reserved_fences(storage: Storage) -> None:
         return  # synced entries may be missing too, and a group of one cannot continue from such a log
     assert identity.formation is not None
     admission = Admission.of(identity.formation, identity.incarnation)
-    latest = _latest_configuration(durable, admission.genesis)
+    latest = configuration_after(durable.entries, durable.configuration or admission.genesis)
     if len(latest.members) == 1:  # otherwise everything has been synced since the second member came
         limits = Limits.from_settings(latest.settings)
         limits = replace(limits, fence_floor=max(limits.fence_floor, identity.journal.fence_limit))
@@ -39,10 +40,10 @@ def skip_reserved_fences(storage: Storage) -> None:
     storage.close_journal()
 
 
-def _latest_configuration(durable: Durable, genesis: Configuration) -> Configuration:
-    """Returns the configuration at the end of the log. A change counts only if it has the next epoch."""
-    latest = durable.configuration or genesis
-    for entry in durable.entries:
+def configuration_after(entries: Iterable[Entry], initial: Configuration) -> Configuration:
+    """Returns the configuration in force after the entries. A change counts only if it has the next epoch."""
+    latest = initial
+    for entry in entries:
         if entry.kind == EntryKind.CONFIGURATION:
             changed = decode_configuration(entry.value)
             if changed.epoch == latest.epoch + 1:

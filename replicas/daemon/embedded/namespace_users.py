@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tracks the programs that use the embedded group, since unnamed objects live as long as they do.
 
-A program is a process with all that it forks, or starts by `multiprocessing`. So one worker of a web server after
-another finds the same unnamed objects, though the server itself may have used none of them; and a script that is run
-again finds them as new.
+A program is a process with all that it forks, or starts by `multiprocessing`. Successive workers of a web server
+therefore share their unnamed objects, even if the server's main process uses none. A script that is run a second time
+is a new program, and gets new objects.
 """
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Container
 
 from dthreading._system.modules.module_names import run_in
@@ -84,17 +85,19 @@ class NamespaceUsers:
             return True
         if key not in self._stacks:
             return False
+        return self._adopt_forks(key, now_s)
+
+    def _adopt_forks(self, key: str, now_s: float) -> bool:
+        """For an owner that is a process, adds its running forks to its users. Returns whether there are any."""
         forks = [str(fork) for fork in forks_of(self._stacks[key])]
-        users.update(forks)
+        self._users[key].update(forks)
         self._running_seen_s.update(dict.fromkeys(forks, now_s))
         return bool(forks)
 
     def last_seen_s(self, key: str) -> float | None:
         """When a user of that owner was last seen running; None if none is known."""
-        times = [
-            self._running_seen_s.get(user) or self._exited_seen_s.get(user, 0.0) for user in self._users.get(key, ())
-        ]
-        return max(times, default=None)
+        seen_s = ChainMap(self._running_seen_s, self._exited_seen_s)
+        return max((seen_s.get(user, 0.0) for user in self._users.get(key, ())), default=None)
 
     def forget(self, key: str) -> None:
         """Forgets an owner whose users have ended."""
