@@ -15,7 +15,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
@@ -46,6 +46,13 @@ CHILD_SOURCE: Final = (
 """The child's program, which takes over our `sys.path`."""
 
 
+class _Sockets(NamedTuple):
+    """The name server's sockets, which are bound to the same port."""
+
+    udp: socket.socket
+    tcp: socket.socket
+
+
 class DnsProcess:
     """Keeps the DNS process running and up to date.
 
@@ -61,8 +68,8 @@ class DnsProcess:
     def __init__(self, options: DomainOptions, daemon: Daemon) -> None:
         self._options = options
         self._daemon = daemon
-        self._sockets: tuple[socket.socket, ...] = ()
-        """Bound here, so that the port stays ours while the child restarts. Empty if only Route 53 is used."""
+        self._sockets: _Sockets | None = None
+        """Bound here, so that the port stays ours while the child restarts. None if only Route 53 is used."""
         if options.listen is not None:
             self._sockets = _bind_udp_and_tcp(options.listen)
         self._loop = daemon.loop
@@ -74,8 +81,8 @@ class DnsProcess:
 
     def start(self) -> None:
         """Starts the child, and polls until `close`."""
-        if self._sockets:
-            host, port, *_ = self._sockets[0].getsockname()
+        if self._sockets is not None:
+            host, port, *_ = self._sockets.udp.getsockname()
             log.info("answers questions of DNS for %s at %s", self._options.domain, Address(host, port))
         self._poll()
 
@@ -84,8 +91,9 @@ class DnsProcess:
         if self._timer is not None:
             self._timer.cancel()
         self._kill()
-        for bound in self._sockets:
-            bound.close()
+        if self._sockets is not None:
+            self._sockets.udp.close()
+            self._sockets.tcp.close()
 
     def _poll(self) -> None:
         """Starts the child if that is due, and sends it the members if they have changed."""
@@ -112,8 +120,9 @@ class DnsProcess:
     def _spawn(self) -> None:
         self._spawned_at_s = self._loop.time()
         command = [sys.executable, "-P", "-c", CHILD_SOURCE, json.dumps(sys.path), "--domain", self._options.domain]
-        descriptors = [bound.fileno() for bound in self._sockets]
-        if descriptors:
+        descriptors = []
+        if self._sockets is not None:
+            descriptors = [self._sockets.udp.fileno(), self._sockets.tcp.fileno()]
             command += ["--sockets", *map(str, descriptors)]
         if self._options.route53:
             command.append(f"--route53={self._options.route53}")
@@ -188,14 +197,13 @@ class _Child:
             self._on_exit()
 
 
-def _bind_udp_and_tcp(listen: Address) -> tuple[socket.socket, socket.socket]:
-    """Binds a UDP and a TCP socket to the same port."""
+def _bind_udp_and_tcp(listen: Address) -> _Sockets:
     tcp = bind_service("--domain", listen)
     try:
         tcp.listen()  # only `listen` detects another listener
         _, port, *_ = tcp.getsockname()
         udp = bind_service("--domain", Address(listen.host, port), socket.SOCK_DGRAM)
-        return udp, tcp
+        return _Sockets(udp, tcp)
     except BaseException:
         tcp.close()
         raise

@@ -13,7 +13,7 @@ import time
 from collections import defaultdict, deque
 from typing import Final
 
-from dthreading.wire.admin.problems import ProblemKind, problems_of
+from dthreading.wire.admin.problems import ProblemKind, ProblemSubject, problems_of
 from dthreading.wire.admin.status import ReplicaStatus, ShownEvent
 from replicas.daemon.problem_log import ProblemLog
 from replicas.daemon.process.garbage_collector import GarbageCollector
@@ -34,6 +34,7 @@ EVENTS_MAX: Final = 50
 """Events kept of each kind, so that a thousand lost sessions do not hide the election before them."""
 
 # Kinds of events. Commands and pages of earlier releases expect these values.
+ELECTION: Final = "election"
 PROBLEM_BEGAN: Final = "worry"
 PROBLEM_ENDED: Final = "over"
 
@@ -84,7 +85,7 @@ class HealthCheck:
             log.info("this replica leads")
         else:
             log.info("replica %d leads", leader)
-        self._record_event("election", f"replica {leader} leads")
+        self._record_event(ELECTION, f"replica {leader} leads")
 
     def _log_problems(self, facts: ReplicaStatus) -> None:
         problems = list(problems_of(facts, time.time()))
@@ -117,7 +118,9 @@ class HealthCheck:
         """
         facts = self._reader.facts()
         facts["silent"] = [
-            member for member in facts["silent"] if self._problem_log.has_logged(ProblemKind.MEMBER_SILENT, member)
+            member
+            for member in facts["silent"]
+            if self._problem_log.has_logged(ProblemKind.MEMBER_SILENT, ProblemSubject(*member))
         ]
         return facts
 

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from dthreading.wire.admin.problems import Problem, ProblemKind
+from dthreading.wire.admin.problems import Problem, ProblemKind, ProblemSubject
 
 __all__ = ["ProblemLines", "ProblemLog"]
 
@@ -52,11 +52,11 @@ class ProblemLog:
     """The current problems. `update` is called once a second."""
 
     def __init__(self) -> None:
-        self._records: dict[tuple[ProblemKind, tuple[int, str]], _ProblemRecord] = {}
+        self._records: dict[tuple[ProblemKind, ProblemSubject], _ProblemRecord] = {}
         """The records by `Problem.kind` and `Problem.about`."""
 
-    def has_logged(self, kind: ProblemKind, about: tuple[int, str]) -> bool:
-        """Whether such a problem exists and has been logged. For a member, `about` is its id and address."""
+    def has_logged(self, kind: ProblemKind, about: ProblemSubject) -> bool:
+        """Whether such a problem exists and has been logged."""
         record = self._records.get((kind, about))
         return record is not None and bool(record.logged)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The key in a page's address: a signed token that gives a browser an operator's right to look, for a day.
+"""The key in a page's address: a signed token that gives a browser an operator's read access for a day.
 
 It is signed with the secret that authenticated the operator, so nothing is stored and every replica accepts it. It
 expires with the operator's own credentials: when that secret is replaced, the grant ends or is revoked, or the
@@ -14,7 +14,7 @@ from __future__ import annotations
 import base64
 import hmac
 import os
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import msgpack
 
@@ -30,11 +30,18 @@ KEY_VALID_S: Final = 86400
 SIGNATURE_BYTES: Final = 16
 """The length of the truncated HMAC, and of a ticket: too long to guess, and short enough for an address."""
 
+OWN_SECRET_BYTES: Final = 32
+"""The length of the secret that signs for operators who have authenticated without one."""
+
 TICKET_VALID_S: Final = 300
 """How long a ticket is valid: enough for a browser to start, and its user to read a certificate warning."""
 
 TICKETS_MAX: Final = 16
 """The most unredeemed tickets; beyond that the oldest is dropped."""
+
+
+_CertificateRights: TypeAlias = tuple[str, tuple[str, ...]]
+"""A role and its namespace patterns. It is a plain tuple, as msgpack returns it, and is only compared."""
 
 
 class _Claims(NamedTuple):
@@ -45,8 +52,8 @@ class _Claims(NamedTuple):
     grant_id: str
     """Empty if the operator has used no grant."""
     certificate_name: str
-    rights: tuple[str, tuple[str, ...]] | None
-    """The role and namespaces of that certificate name when the key was made."""
+    rights: _CertificateRights | None
+    """The rights of that certificate when the key was made; None if the operator has used no certificate."""
 
 
 class _Ticket(NamedTuple):
@@ -59,7 +66,7 @@ class PageKeys:
 
     def __init__(self, credentials: Credentials) -> None:
         self._credentials = credentials
-        self._own_secret = os.urandom(32)
+        self._own_secret = os.urandom(OWN_SECRET_BYTES)
         self._tickets: dict[str, _Ticket] = {}
         """The unredeemed tickets, the oldest first."""
 
@@ -111,7 +118,7 @@ class PageKeys:
             return ""
         return entry.page_key
 
-    def _rights(self, name: str) -> tuple[str, tuple[str, ...]] | None:
+    def _rights(self, name: str) -> _CertificateRights | None:
         rights = self._credentials.rights(name)
         if rights is None:
             return None

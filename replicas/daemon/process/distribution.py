@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
+__all__ = ["UNKNOWN", "foreign_package", "version"]
+
 UNKNOWN: Final = "unknown"
 
 
@@ -22,7 +24,7 @@ def foreign_package() -> str | None:
     """An error message if another distribution's `replicas` has overwritten ours, which pip permits."""
     import replicas  # noqa: PLC0415
 
-    actual = getattr(replicas, "__version__", None)
+    actual = getattr(replicas, "__version__", None)  # a foreign package may have none
     expected = version()
     if actual == expected:
         return None

@@ -6,6 +6,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final
 
+__all__ = ["EXIT_CODES_HELP", "ExitCode", "FatalError"]
+
 
 class ExitCode(IntEnum):
     """What the end of the process means, for supervisors and scripts."""

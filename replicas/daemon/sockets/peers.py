@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from replicas.daemon.process.loop import Loop
     from replicas.daemon.sockets.credentials import Credentials
 
-__all__ = ["Peers", "dialable"]
+__all__ = ["Peers", "PeersHandler", "dialable"]
 
 
 def dialable(addresses: dict[int, str]) -> dict[int, Address]:
@@ -125,7 +125,7 @@ class Peers:
             if message is not framed_message:
                 framed_message = message
                 framed = frame(codec.encode(message))
-            if type(message) is Accept:  # it holds all that this iteration proposes, so nothing would join it
+            if type(message) is Accept:  # it has all of this iteration's proposals, so buffering saves no write
                 link.send_now(framed)
             else:
                 link.send_framed(framed)
@@ -143,7 +143,7 @@ class Peers:
         return incoming
 
     def send_synced(self, messages: list[tuple[int, PeerMessage]]) -> None:
-        """Sends what has waited for the disk.
+        """Sends the messages that had to wait for a sync of the log.
 
         An acknowledgement leaves at once, on the connection that its Accept came on: when both ends send in turn, TCP
         needs no separate ACK packets.
@@ -238,7 +238,7 @@ class Peers:
         self.handler.on_peer_message(source, self._last_message)
 
     def _on_unformed_message(self, source: int, message: PeerMessage) -> None:
-        """Handles a message from a replica that is in no group. That has no vote, and may only report its status."""
+        """Handles a message from a replica that is in no group. Such a replica may only report its status."""
         if not isinstance(message, FormationStatus):
             raise ProtocolError(f"{type(message).__name__} from a replica that is in no group")
         self.handler.on_peer_message(source, message)

@@ -12,7 +12,7 @@ from replicas.paxos.values import Configuration
 from replicas.replica.formation import Formation, FormationStatus
 from replicas.storage import MemoryStorage, Storage, StorageFailed
 
-__all__ = ["Bootstrap"]
+__all__ = ["Bootstrap", "BootstrapHandler"]
 
 
 class BootstrapHandler(Protocol):

@@ -32,7 +32,7 @@ from replicas.daemon.sockets.streams import failure_text
 from replicas.daemon.sockets.tls_streams import dial
 from replicas.replica.members.admission import Admission
 
-__all__ = ["JoinRequest"]
+__all__ = ["JoinRequest", "JoinRequestHandler"]
 
 POLL_S: Final = 0.1
 """The pause between two requests while the group is working on the admission."""
@@ -50,8 +50,8 @@ class _NotAdmitted(Exception):
     """The request failed. The message tells the operator why."""
 
 
-class _OtherGroup(_NotAdmitted):
-    """The request can never succeed: the address belongs to another group."""
+class _UnsuitableGroup(_NotAdmitted):
+    """The request can never succeed: the server's group is not our directory's, or differs in durability."""
 
 
 class _Step(Enum):
@@ -108,6 +108,7 @@ class JoinRequest:
         self._is_in_memory = options.memory
         self._credentials = credentials
         self._tries = 0
+        """Counts the requests, so that each uses the next identity (secret or certificate)."""
         self._relayed: set[Address] = set()
         """Addresses behind a relay, which are dialed with encryption from now on."""
         self._outgoing = outgoing
@@ -175,7 +176,7 @@ class JoinRequest:
             return self._take_answer(answer, server)
         if not self._incompatible.issuperset(self._servers):
             return _Step.NEXT_SERVER
-        if not self._was_admitted:  # otherwise it goes on without an answer
+        if not self._was_admitted:  # an admitted replica can run without an answer
             self._handler.fail(ExitCode.REFUSED, self.hindrance)
         return _Step.FINISH
 
@@ -184,7 +185,7 @@ class JoinRequest:
         self._incompatible.discard(server)
         try:
             return await self._ask(server)
-        except (NotAuthenticated, _OtherGroup) as error:
+        except (NotAuthenticated, _UnsuitableGroup) as error:
             self._incompatible.add(server)
             self._note_hindrance(server, f"--join {server}: {error}")
         except OSError as error:
@@ -263,7 +264,7 @@ class JoinRequest:
                 " (dthreading-server without --join), or give the address of a replica that is in one"
             )
         if self._cluster and welcome.cluster != self._cluster:
-            raise _OtherGroup(
+            raise _UnsuitableGroup(
                 f"{self._directory} belongs to the group {self._cluster}, and that leads to the group"
                 f" {welcome.cluster}: give an empty --data-dir to join that one"
             )
@@ -271,12 +272,12 @@ class JoinRequest:
     def _check_durability(self, server: Address, *, is_durable: bool) -> None:
         """Checks that both or neither of us use `--memory`."""
         if is_durable and self._is_in_memory:
-            raise _OtherGroup(
+            raise _UnsuitableGroup(
                 f"{server} and its group keep their state on disk, and this replica was started with --memory: it would"
                 " forget its promises with each restart; give it a --data-dir"
             )
         if not is_durable and not self._is_in_memory:
-            raise _OtherGroup(
+            raise _UnsuitableGroup(
                 f"{server} and its group keep nothing on disk (--memory), and this replica was started with a data"
                 f" directory, {self._directory}, which would promise what the group does not keep: start it with"
                 " --memory, or join a group that is durable"
