@@ -27,7 +27,7 @@ from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.options import Options
 from replicas.machine.core import Machine
-from replicas.paxos.values import Configuration
+from replicas.paxos.values import Configuration, Member
 
 __all__ = ["run"]
 
@@ -40,7 +40,7 @@ def run(options: Options) -> None:
 
     Raises:
         FatalError: a directory or backup is damaged, in use or not ours, or the operator did not confirm.
-        OSError: it cannot be accessed.
+        OSError: a directory cannot be accessed.
 
     """
     if options.check is not None:
@@ -58,10 +58,17 @@ def run(options: Options) -> None:
 def _check(path: Path) -> None:
     """Prints what the data directory holds. Raises FatalError if a replica could not start from it."""
     contents = read_directory(path, include_unchosen=False)
+    _print_contents(path, contents)
+    if contents.mark is not None:
+        raise FatalError(ExitCode.DIVERGED, f"{path} must not be used any more: {contents.mark.message}")
+    _print("no damage was found")
+
+
+def _print_contents(path: Path, contents: DirectoryContents) -> None:
     durable = contents.durable
     machine = contents.machine
-    members = ", ".join(f"{member.id} at {member.address}" for member in contents.configuration.members)
-    _print(f"{path} is that of replica {contents.replica} of the group {contents.genesis.cluster}")
+    members = ", ".join(map(_describe_member, contents.configuration.members))
+    _print_owner(path, contents)
     _print(f"members, as far as it knows: {members} (epoch {contents.configuration.epoch})")
     if contents.snapshot is None:
         _print("snapshot: none")
@@ -82,9 +89,6 @@ def _check(path: Path) -> None:
     broken = [f"{obj.kind} {obj.name}" for obj in machine.registry.objects.values() if obj.fault is not None]
     if broken:
         _print(f"quarantined objects: {', '.join(broken)}")
-    if contents.mark is not None:
-        raise FatalError(ExitCode.DIVERGED, f"{path} must not be used any more: {contents.mark.message}")
-    _print("no damage was found")
 
 
 def _recover_unsafe(path: Path, new_dir: Path, address: str, *, confirmed: bool) -> None:
@@ -106,11 +110,8 @@ def _print_consequences(path: Path, contents: DirectoryContents) -> None:
     """Tells the operator what a recovery from this survivor keeps, and what it loses."""
     machine = contents.machine
     durable = contents.durable
-    cluster = contents.genesis.cluster
-    others = [
-        f"{member.id} at {member.address}" for member in contents.configuration.members if member.id != contents.replica
-    ]
-    _print(f"{path} is that of replica {contents.replica} of the group {cluster}")
+    others = [_describe_member(member) for member in contents.configuration.members if member.id != contents.replica]
+    _print_owner(path, contents)
     _print(f"its other members: {', '.join(others) or 'none'}")
     if contents.mark is not None:
         _print(f"DO NOT TRUST IT if there is any other survivor: {contents.mark.message}")
@@ -184,6 +185,14 @@ def _load_backup(path: Path) -> tuple[Backup, Machine]:
         raise FatalError(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
 
 
+def _describe_member(member: Member) -> str:
+    return f"{member.id} at {member.address}"
+
+
+def _print_owner(path: Path, contents: DirectoryContents) -> None:
+    _print(f"{path} is that of replica {contents.replica} of the group {contents.genesis.cluster}")
+
+
 def _print_fence_floor(fence: int) -> None:
     _print(f"fences continue above {fence}, so resources that check fences will reject former holders")
 
@@ -237,7 +246,7 @@ def _check_majority_lost(contents: DirectoryContents) -> None:
     else:
         advice = f"and {majority}, so the group goes on without this one"
     if votes >= contents.configuration.quorum:
-        names = " and ".join(f"replica {member.id} at {member.address}" for member in reachable)
+        names = " and ".join(f"replica {_describe_member(member)}" for member in reachable)
         raise FatalError(
             ExitCode.REFUSED,
             f"nothing was done: {names} can be reached {advice}; if it is something else that answers there, stop"

@@ -13,11 +13,15 @@ import os
 import socket
 import time
 from pathlib import Path
+from typing import Final
 
 from dthreading._system.os_calls import boottime
 from replicas.replica.timekeeper import HostClocks
 
 __all__ = ["read_host_clocks"]
+
+ID_BYTES: Final = 7
+"""The size of a clock's id, which has to fit a signed 64-bit integer."""
 
 
 def read_host_clocks() -> HostClocks:
@@ -44,5 +48,4 @@ def _contents(path: str) -> bytes:
 
 
 def _digest(name: bytes) -> int:
-    """A hash that fits a signed 64-bit integer."""
-    return int.from_bytes(hashlib.sha256(name).digest()[:7])
+    return int.from_bytes(hashlib.sha256(name).digest()[:ID_BYTES])

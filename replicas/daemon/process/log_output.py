@@ -42,9 +42,9 @@ class LogLimiter:
 
     def __init__(self) -> None:
         self._period_ends_s = 0.0
-        self._written = 0
-        self._left_out = 0
-        self._repeated: Counter[str] = Counter()
+        self._written = 0  # lines in the present `LIMITED_PERIOD_S`
+        self._left_out = 0  # lines that were dropped and are not reported yet
+        self._repeated: Counter[str] = Counter()  # how often each line was written in the present `REPEATED_PERIOD_S`
         self._repeated_ends_s = 0.0
 
     def warn(self, now_s: float, text: str, level: int = logging.WARNING) -> None:
@@ -119,7 +119,7 @@ class _Handler(logging.Handler):
                 self._left_out = 0
             else:
                 self._left_out += 1
-        except Exception:  # noqa: BLE001 - as every handler does: it is reported, if that is possible
+        except Exception:  # noqa: BLE001 - logging must not raise in its caller
             self.handleError(record)
 
     def _note_of_left_out(self) -> logging.LogRecord:

@@ -121,6 +121,7 @@ class MemberClient:
         self._loop = loop
         self._connections: dict[str, AdminConnection] = {}
         self._dials: defaultdict[str, itertools.count[int]] = defaultdict(itertools.count)
+        """Counts the connections to each member, for `_next_identity`."""
         self._relayed: set[str] = set()
         """Members whose handshake showed a relay (a proxy or tunnel) in between. They are dialed with TLS."""
 

@@ -65,7 +65,7 @@ Chunks: TypeAlias = AsyncGenerator[bytes, None]
 
 
 class HttpRequest(NamedTuple):
-    """What a handler gets to see of a request."""
+    """The parts of a request that are passed to its handler."""
 
     query: dict[str, str]
     headers: dict[str, str]
@@ -91,6 +91,10 @@ class Response(NamedTuple):
 
 
 RequestHandler: TypeAlias = Callable[[HttpRequest], Awaitable[Response]]
+
+
+class _NoRequest(Exception):
+    """The visitor has disconnected without sending anything, as a port probe does."""
 
 
 class _BadRequest(Exception):
@@ -149,12 +153,12 @@ class HttpServer:
             await writer.start_tls(self._tls, ssl_handshake_timeout=REQUEST_S)
         try:
             head = await self._read_head(reader)
+        except _NoRequest:
+            return None
         except _BadRequest as error:
             response = Response.text(error.status, str(error))
             has_body = True
         else:
-            if head is None:
-                return None
             response = await self._answer(head)
             has_body = not head.startswith(b"HEAD ")
         _write(writer, response, has_body=has_body)
@@ -163,8 +167,8 @@ class HttpServer:
         await _finish(reader, writer)
         return None
 
-    async def _read_head(self, reader: asyncio.StreamReader) -> bytes | None:
-        """Returns the request line and the headers; None if the visitor has sent nothing, as a port probe does."""
+    async def _read_head(self, reader: asyncio.StreamReader) -> bytes:
+        """Returns the request line and the headers. Raises `_NoRequest` or `_BadRequest`."""
         try:
             async with asyncio.timeout(REQUEST_S):
                 return await reader.readuntil(b"\r\n\r\n")
@@ -177,7 +181,7 @@ class HttpServer:
         except asyncio.IncompleteReadError as error:
             if error.partial:
                 raise _BadRequest(HTTPStatus.BAD_REQUEST, "the request has no end") from None
-            return None
+            raise _NoRequest from None
 
     async def _answer(self, head: bytes) -> Response:
         """Parses the request line and the headers, and calls the path's handler."""

@@ -66,7 +66,10 @@ def advertised_address(options: Options, listening: socket.socket) -> Address:
 
 
 def inode(path: str) -> tuple[int, int] | None:
-    """Identifies the socket or port file at `path`, so that its replacement is noticed; None if it is missing."""
+    """Identifies the socket or port file at `path`, so that its replacement is noticed; None if it is missing.
+
+    The result is opaque, and only for comparison with an earlier one.
+    """
     try:
         status = os.stat(path)  # noqa: PTH116 - Path("") would mean the working directory
     except OSError:
@@ -79,7 +82,7 @@ def inode(path: str) -> tuple[int, int] | None:
 class Listener:
     """Accepts connections. If the machine loses the bound address, this resolves the name again and binds the new one.
 
-    The caller remains responsible for closing `first`. `close` closes any socket that has replaced it.
+    `first` is the socket from `listen`, which the caller must close. `close` closes any socket that has replaced it.
     """
 
     def __init__(
@@ -123,7 +126,8 @@ class Listener:
                 self._logged_error = str(error)
                 log.warning("nobody can reach this replica, for its address is gone: %s", error)
         else:
-            # A machine without an address may resolve its name to 127.0.0.2, and we would stay there.
+            # A machine without an address may resolve its name to loopback. That address never goes away, so after
+            # switching to it we would never bind again.
             if self._closed or _is_loopback(listening):
                 listening.close()
             else:
@@ -135,7 +139,8 @@ class Listener:
         former = _host_of(self._socket)
         new = _host_of(listening)
         self._server.close()
-        self._socket.close()  # if its address came back, it would hold the port, and nobody would accept on it
+        # If the old address came back, an open socket would hold its port without accepting connections.
+        self._socket.close()
         self._socket = listening
         self._logged_error = ""
         self._server = Server(self._loop, listening, self._accept, BACKLOG)
