@@ -24,6 +24,10 @@ DISCARD_PORT: Final = 9
 """An arbitrary port for finding a route. Nothing is sent to it."""
 
 
+class _ResolverFailed(Exception):
+    """A look-up has failed or timed out, so it is unknown whether the name exists."""
+
+
 class HostResolver:
     """Resolves host names and caches the results, so that a name keeps its addresses while look-ups fail."""
 
@@ -41,17 +45,19 @@ class HostResolver:
     async def look_up(self, nodes: Sequence[ReachableMember]) -> None:
         """Resolves all nodes that have a host name."""
         hosts = [node.host for node in nodes if not is_numeric(node.host)]
-        resolving = asyncio.gather(*map(_resolve, hosts))
-        updating_private = asyncio.gather(*map(self._update_private, hosts))
-        results, _ = await asyncio.gather(resolving, updating_private)
-        own_names = []
-        for host, addresses in zip(hosts, results, strict=True):
-            if not addresses:
-                continue
+        own_names: list[str] = []
+
+        async def update_addresses(host: str) -> None:
+            try:
+                addresses = await _resolve(host)
+            except _ResolverFailed:
+                return
             if usable := _usable_addresses(host, addresses):
                 self._cache[host] = usable
-            else:
+            elif addresses:  # all are loopback addresses
                 own_names.append(host)
+
+        await asyncio.gather(*map(update_addresses, hosts), *map(self._update_private, hosts))
         self._replace_loopback(own_names, nodes)
 
     def _replace_loopback(self, own_names: list[str], nodes: Sequence[ReachableMember]) -> None:
@@ -67,10 +73,13 @@ class HostResolver:
 
     async def _update_private(self, host: str) -> None:
         """Notes whether the name resolves only on this machine. If the resolver fails, the last result stands."""
-        addresses = await _resolve(f"{host}.")  # with a final dot, no search domain is tried
+        try:
+            addresses = await _resolve(f"{host}.")  # with a final dot, no search domain is tried
+        except _ResolverFailed:
+            return
         if addresses:
             self.private.discard(host)
-        elif addresses is not None:
+        else:
             self.private.add(host)
 
 
@@ -81,17 +90,17 @@ def _usable_addresses(host: str, addresses: list[str]) -> tuple[str, ...]:
     return tuple(address for address in addresses if not ipaddress.ip_address(address).is_loopback)
 
 
-async def _resolve(host: str) -> list[str] | None:
-    """The host's addresses: an empty list if the name does not exist, and None if the resolver failed."""
+async def _resolve(host: str) -> list[str]:
+    """The host's addresses, which are none if the name does not exist. Raises `_ResolverFailed`."""
     try:
         async with asyncio.timeout(LOOK_UP_S):
             results = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except socket.gaierror as error:
         if error.errno in NO_SUCH_NAME:
             return []
-        return None
-    except (OSError, UnicodeError):
-        return None
+        raise _ResolverFailed from error
+    except (OSError, UnicodeError) as error:
+        raise _ResolverFailed from error
     addresses = []
     for _family, _kind, _protocol, _name, (scoped, *_) in results:
         address, _percent, _scope = str(scoped).partition("%")

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias, TypedDict
+from typing import Any, Final, NamedTuple, TypedDict
 
 import dns.name
 
@@ -41,8 +41,12 @@ class ZoneConflict(Exception):
     """The records cannot be synced until an operator changes something; the text says what."""
 
 
-Key: TypeAlias = tuple[str, str]
-"""Identifies a record set: its absolute name in lower case, and its type."""
+class _Key(NamedTuple):
+    """Identifies a record set."""
+
+    name: str
+    """Absolute, and in lower case."""
+    kind: str
 
 
 class RecordSet(TypedDict, total=False):
@@ -85,15 +89,15 @@ def sync(client: Any, hosted: str, zone: Zone, view: View) -> int:
     """
     zone_id = _zone_id(client, hosted)
     domain = zone.domain.to_text().lower()
-    existing = {(entry["Name"].lower(), entry["Type"]): entry for entry in _list_records(client, zone_id, domain)}
+    existing = {_Key(entry["Name"].lower(), entry["Type"]): entry for entry in _list_records(client, zone_id, domain)}
     wanted = _record_sets(zone)
-    texts = _values(existing.get((domain, "TXT")))
+    texts = _values(existing.get(_Key(domain, "TXT")))
     if _is_outdated(view, domain, texts):
         return 0
     # The SRV record is repeated under the name that ConCoord's users look up, unless somebody else uses that name.
     alias = f"_concoord._tcp.{domain}"
     if _has_foreign_alias(existing, alias, domain):
-        wanted.pop((alias, "SRV"), None)
+        wanted.pop(_Key(alias, "SRV"), None)
     ours = _own_records(existing, wanted, domain)
     _keep_foreign_texts(wanted, ours, domain, texts)
     changes = list(_changes(ours, wanted))
@@ -102,33 +106,41 @@ def sync(client: Any, hosted: str, zone: Zone, view: View) -> int:
     return len(changes)
 
 
-def _record_sets(zone: Zone) -> dict[Key, RecordSet]:
+def _record_sets(zone: Zone) -> dict[_Key, RecordSet]:
     """The zone's records of the types that we manage."""
     entries = {}
     for dns_name, kinds in zone.names.items():
         name = dns_name.to_text()
         for kind, records in kinds.items():
             if kind.name in KINDS:
-                entries[name.lower(), kind.name] = _record_set(name, kind.name, records.ttl, set(map(str, records)))
+                key = _Key(name.lower(), kind.name)
+                entries[key] = _record_set(name, kind.name, records.ttl, set(map(str, records)))
     return entries
 
 
-def _has_foreign_alias(existing: dict[Key, RecordSet], alias: str, domain: str) -> bool:
+def _service_key(domain: str) -> _Key:
+    """The key of the SRV record by which clients find the group."""
+    return _Key(f"_dthreading._tcp.{domain}", "SRV")
+
+
+def _has_foreign_alias(existing: dict[_Key, RecordSet], alias: str, domain: str) -> bool:
     """Whether somebody else has a record of that name. Ours shares a target with our main SRV record."""
-    members = _values(existing.get((f"_dthreading._tcp.{domain}", "SRV")))
-    entries = [entry for (name, kind), entry in existing.items() if name == alias and kind != "TXT"]
+    members = _values(existing.get(_service_key(domain)))
+    entries = [entry for key, entry in existing.items() if key.name == alias and key.kind != "TXT"]
     return any(members.isdisjoint(_values(entry)) for entry in entries)
 
 
-def _keep_foreign_texts(wanted: dict[Key, RecordSet], ours: dict[Key, RecordSet], domain: str, texts: set[str]) -> None:
+def _keep_foreign_texts(
+    wanted: dict[_Key, RecordSet], ours: dict[_Key, RecordSet], domain: str, texts: set[str]
+) -> None:
     """Adds to `wanted` those of the domain's `texts` that others have written: all TXT records form one set."""
     foreign = {text for text in texts if not GROUP_TXT.fullmatch(text) and not REPLICA_TXT.fullmatch(text)}
     if foreign:
-        key = (domain, "TXT")
+        key = _Key(domain, "TXT")
         wanted[key] = _record_set(domain, "TXT", ours[key]["TTL"], _values(wanted[key]) | foreign)
 
 
-def _changes(ours: dict[Key, RecordSet], wanted: dict[Key, RecordSet]) -> Iterator[dict[str, object]]:
+def _changes(ours: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet]) -> Iterator[dict[str, object]]:
     """Yields the deletions and creations that turn `ours` into `wanted`."""
     for key in sorted(ours.keys() | wanted.keys()):
         old = ours.get(key, {})
@@ -192,7 +204,7 @@ def _is_outdated(view: View, domain: str, texts: set[str]) -> bool:
     return False
 
 
-def _own_records(existing: dict[Key, RecordSet], wanted: dict[Key, RecordSet], domain: str) -> dict[Key, RecordSet]:
+def _own_records(existing: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet], domain: str) -> dict[_Key, RecordSet]:
     """What the group has written, and the TXT records of the domain, which it shares.
 
     Raises:
@@ -201,35 +213,36 @@ def _own_records(existing: dict[Key, RecordSet], wanted: dict[Key, RecordSet], d
     """
     keys = _own_keys(existing, wanted, domain)
     ours = {}
-    names = {name for name, _ in wanted}
-    for (name, kind), entry in existing.items():
+    names = {key.name for key in wanted}
+    for key, entry in existing.items():
+        name, kind = key
         is_simple = "ResourceRecords" in entry and "SetIdentifier" not in entry  # no alias, and no routing policy
-        if (name, kind) in keys and is_simple:
-            ours[name, kind] = entry
-        elif (name, kind) in wanted or (name in names and kind in {"A", "AAAA", "CNAME"}):
+        if key in keys and is_simple:
+            ours[key] = entry
+        elif key in wanted or (name in names and kind in {"A", "AAAA", "CNAME"}):
             raise ZoneConflict(
                 f"{name} has {kind} records in Route 53 that no group made: delete them, or choose another --domain"
             )
     return ours
 
 
-def _own_keys(existing: dict[Key, RecordSet], wanted: dict[Key, RecordSet], domain: str) -> set[Key]:
+def _own_keys(existing: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet], domain: str) -> set[_Key]:
     """The keys under which the group may have written, going by its TXT records."""
-    keys = {(domain, "TXT")}
-    texts = _values(existing.get((domain, "TXT")))
+    keys = {_Key(domain, "TXT")}
+    texts = _values(existing.get(_Key(domain, "TXT")))
     if not any(map(GROUP_TXT.fullmatch, texts)):
         return keys
-    service = (f"_dthreading._tcp.{domain}", "SRV")
+    service = _service_key(domain)
     keys.add(service)
-    keys.update((name, kind) for name, kind in wanted if kind == "SRV")
+    keys.update(key for key in wanted if key.kind == "SRV")
 
     replica_names = {f"replica-{match['id']}.{domain}" for match in map(REPLICA_TXT.fullmatch, texts) if match}
     # A member with a fully qualified host name gets no `replica-N` record, so such a record is ours only if it is
     # wanted now, or is the target (the last field) of one of our SRV records.
     used_names = {value.split()[-1] for value in _values(existing.get(service))}
-    used_names.update(name for name, _ in wanted)
+    used_names.update(key.name for key in wanted)
     for name in {domain} | (replica_names & used_names):
-        keys |= {(name, "A"), (name, "AAAA")}
+        keys |= {_Key(name, "A"), _Key(name, "AAAA")}
     return keys
 
 
