@@ -37,6 +37,15 @@ class Slotted(ValueError):
         self.place = None
 
 
+@dataclass(slots=True)
+class Invalid(Exception):
+    """Its slots have the names of fields of ExceptionGroup and AttributeError."""
+
+    message: str
+    exceptions: int
+    obj: str
+
+
 class Disk(OSError):
     def __init__(self, code: int, disk: str) -> None:
         super().__init__(code, "is full", "/file")
@@ -179,6 +188,11 @@ def test_exception_item_loads_with_plain_pickle() -> None:
     """Released clients load the pickle as it is, so it must name nothing of dthreading."""
     error = raised(fails_from(Keyword("no", status=404), None))
     assert sight(pickle.loads(encode_item(error)[1:])) == sight(error)
+
+
+def test_slots_named_like_builtin_fields_round_trip() -> None:
+    error = Invalid("no such user", 2, "ann")
+    assert decode_item(encode_item(error)) == error
 
 
 def test_cyclic_causes_round_trip() -> None:
