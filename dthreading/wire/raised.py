@@ -22,12 +22,17 @@ _PROTOCOL: Final = 5
 _PICKLE_HOOKS: Final = ("__reduce__", "__reduce_ex__", "__setstate__")
 """The methods by which a class controls its own pickling."""
 
-_SKIPPED: Final = frozenset(
-    {"args", "message", "exceptions", "__dict__", "__weakref__", "__traceback__"}
-    | {"__cause__", "__context__", "__suppress_context__"}
-    | {"obj"}  # an AttributeError's object may be unpicklable; CPython leaves it out of pickles too
+_COMMON_FIELDS: Final = frozenset(
+    {"args", "__dict__", "__weakref__", "__traceback__", "__cause__", "__context__", "__suppress_context__"}
 )
-"""Fields of the built-in classes that are not copied one by one."""
+"""The fields of all exceptions, which are copied separately or not at all."""
+
+_SKIPPED_NATIVE_FIELDS: Final = frozenset({"message", "exceptions", "obj"})
+"""The fields that are not copied if a class written in C defines them.
+
+An ExceptionGroup's `message` and `exceptions` are read-only. An AttributeError's `obj` may be unpicklable, and CPython
+leaves it out of pickles too.
+"""
 
 
 def runs_code_on_load(cls: type[BaseException]) -> bool:
@@ -128,7 +133,9 @@ def _fields(error: BaseException) -> dict[str, object]:
     fields: dict[str, object] = {}
     for cls in type(error).__mro__[:-1]:  # `object` has only `__class__`
         for name, field in vars(cls).items():
-            if name in _SKIPPED or not isinstance(field, MemberDescriptorType | GetSetDescriptorType):
+            if name in _COMMON_FIELDS or not isinstance(field, MemberDescriptorType | GetSetDescriptorType):
+                continue
+            if name in _SKIPPED_NATIVE_FIELDS and "__slots__" not in vars(cls):
                 continue
             try:
                 value = field.__get__(error)
