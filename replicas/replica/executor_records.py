@@ -14,7 +14,7 @@ from replicas.objects.kinds.user_object import UserObject
 if TYPE_CHECKING:
     from replicas.replica.leases.leader_tasks import Reading
 
-__all__ = ["CallRecord", "RunRecord", "SlowCall", "StateName", "WorkerRecord", "title_of"]
+__all__ = ["CallRecord", "RunRecord", "SlowCall", "StateName", "WorkerRecord"]
 
 StateName: TypeAlias = tuple[int, ...]
 """Identifies a `Ran` entry and the state that it leaves: the leader's ballot, and a serial number."""
@@ -30,6 +30,8 @@ class CallRecord(NamedTuple):
 
 
 class SlowCall(NamedTuple):
+    """A call that has kept its worker busy for long."""
+
     key: Key
     since_ms: int
 
@@ -49,17 +51,16 @@ class RunRecord:
     def __init__(self, obj: UserObject) -> None:
         self.obj = obj
         self.worker: WorkerRecord | None = None
+        """The worker in which the object is loaded, if any."""
         self.number = 0
         """Identifies the run to its worker. Each load draws a new number, so that outdated results are ignored."""
         self.state: StateName = ()
         """The name of the last state that was proposed."""
         self.calls: dict[Key, CallRecord] = {}
         self.in_flight: dict[StateName, list[tuple[Key, object]]] = {}
-        """The entries that are proposed but not applied, each with the answers of the reads that have seen its state.
-        """
+        """For each entry that is not applied yet, the (key, answer) of the reads that have seen its state."""
         self.refusals: dict[Key, tuple[str, str]] = {}
-        """The (error code, message) of each call that has killed a worker or cannot be run. The leader refuses these.
-        """
+        """The (error code, message) of each call to refuse, because it has killed a worker or cannot be run."""
         self.due_ms = obj.due_ms
         """When an `@at` method is due."""
         self.recheck_ms: int | None = None
@@ -67,21 +68,51 @@ class RunRecord:
         self.backoff_until_ms = 0
         """The object's own work is not run before this time."""
         self.used_ms = 0
+        """When the object was last loaded, called or found busy."""
         self.slow: SlowCall | None = None
 
+    def is_due(self, now_ms: int) -> bool:
+        """Whether an `@at` method should run now."""
+        return self.due_ms is not None and max(self.due_ms, self.backoff_until_ms) <= now_ms
 
-def title_of(run: RunRecord, key: Key) -> str:
-    """Returns a name for the code that runs under `key`, for error messages and reports."""
-    cls = run.obj.short_class_name
-    waiter = run.obj.waiting.find(*key)
-    if waiter is not None:
-        method, *_ = waiter.payload
-        return f"{cls}.{method}()"
-    if key in run.calls:
-        method, *_ = run.calls[key].arguments
-        return f"{cls}.{method}()"
-    if key == MAKING:
-        return f"{cls}()"
-    if key == AT:
-        return f"a method of {cls} with @at"
-    return f"a method of {cls} with @left"
+    def needs_worker(self, now_ms: int) -> bool:
+        """Whether there are calls to run or refuse, or the object's own work is due."""
+        obj = self.obj
+        if self.calls:
+            return True
+        if obj.fault is not None:
+            return False
+        if obj.waiting or self.refusals or self.is_due(now_ms):
+            return True
+        has_own_work = bool(obj.missed or obj.journal)
+        return has_own_work and self.backoff_until_ms <= now_ms
+
+    def alarm_ms(self, now_ms: int) -> int | None:
+        """When to schedule the object again; None if no timer is needed."""
+        times = []
+        if self.worker is not None:
+            if self.recheck_ms is not None:
+                times.append(self.recheck_ms)
+        elif self.in_flight:
+            return None  # the object is scheduled again when those entries are applied
+        elif self.backoff_until_ms > now_ms:
+            times.append(self.backoff_until_ms)
+        if self.due_ms is not None:
+            times.append(max(self.due_ms, self.backoff_until_ms))
+        return min(times, default=None)
+
+    def title(self, key: Key) -> str:
+        """Returns a name for the code that runs under `key`, for error messages and reports."""
+        cls = self.obj.short_class_name
+        waiter = self.obj.waiting.find(*key)
+        if waiter is not None:
+            method, *_ = waiter.payload
+            return f"{cls}.{method}()"
+        if key in self.calls:
+            method, *_ = self.calls[key].arguments
+            return f"{cls}.{method}()"
+        if key == MAKING:
+            return f"{cls}()"
+        if key == AT:
+            return f"a method of {cls} with @at"
+        return f"a method of {cls} with @left"
