@@ -53,8 +53,9 @@ class FormationStatus(NamedTuple):
 
 @dataclass(slots=True)
 class FormationOutput:
-    """What must happen next, in the order of the fields: nothing of this or a later output leaves before `persist` is
-    durable.
+    """What must happen next, in the order of the fields.
+
+    No message of this or a later output may be sent before `persist` is durable.
     """
 
     persist: bytes | None = None
@@ -161,33 +162,35 @@ class Formation:
             self._from_prepared()
 
     def _from_empty(self) -> None:
-        """Adopts a configuration that another replica has. Otherwise, once all replicas have reported the same list and
-        distinct incarnations, the first of them makes one.
-        """
+        """Adopts another replica's configuration. If all have reported and none has one, the first makes it."""
         for status in self._heard.values():
             if status.phase > Phase.EMPTY:
                 self._adopt(status.configuration)
                 return
-        others = self._others()
-        if len(self._heard) < len(others):
+        if len(self._heard) < len(self._others()):
             return
-        for other in others:
+        if mistake := self._setup_mistake():
+            self._notice(mistake)
+        elif self.replica == 1:  # the first of the list
+            self._enter_phase(Phase.PREPARED, self._first_configuration())
+
+    def _setup_mistake(self) -> str | None:
+        """Returns a message for the operator unless all replicas have the same list and distinct incarnations."""
+        for other in self._others():
             if self._heard[other].addresses != self._addresses:
                 theirs = ", ".join(self._heard[other].addresses)
                 ours = ", ".join(self._addresses)
-                self._notice(
+                return (
                     f"Replica {other} was started with the members {theirs}, this one with {ours}: all must be given"
                     " the same list."
                 )
-                return
         incarnations = [self._incarnation, *(status.incarnation for status in self._heard.values())]
         if len(set(incarnations)) < len(incarnations):
-            self._notice(
+            return (
                 "Two replicas were started with copies of one data directory: clear all but one of them, and start"
                 " those replicas again."
             )
-        elif self.replica == 1:  # the first of the list
-            self._enter_phase(Phase.PREPARED, self._first_configuration())
+        return None
 
     def _first_configuration(self) -> Configuration:
         incarnations = {other: status.incarnation for other, status in self._heard.items()}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long each hold and wait has lasted, for display: by this replica's clock, as the state has none.
+"""Estimates how long each hold and wait has lasted, for display, by this replica's own clock.
 
 Nothing is noted when a lock is granted or a call parks. Each grant has a fence and each entry a slot, both of which
 only grow; so it is enough to sample them once a second, in a `Timeline`.
@@ -23,7 +23,7 @@ QUEUE_COARSENESS: Final = 8
 """A queue keeps this many times fewer samples, since there may be thousands of queues."""
 
 OBJECTS_AT_ONCE: Final = 2000
-"""The objects that one sample looks at, for some milliseconds at most. If there are more, they take turns."""
+"""The most objects that one sample examines, which takes a few milliseconds. Later samples examine the rest."""
 
 
 class Ages:
@@ -44,10 +44,10 @@ class Ages:
         """When the next sample is due."""
 
     def sample(self, slot: int, fence: int, chosen: int, now_ms: int, objects: Mapping[int, Replicated]) -> None:
-        """Takes a sample. To be called when it is due and there is a leader; the log is chosen up to `chosen`.
+        """Samples the last applied `slot`, the last `fence`, and the queues. Call it at `due_ms` if there is a leader.
 
-        A replica that has not applied what was chosen at the last sample, or has missed that sample, is catching up:
-        what it applies now happened earlier, so it takes none.
+        The log is chosen up to `chosen`. No sample is taken while the replica is catching up, since old entries would
+        look new. That is so if it has missed a sample, or has not applied what was chosen at the previous one.
         """
         is_catching_up = slot < self._chosen or now_ms - self.due_ms > SAMPLE_MS
         self._chosen = chosen

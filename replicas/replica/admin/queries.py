@@ -70,6 +70,7 @@ class _DelayedQuery(NamedTuple):
     """A query that waits until an early release is applied. Before that, its answer would show the lock as held."""
 
     release: bytes
+    """The encoded release, by which it is found among the pending commands."""
     connection: int
     query: Query
 
@@ -77,8 +78,8 @@ class _DelayedQuery(NamedTuple):
 class Queries:
     """Routes operators' queries to the part of the replica that answers them.
 
-    `submit` puts any number of commands into the log. `status` and `observer` return the replica's present status and
-    `Observer`.
+    `submit` puts any number of commands into the log. `read_status` and `observer` return the replica's present status
+    and `Observer`.
     """
 
     def __init__(
@@ -86,13 +87,13 @@ class Queries:
         clients: ClientTable,
         members: Membership,
         submit: Callable[..., None],
-        status: Callable[[], ReplicaStatus],
+        read_status: Callable[[], ReplicaStatus],
         observer: Callable[[], Observer],
     ) -> None:
         self._clients = clients
         self._members = members
         self._submit = submit
-        self._status = status
+        self._read_status = read_status
         self._observer = observer
         self.commands = operator_commands.OperatorCommands()
         self.delayed: list[_DelayedQuery] = []
@@ -115,7 +116,7 @@ class Queries:
         elif query.name in operator_commands.QUERIES:
             self._submit(*self.commands.ask(connection, query, machine))
         elif query.name == "status":
-            output.to_clients.append((connection, QueryAnswer(query.number, self._status())))
+            output.to_clients.append((connection, QueryAnswer(query.number, self._read_status())))
         elif releases is not None and releases.last in self._clients.pending:
             releases.flush()
             self.delayed.append(_DelayedQuery(releases.last, connection, query))

@@ -27,12 +27,15 @@ GIVEN_UP: Final = "given_up"
 LATER: Final = "later"
 """The code of a transient refusal, which is not worth a log line."""
 
+_WRONG_GROUP: Final = "wrong_group"
+"""The code that refuses a replica whose data directory is not the one that the group knows."""
+
 MET_MAX: Final = 64
 """The most replicas that are known only from their introductions. Each costs a link, and no group has half as many."""
 
 
 class PeerRefusal(NamedTuple):
-    """Why a peer is refused. `code` is `REMOVED`, `GIVEN_UP`, `LATER` or "wrong_group"."""
+    """Why a peer is refused. `code` is one of the constants above."""
 
     code: str
     reason: str
@@ -55,7 +58,7 @@ class KnownPeers:
         """The slot of the present configuration, or a later one. `Membership` advances it.
 
         Once an entry beyond it is chosen, a majority of the new members has the whole log, and a removed replica may
-        go.
+        be told to exit.
         """
         self._update_guides(machine)
 
@@ -71,7 +74,7 @@ class KnownPeers:
         self._roster_changes = None
 
     def state_replaced(self, machine: Machine) -> None:
-        """The state was replaced by a peer's snapshot."""
+        """Marks the links as outdated, after a peer's snapshot has replaced the state."""
         self.configuration_slot = machine.applied
         self._roster_changes = None
 
@@ -127,7 +130,7 @@ class KnownPeers:
         if peer is not None:
             if peer.incarnation == incarnation:
                 return None
-            return PeerRefusal("wrong_group", f"replica {replica} is not who it was: its data directory was made anew")
+            return PeerRefusal(_WRONG_GROUP, f"replica {replica} is not who it was: its data directory was made anew")
         if roster.has_left(replica):
             if self._paxos.chosen > self.configuration_slot:
                 return PeerRefusal(REMOVED, removed(replica, group))

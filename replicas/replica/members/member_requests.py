@@ -141,17 +141,17 @@ class MemberRequests:
             if len(target) <= DIGITS_MAX and 0 < int(target) <= self._roster.top:
                 return int(target)
             return None
-        learners = {learner.id: learner.address for learner in self._roster.learners.values()}
         former = {replica: address for replica, address in self._roster.gone.items() if address == target}
-        by_rising_preference = former | learners | self._paxos.configuration.addresses
+        by_rising_preference = former | self._addresses()
         for replica, address in reversed(by_rising_preference.items()):
             if address == target:
                 return replica
         return None
 
-    def _address_of(self, replica: int) -> str:
+    def _addresses(self) -> dict[int, str]:
+        """The addresses of the learners and then of the members, by id."""
         learners = {learner.id: learner.address for learner in self._roster.learners.values()}
-        return (learners | self._paxos.configuration.addresses).get(replica, "")
+        return learners | self._paxos.configuration.addresses
 
     def _no_such_replica(self, target: str) -> str:
         return f"there is no replica {target} in this group: its members are {self._describe_members()}"
@@ -169,15 +169,14 @@ class MemberRequests:
                 self._submit(log_commands.Admit(address, incarnation, replaces=NO_REPLICA, asked=True))
             return done(f"{address} is a member: replica {new_id}")
         learner = self._roster.learners.get(new_id)
-        why = self._why_no_room(address, replaces) if learner is None else None
-        if why is None:
-            why = self._why_not_replaceable(replaces, new_id)
-        if why is not None:
+        if learner is None and (why := self._why_no_room(address, replaces)):
             return refuse(why)
-        if learner is None or not learner.asked or (replaces and learner.replaces != replaces):
-            self._submit(log_commands.Admit(address, incarnation, replaces, asked=True))
-            return wait(f"{address} is being admitted")
-        return self._progress(learner.id, address, now_ms)
+        if why := self._why_not_replaceable(replaces, new_id):
+            return refuse(why)
+        if learner is not None and learner.asked and replaces in {NO_REPLICA, learner.replaces}:
+            return self._progress(learner.id, address, now_ms)  # the log has this request already
+        self._submit(log_commands.Admit(address, incarnation, replaces, asked=True))
+        return wait(f"{address} is being admitted")
 
     def _progress(self, replica: int, address: str, now_ms: int) -> RequestAnswer:
         if self._reconfiguration.is_near(replica, now_ms) and self._reconfiguration.hindrance:
@@ -224,7 +223,7 @@ class MemberRequests:
         if self._roster.has_left(replica):
             return {**refuse(removed(replica, self._paxos.configuration.cluster)), "removed": True}
         new_id = self._roster.find(incarnation)
-        recorded_address = self._address_of(new_id)
+        recorded_address = self._addresses().get(new_id, "")
         if recorded_address not in {"", address}:
             return refuse(
                 f"this is replica {new_id}, which the others look for at {recorded_address}, and it was started at"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Recognises the messages for queues that need a newer machine version only because of the state that they meet."""
+"""Detects when a message needs a newer machine version because of the present state of its queue."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ def would_lose_backlog(message: Attach | Call, machine: Machine) -> bool:
 
 
 def needs_retry_options(message: Attach | Call, machine: Machine) -> bool:
-    """Whether an older version would refuse a queue's new retry options, or run a `retry_failed` without any."""
+    """Whether an older version would refuse a queue's new retry options, or run a `retry_failed` without any.
+
+    A `Call` is assumed to be a `retry_failed`.
+    """
     if isinstance(message, Attach):
         obj = machine.registry.find(message.namespace, message.name)
         return isinstance(obj, Queue) and obj.is_rolling_edit(message)
@@ -31,6 +34,11 @@ def needs_retry_options(message: Attach | Call, machine: Machine) -> bool:
         if isinstance(queue, Queue):
             return bool(queue.forgotten_options())
     # Its `Attach` is not applied yet, so the call may be for any queue that has failed items.
+    return _has_any_queue_lost_options(machine)
+
+
+def _has_any_queue_lost_options(machine: Machine) -> bool:
+    """Whether any queue with failed items was dropped while empty, or was made anew without its retry options."""
     for (namespace, name), failed in machine.registry.objects.items():
         if isinstance(failed, Queue) and failed.contents.origin:
             origin = machine.registry.find(namespace, name.removesuffix(FAILED_SUFFIX))

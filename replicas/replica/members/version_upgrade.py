@@ -34,9 +34,7 @@ from replicas.replica.peer_messages import MemberQuery
 __all__ = ["KNOWS", "VersionUpgrade"]
 
 KNOWS: Final = "objects.knows"
-"""The name of a follower's report that it knows a version. It is sent as a query, which leaders of all releases
-tolerate.
-"""
+"""The name of the query by which a follower reports a version. Leaders of all releases tolerate unknown queries."""
 
 REPORT_MS: Final = 250
 """How often a follower sends that report."""
@@ -49,6 +47,7 @@ def _needed_versions() -> dict[str, int]:
     """The machine version that each kind and operation needs, for those that are newer than EMBEDDED_VERSION."""
     added = [(kind, cls.since) for kind, cls in KINDS.items()]
     added += [(name, operation.since) for cls in KINDS.values() for name, operation in cls.operations.items()]
+    # If several kinds have an operation of the same name, sorting lets the highest version win.
     return {
         name: version for name, version in sorted(added) if version > EMBEDDED_VERSION and name not in OPTIONAL_READS
     }
@@ -58,7 +57,7 @@ _NEEDED_VERSIONS: Final = _needed_versions()
 
 
 class VersionUpgrade:
-    """One replica's side: a follower reports its versions, and a leader makes the change."""
+    """One replica's part in an upgrade: a follower reports its versions, and a leader proposes the change."""
 
     def __init__(self, paxos: Consensus, submit: Callable[[log_commands.Logged], None]) -> None:
         self.wanted = 0
@@ -67,7 +66,7 @@ class VersionUpgrade:
         """Whether calls must wait, because one of them needs an upgrade that could not be proposed yet."""
         self._paxos = paxos
         self._submit = submit
-        self._heard: dict[tuple[int, int], int] = {}
+        self._reported_ms: dict[tuple[int, int], int] = {}
         """By replica and version, the time of the last report."""
         self._next_report_ms = 0
         self._now_ms = 0
@@ -81,7 +80,7 @@ class VersionUpgrade:
         # Every message comes here, and class patterns would take several times as long.
         if type(message) is Call:
             name = message.operation
-            if name not in _NEEDED_VERSIONS and name != "retry_failed":
+            if name not in _NEEDED_VERSIONS and name != "retry_failed":  # whose needs depend on the queue
                 return
         elif type(message) is Attach:
             name = message.kind
@@ -107,7 +106,7 @@ class VersionUpgrade:
         match arguments:
             case (int(newest),):
                 for version in range(WORKERS_SINCE, min(newest, MACHINE_VERSION) + 1):
-                    self._heard[source, version] = self._now_ms
+                    self._reported_ms[source, version] = self._now_ms
 
     def missing(self, machine: Machine, version: int) -> list[int]:
         """The replicas that a leader waits for before the group can go on to that version."""
@@ -116,7 +115,7 @@ class VersionUpgrade:
         return [other for other in others if not self._has_reported(other, version)]
 
     def _has_reported(self, replica: int, version: int) -> bool:
-        reported_ms = self._heard.get((replica, version))
+        reported_ms = self._reported_ms.get((replica, version))
         return reported_ms is not None and self._now_ms - reported_ms <= REPORT_VALID_MS
 
     def tick(self, machine: Machine, now_ms: int, output: ReplicaOutput) -> None:

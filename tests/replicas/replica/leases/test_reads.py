@@ -155,7 +155,7 @@ def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> 
     if when == "confirmed too early":
         group.take(leader)
         assert replica._leadership is not None
-        assert replica._leadership._waiting
+        assert replica._leadership._confirmed_reads
     chosen, higher = replica.paxos.chosen, Ballot(replica.paxos.ballot.round + 1, other)
     if successor == "unknown":
         replica.on_peer_message(other, paxos.Refuse(higher, 0))
