@@ -58,6 +58,7 @@ BATCH_BYTES_MAX: Final = 1 << 30
 
 _ZEROS: Final = bytes(SECTOR)
 _MANY_ZEROS: Final = bytes(128 * SECTOR)
+"""Lets `written_sectors` skip a long blank stretch with one comparison."""
 
 
 class Header(NamedTuple):
@@ -207,8 +208,8 @@ def classify(data: bytes, position: int, number: int) -> tuple[Outcome, Header |
         if torn:
             return Outcome.TORN, header
         return Outcome.DOUBTFUL, header
-    # If its first sector is blank it is torn, wherever it ended. Otherwise the first is damaged, and the last is blank
-    # or damaged too: either way the promise is lost.
+    # Both headers are unreadable. A blank first sector still proves that the write was interrupted. Otherwise the batch
+    # may have been acknowledged, and the ballot that it promised is lost.
     if is_blank(data, position):
         return Outcome.TORN, None
     return Outcome.ROT, None
@@ -245,11 +246,11 @@ def _parse(raw: bytes) -> Header | None:
     (crc,) = _CRC.unpack_from(raw, HEADER_BYTES - _CRC.size)
     if crc32(raw[: -_CRC.size]) != crc:
         return None
-    _, number, mark, segment, sectors, length, round, replica, chosen, first, last, previous = _FIELDS.unpack_from(raw)
+    _, number, mark, segment, sectors, length, *ballot, chosen, first, last, previous = _FIELDS.unpack_from(raw)
     if mark != number - 1 or length > BATCH_BYTES_MAX or sectors != sectors_for(length):
         return None
     chain = raw[_FIELDS.size : _FIELDS.size + CHAIN_BYTES]
-    promised = Ballot(round, replica)
+    promised = Ballot(*ballot)
     return Header(number, mark, segment, sectors, length, promised, chosen, first, last, previous, chain)
 
 

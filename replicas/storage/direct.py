@@ -21,6 +21,9 @@ __all__ = ["DirectWriter", "direct_writer"]
 
 TRUSTED: Final = frozenset({"ext4", "xfs"})
 
+_CLOSED: Final = -1
+"""Stands for no descriptor."""
+
 ROOM_BYTES: Final = 1024 * 1024
 """The largest direct write. It holds the largest command of a `put_many`; only the pages that were used take memory."""
 
@@ -28,7 +31,7 @@ ROOM_BYTES: Final = 1024 * 1024
 class DirectWriter:
     """Writes to an open file through a second descriptor, which was opened for direct I/O.
 
-    Writes must lie within the file's size, in whole sectors. With the descriptor -1, the writer declines every write.
+    Writes must lie within the file's size, in whole sectors. A closed writer declines every write.
     """
 
     __slots__ = ("_buffer", "_descriptor", "_view")
@@ -39,9 +42,9 @@ class DirectWriter:
         self._view = memoryview(self._buffer)
 
     def write(self, offset: int, data: bytes) -> bool:
-        """Whether `data` was written and is durable. If not, the caller must write it in another way."""
+        """Writes `data` durably and returns True, or returns False if the caller must write it in another way."""
         size = len(data)
-        if not IS_LINUX or size > ROOM_BYTES or self._descriptor < 0:
+        if not IS_LINUX or size > ROOM_BYTES or self._descriptor == _CLOSED:
             return False
         self._buffer[:size] = data
         try:
@@ -53,14 +56,14 @@ class DirectWriter:
             return False
 
     def close(self) -> None:
-        if self._descriptor >= 0:
+        if self._descriptor != _CLOSED:
             os.close(self._descriptor)
-            self._descriptor = -1
+            self._descriptor = _CLOSED
 
 
 def direct_writer(descriptor: int) -> DirectWriter:
     """A writer for that open file. It declines every write where direct I/O is unavailable or not trusted."""
-    direct_descriptor = -1
+    direct_descriptor = _CLOSED
     with contextlib.suppress(OSError):  # there is no /proc, or no descriptor to spare
         if IS_LINUX and hasattr(os, "O_DIRECT") and _file_system(os.fstat(descriptor).st_dev) in TRUSTED:
             direct_descriptor = os.open(

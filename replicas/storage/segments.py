@@ -75,8 +75,8 @@ class SegmentMaker:
         # Held during a slice. A sync that needs the segment waits for that slice, and then makes the rest itself.
         self._making = threading.Lock()
         self._file: File | None = None
-        self._zeroed = 0
-        self._ready = False
+        self._zeroed = 0  # in bytes
+        self._ready = False  # whether the file is completely zeroed, and has the segment's name
 
     def adopt(self, file: File) -> None:
         """Reuses a complete, unused segment of this maker's index that was found on the disk."""
@@ -105,9 +105,8 @@ class SegmentMaker:
                 self._disk.rename(segment_name(self._index), SEGMENT_ASIDE)
                 self._ready = False
             while not self._ready:
-                self._zero_slice(
-                    size, slice_bytes=size
-                )  # in one slice: the only sync that could be delayed is the caller's
+                # In one slice, since the only sync that could be delayed is the caller's.
+                self._zero_slice(size, slice_bytes=size)
             assert self._file is not None
             taken = Segment(self._index, self._zeroed), self._file
             self._index += 1
