@@ -6,24 +6,21 @@ from __future__ import annotations
 from typing import Final
 
 FRAME_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The size of a frame's body. Refused on the length prefix, before memory is taken: a prefix of 4 GB must cost nothing.
-"""
+"""The size of a frame's body. The length prefix is checked before any memory is allocated."""
 
 HANDSHAKE_FRAME_BYTES_MAX: Final = 4096
-"""The size of a frame before its sender is authenticated. An unauthenticated peer gets no more of our memory than this.
-"""
+"""The size of a frame before its sender is authenticated. It bounds the memory that an unknown peer can use."""
 
 NESTING_MAX: Final = 16
-"""The depth to which arrays and maps are nested in a frame. Ours nest four deep; the rest is room for plain values in
-arguments.
-"""
+"""The depth of arrays and maps in a frame. Messages need four levels, and the rest is for values in arguments."""
 
 ELEMENTS_MAX: Final = 65_536
 """The elements of one array or map in a frame. A page of a snapshot or of the log has to fit."""
 
 ELEMENTS_PER_FRAME_MAX: Final = 1_048_576
-"""The elements of all arrays and maps in a frame. Unpacking one then takes 150 MB at worst, not 1.2 GB. A full page of
-the log has 30,000, the largest answer to an operator some 200,000.
+"""The elements of all arrays and maps in a frame. This bounds the memory for unpacking a frame to 150 MB.
+
+A full page of the log has 30,000 elements, and the largest answer to an operator about 200,000.
 """
 
 INT_BYTES_MAX: Final = 256
@@ -38,9 +35,7 @@ NAME_BYTES_MAX: Final = 1024
 """The length of an object's name or of a namespace, in UTF-8. A namespace may be a file's path."""
 
 LABEL_BYTES_MAX: Final = 2048
-"""The length of the label that describes a process to operators. Ours are 200 characters, which may take six bytes
-each.
-"""
+"""The length of the label that describes a process. Clients send up to 200 characters, of up to six bytes each."""
 
 OP_BYTES_MAX: Final = 64
 """The length of an operation's name. All of ours are shorter than 20."""
@@ -57,9 +52,7 @@ LARGE_ITEM_BYTES_MAX: Final = 256 * 1024 * 1024
 """The size of any serialized item. Every replica keeps it in memory, and writes it to its log and snapshots."""
 
 PART_BYTES: Final = 512 * 1024
-"""The size of the parts in which a large item is sent. The calls of others wait for one part, and not for the whole
-item.
-"""
+"""The size of the parts in which a large item is sent. Other calls wait for one part, not for the whole item."""
 
 ENTRIES_MAX: Final = 1_000_000
 """The entries of one Dict or List. Their order must fit one answer, and each takes 300 bytes on every replica."""
@@ -68,10 +61,10 @@ DELAY_US_MAX: Final = 1 << 62
 """A time to live or a delay, in microseconds. Added to the group's time, it must fit 64 bits."""
 
 KEY_BYTES_MAX: Final = 64 * 1024
-"""The size of a key of a Dict. It always travels whole, also beside the largest value."""
+"""The size of a key of a Dict. A key is never sent in parts, so it must fit one call with the largest value."""
 
 LANES_PER_SESSION_MAX: Final = 65_536
-"""The calls that one process has in progress at a time. A call slot costs about 200 bytes on each replica."""
+"""The call slots (lanes) of a session, one for each call in progress. Each costs about 200 bytes on a replica."""
 
 SESSIONS_MAX: Final = 100_000
 """The open sessions of one group. A session costs about 1 KB on a replica, 3.5 KB where its client is connected."""
@@ -80,7 +73,7 @@ ATTACHMENTS_PER_SESSION_MAX: Final = 1_000_000
 """The objects that one process uses at a time."""
 
 OBJECTS_LISTED_MAX: Final = 1000
-"""The objects or sessions that a command lists. It must fit a frame; `dthreading locks` says when there are more."""
+"""The objects or sessions that a command lists. The list must fit a frame."""
 
 PROBED_MAX: Final = 2000
 """The holds and waits of one process that are checked for deadlocks. They must fit a frame."""
