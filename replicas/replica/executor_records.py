@@ -14,13 +14,13 @@ from replicas.objects.kinds.user_object import UserObject
 if TYPE_CHECKING:
     from replicas.replica.leases.leader_tasks import Reading
 
-__all__ = ["CallRecord", "RunRecord", "SlowCall", "StateName", "WorkerRecord"]
+__all__ = ["RunCall", "RunRecord", "SlowCall", "StateName", "WorkerRecord"]
 
 StateName: TypeAlias = tuple[int, ...]
 """Identifies a `Ran` entry and the state that it leaves: the leader's ballot, and a serial number."""
 
 
-class CallRecord(NamedTuple):
+class RunCall(NamedTuple):
     """A call that is meant for a worker and not applied yet."""
 
     body: bytes
@@ -56,7 +56,7 @@ class RunRecord:
         """Identifies the run to its worker. Each load draws a new number, so that outdated results are ignored."""
         self.state: StateName = ()
         """The name of the last state that was proposed."""
-        self.calls: dict[Key, CallRecord] = {}
+        self.calls: dict[Key, RunCall] = {}
         self.in_flight: dict[StateName, list[tuple[Key, object]]] = {}
         """For each entry that is not applied yet, the (key, answer) of the reads that have seen its state."""
         self.refusals: dict[Key, tuple[str, str]] = {}
