@@ -25,7 +25,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.calls.client import Client
 from dthreading._client.primitives.signals import Event
 from dthreading._client.proxies import process_records
-from dthreading._client.proxies.proxy import Proxy, private
+from dthreading._client.proxies.proxy import Proxy, private_proxies
 from dthreading._client.session.calls import Answer, CallPolicy, Target
 from dthreading._client.settings import config
 from dthreading.errors import DThreadingError
@@ -120,7 +120,7 @@ class Isolation:
         """Releases all that this process holds, and unbinds it from the group."""
         self._end_session()
         config.unbind()
-        for reference in [*self._used_proxies.values(), *private.values()]:  # private objects may have been shared
+        for reference in [*self._used_proxies.values(), *private_proxies.values()]:  # those may have been shared
             proxy = reference()
             if proxy is not None:
                 _unresolve(proxy)

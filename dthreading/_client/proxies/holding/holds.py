@@ -12,10 +12,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.holding.forks import generation, is_inherited
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
 
-__all__ = ["ConditionWait", "Hold", "Holds", "KeptHandover", "KeptWaiter", "generation", "is_inherited"]
+__all__ = ["ConditionWait", "Hold", "Holds", "KeptHandover", "KeptWaiter"]
 
 
 class Hold(NamedTuple):
