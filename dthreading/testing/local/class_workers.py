@@ -5,12 +5,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from replicas.classes.worker import Worker
     from replicas.machine.core import Machine
     from replicas.machine.effects import Effects
+    from replicas.replica.worker_requests import WorkerRequest
 
 __all__ = ["PAUSE_MAX_S", "LocalWorkers"]
 
@@ -68,15 +69,16 @@ class LocalWorkers:
                 return
             self._executor.on_worker_message(busy, self._workers[busy].take())
 
-    def _send_to_worker(self, number: int, message: tuple[Any, ...] | None) -> None:
-        """Delivers a message of the executor, for which None means stop, and `(None, environment)` means start."""
-        match message:
-            case None:
+    def _send_to_worker(self, number: int, request: WorkerRequest) -> None:
+        from replicas.replica.worker_requests import StartWorker, StopWorker  # noqa: PLC0415 - as in `__init__`
+
+        match request:
+            case StopWorker():
                 del self._workers[number]
-            case (None, _environment):
+            case StartWorker():
                 self._start_worker(number)
             case _:
-                self._workers[number].step(message)
+                self._workers[number].step(request)
 
     def _start_worker(self, number: int) -> None:
         from replicas.classes.library import Clock  # noqa: PLC0415 - clients do not import replicas

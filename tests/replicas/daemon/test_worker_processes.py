@@ -16,6 +16,7 @@ import pytest
 
 from replicas.classes.worker_messages import MAKING, Done, Tag, WorkerFailed
 from replicas.daemon.worker_processes import METHOD_S_MAX, POLL_S, Workers
+from replicas.replica.worker_requests import StartWorker
 from tests.replicas.classes.harness import answers, call_message, stored_object
 from tests.replicas.daemon.harness import ManualLoop
 
@@ -44,7 +45,9 @@ class FakeReplica:
     def call(self, method: str, *values: Any) -> None:
         """Starts a worker with one object, and sends it the call `KEY`."""
         load = Tag.LOAD, RUN, 0, stored_object(SOURCE, self.folder)
-        self.workers.carry_out([(WORKER, (None, ())), (WORKER, load), (WORKER, call_message(RUN, 8, method, *values))])
+        self.workers.carry_out(
+            [(WORKER, StartWorker(())), (WORKER, load), (WORKER, call_message(RUN, 8, method, *values))]
+        )
 
     def failure(self) -> WorkerFailed:
         (failed,) = self.loop.until(lambda: [message for message in self.messages if isinstance(message, WorkerFailed)])

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import MAKING, Done, Key, WorkerFailed, pack, unpack
+from replicas.replica.worker_requests import StartWorker, StopWorker
 from tests.faults.sim.classes import DATA
 
 if TYPE_CHECKING:
@@ -52,9 +53,9 @@ class ClassWorkers:
         if core is not self._core:
             self._core, self._processes = core, {}
         for number, message in messages:
-            if message is None:
+            if isinstance(message, StopWorker):
                 self._processes.pop(number, None)
-            elif message[0] is None:
+            elif isinstance(message, StartWorker):
                 self._processes[number] = _Process()
             elif (process := self._processes.get(number)) is not None:
                 process.inbox.append(pack(message))
