@@ -7,7 +7,7 @@ for each queue, with which a descendant asks it to move the queue at its first u
 
 If the parent has ended, as a daemon's does, the first descendant that uses a queue moves its own copy, which has the
 items that were there at its fork. A byte of shared memory tells the others, so that the items are put only once. If
-that move fails, the queue stays with that descendant, and raises TypeError in the others.
+that move fails, the items stay with that descendant. The others log a warning, and share an empty queue.
 
 A process that cannot lend moves its queues at the fork, like other objects.
 """
@@ -133,10 +133,6 @@ class SharedOnDemand(Monitored):
         The first descendant decides for all: it uses the queue that the parent has moved if that still exists, and
         otherwise moves its own copy.
         """
-        if offer.state is OfferState.COPY_FAILED:
-            raise TypeError(
-                "this queue stayed with another child of the process that made it, which could not share it"
-            )
         if offer.state is OfferState.MOVED:
             exists = self._local_try_attach()
             if exists:
@@ -149,6 +145,9 @@ class SharedOnDemand(Monitored):
         self._local_rename(named._replace(text=named.text.removesuffix(COPY_SUFFIX) + COPY_SUFFIX))
         self._local_make_target()
         if offer.state is OfferState.COPIED:
+            self._local_use_existing()
+        elif offer.state is OfferState.COPY_FAILED:
+            logger.warning("the parent process has ended, and the items of its private queue stay with another child")
             self._local_use_existing()
         else:
             self._local_move_copy(offer)

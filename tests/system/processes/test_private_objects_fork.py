@@ -280,7 +280,7 @@ def test_workers_of_a_daemon_share_one_copy_of_the_items(start_lender: Start) ->
 
 
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
-def test_queue_that_one_orphan_cannot_move_raises_in_the_others(start_lender: Start, kind: str) -> None:
+def test_queue_that_one_orphan_cannot_move_warns_in_the_others(start_lender: Start, kind: str) -> None:
     """An empty queue would hide from them that the first user has kept the items."""
     main = f"""
         def main():
@@ -291,15 +291,11 @@ def test_queue_that_one_orphan_cannot_move_raises_in_the_others(start_lender: St
                 say(jobs.get()())
                 os._exit(0)
             os.wait()
-            for use in (jobs.qsize, lambda: jobs.put(1)):
-                try:
-                    say(use())
-                except TypeError as error:
-                    say(error)
+            jobs.put(1)
+            say(jobs.get(), jobs.qsize())
         main()
     """
-    error = "this queue stayed with another child of the process that made it, which could not share it"
-    _run_orphans(start_lender, main, "called", error, error, complains="stays with this one alone")
+    _run_orphans(start_lender, main, "called", "1 0", complains="stay with another child")
 
 
 def test_daemon_keeps_the_items_that_its_parent_moved_before_it_ended(start_lender: Start) -> None:
