@@ -27,12 +27,14 @@ _COMMON_FIELDS: Final = frozenset(
 )
 """The fields of all exceptions, which are copied separately or not at all."""
 
-_SKIPPED_NATIVE_FIELDS: Final = frozenset({"message", "exceptions", "obj"})
-"""The fields that are not copied if a class written in C defines them.
+_SKIPPED_FIELDS: Final = frozenset({"message", "exceptions", "obj"})
+"""The fields that are not copied, unless they are a class's own slots and hold a scalar.
 
 An ExceptionGroup's `message` and `exceptions` are read-only. An AttributeError's `obj` may be unpicklable, and CPython
-leaves it out of pickles too.
+leaves it out of pickles too. So may a slot of these names, and programs written for 0.4.0 send such exceptions.
 """
+
+_SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
 
 
 def runs_code_on_load(cls: type[BaseException]) -> bool:
@@ -135,11 +137,12 @@ def _fields(error: BaseException) -> dict[str, object]:
         for name, field in vars(cls).items():
             if name in _COMMON_FIELDS or not isinstance(field, MemberDescriptorType | GetSetDescriptorType):
                 continue
-            if name in _SKIPPED_NATIVE_FIELDS and "__slots__" not in vars(cls):
-                continue
             try:
                 value = field.__get__(error)
             except AttributeError:
+                continue
+            is_plain_slot = "__slots__" in vars(cls) and type(value) in _SCALARS
+            if name in _SKIPPED_FIELDS and not is_plain_slot:
                 continue
             # Skip None: an OSError prints its `filename` once that is set, even to None.
             if value is not None or cls.__module__ != "builtins":

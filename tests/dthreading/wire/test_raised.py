@@ -43,7 +43,7 @@ class Invalid(Exception):
 
     message: str
     exceptions: int
-    obj: str
+    obj: object
 
 
 class Disk(OSError):
@@ -193,6 +193,11 @@ def test_exception_item_loads_with_plain_pickle() -> None:
 def test_slots_named_like_builtin_fields_round_trip() -> None:
     error = Invalid("no such user", 2, "ann")
     assert decode_item(encode_item(error)) == error
+
+
+def test_slot_named_obj_may_be_unpicklable() -> None:
+    error = Invalid(message="no such user", exceptions=2, obj=lambda: None)
+    assert decode_item(encode_item(error)).message == "no such user"
 
 
 def test_cyclic_causes_round_trip() -> None:
