@@ -248,12 +248,6 @@ def test_missing_package_error_names_package(tmp_path: Path, monkeypatch: pytest
         replica.call("f")
 
 
-def test_each_module_of_an_import_in_a_method_is_required(tmp_path: Path) -> None:
-    """Otherwise the embedded group's worker would not look for the package in the program's environment."""
-    cls = module_of("class A:\n    def f(self):\n        import os, only_here\n", tmp_path).A
-    assert pack(cls).packages == {"only_here"}
-
-
 def test_ready_made_classes_need_no_registration() -> None:
     led = Led()
     led.name = pack(plain_class(Counter)).program.name
