@@ -31,7 +31,7 @@ from dthreading._client.proxies.holding.holds import Holds
 from dthreading._client.proxies.process_records import outliving
 from dthreading._system.platforms import IS_POSIX
 from dthreading.testing import NotHere
-from dthreading.testing.history.recorded import copy_containers, from_plain, to_plain
+from dthreading.testing.history.recorded import from_plain, to_plain
 from dthreading.testing.local import current_client
 from dthreading.testing.story import Event
 
@@ -184,7 +184,7 @@ class Resource:
             Outdated: a larger fence was seen here before.
 
         """
-        return copy_containers(self._append_line(fence, who, written=[]))
+        return _copy_containers(self._append_line(fence, who, written=[]))
 
     def write(self, value: Any, fence: int | None = None, *, who: str = "") -> None:
         """Stores `value`, which must be plain data. `fence`, `who` and the errors are as for `read`."""
@@ -312,3 +312,15 @@ def _fence_held() -> int | None:
     """The fence of the calling thread's latest hold, even of a lost one, for which `lock.fence` would raise."""
     holds = [record.of(thread_token()) for record in list(outliving) if isinstance(record, Holds)]
     return max((hold.fence for hold in holds if hold is not None), default=None)
+
+
+def _copy_containers(value: Any) -> Any:
+    """Copies nested built-in containers. Other objects stay as they are, since they may be compared by identity."""
+    cls = type(value)
+    if cls is dict:
+        return {key: _copy_containers(element) for key, element in value.items()}
+    if cls in {list, tuple}:
+        return cls(map(_copy_containers, value))
+    if cls in {set, bytearray}:
+        return cls(value)
+    return value

@@ -24,7 +24,6 @@ __all__ = [
     "Declaration",
     "Error",
     "Outcome",
-    "copy_containers",
     "freeze",
     "from_plain",
     "from_row",
@@ -146,18 +145,6 @@ class Call:
             case Outcome.UNKNOWN if self.value:
                 return f"outcome unknown ({self.value})"
         return "outcome unknown"
-
-
-def copy_containers(value: Any) -> Any:
-    """Copies nested built-in containers. Other objects stay as they are, since they may be compared by identity."""
-    cls = type(value)
-    if cls is dict:
-        return {key: copy_containers(element) for key, element in value.items()}
-    if cls in {list, tuple}:
-        return cls(map(copy_containers, value))
-    if cls in {set, bytearray}:
-        return cls(value)
-    return value
 
 
 def freeze(value: object) -> object:

@@ -12,7 +12,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.proxies.holding.holds import Hold
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown
-from dthreading.testing.history.recorded import Call, copy_containers
+from dthreading.testing.history.recorded import Call
 from dthreading.testing.history.recording import Recording
 
 __all__ = ["NEVER_RETRIED", "NO_SESSION", "Watcher"]
@@ -67,7 +67,6 @@ class Watcher:
     def begin(self, target: str, operation: str, arguments: tuple[object, ...]) -> Call:
         """Records the beginning of a call."""
         self._notice_new_session()
-        arguments = copy_containers(arguments)  # the caller may change them later
         thread = str(runtime.thread_token())
         return self.history.invoke(self.history.process, target, operation, arguments, time.monotonic(), thread=thread)
 
@@ -89,7 +88,7 @@ class Watcher:
             self._record_unanswered(call, time.monotonic())
         elif hold is None:
             session = call.session if call.operation in NEVER_RETRIED else None
-            self.history.returned(call, copy_containers(value), time.monotonic(), session=session)
+            self.history.returned(call, value, time.monotonic(), session=session)
         else:
             self.history.returned(call, hold.fence, time.monotonic(), session=self._labels.get(hold.session))
 

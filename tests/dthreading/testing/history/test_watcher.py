@@ -1,20 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A history keeps arguments and results as they were at the time of the call."""
+"""What a history keeps of the arguments and results of calls."""
 
-import pytest
+import queue
 
-from dthreading import queue
 from dthreading.testing.history import History
 
-pytestmark = pytest.mark.usefixtures("group")
 
-
-@pytest.mark.parametrize("changed", ["sent", "received"])
-def test_changing_an_item_later_is_no_violation(changed):
+def test_item_that_changes_inside_a_standard_queue_is_no_violation():
     history = History()
-    jobs = history.watch(queue.Queue(name="jobs"))
-    items = {"sent": {"steps": []}}
-    jobs.put(items["sent"])
-    items["received"] = jobs.get()
-    items[changed]["steps"].append("done")
+    jobs = history.watch(queue.Queue())
+    steps = ["put"]
+    jobs.put(steps)
+    steps.append("changed")
+    assert jobs.get() is steps
     history.check()
