@@ -73,3 +73,12 @@ def test_attributes_runs_no_code_of_object():
 def test_is_own_excludes_installed_and_builtin_modules_and_dthreading():
     assert is_own(globals())
     assert not any(is_own(vars(module)) for module in (pytest, sys, sys.modules["dthreading"]))
+
+
+@pytest.mark.parametrize("last", ["dotted_shop", "dotted_large"])
+def test_importer_with_many_names_is_not_taken_for_the_creator(load, last):
+    shop = load("dotted_shop", SHOP)
+    names = "".join(f"name_{index} = 0\n" for index in range(256))
+    load("dotted_large", f"{names}from dotted_shop import STOP")
+    sys.modules[last] = sys.modules.pop(last)
+    assert dotted_name(shop.STOP, installed=False).module is vars(shop)
