@@ -126,7 +126,7 @@ def _is_made_in(module: dict[str, Any], dotted: str) -> bool:
     try:
         loader = module["__loader__"]
         code = loader.get_code(getattr(loader, "name", module["__name__"]))
-        instructions = list(get_instructions(code))
+        instructions = [each for each in get_instructions(code) if each.opname != "EXTENDED_ARG"]
     except Exception:  # noqa: BLE001 - no source, or another kind of loader
         return False
     for previous, instruction in pairwise(instructions):
