@@ -108,6 +108,6 @@ def _leadership_is_sound(core: Paxos) -> None:
     )
     for member, follower in leadership.followers.items():
         assert max(follower.acked, follower.sent) <= leadership.last, f"{own}: {member} has what nobody has proposed"
-        assert follower.beat <= leadership.heartbeat, f"{own}: {member} has answered what was not asked"
+        assert follower.answered_heartbeat <= leadership.heartbeat, f"{own}: {member} has answered what was not asked"
         assert follower.commit_sent <= log.chosen
         assert len(follower.pages) <= leader.PAGES_IN_FLIGHT

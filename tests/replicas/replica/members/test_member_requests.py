@@ -69,7 +69,7 @@ def test_new_leader_defers_remove_until_reachability_is_known() -> None:
     made.isolate(new)  # so that it has no replies to its own heartbeats
     core = made.replicas[new]
     for follower in core.paxos._leadership.followers.values():  # type: ignore[union-attr]
-        follower.beat = 0
+        follower.answered_heartbeat = 0
     answer = made.ask(new, "remove", str(new))
     assert not answer.get("refused")
     assert "checking which members are up" in answer["say"]
