@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from io import BytesIO, StringIO
 from typing import Final, NamedTuple
 
 __all__ = ["CHANGING_METHODS", "MethodCall"]
@@ -31,13 +30,10 @@ class MethodCall(NamedTuple):
 
     @classmethod
     def repeatable(cls, name: str, arguments: tuple[object, ...], keywords: dict[str, object]) -> MethodCall:
-        """The call with lists in the place of iterators, which a second attempt would find exhausted.
-
-        An in-memory file is an iterator too, but is left as it is if the call only stores it.
-        """
+        """The call with lists in the place of iterators, which a second attempt would find exhausted."""
         repeatable: list[object] = []
         for argument in arguments:
-            if isinstance(argument, Iterator) and not _is_stored_file(argument, name, arguments):
+            if isinstance(argument, Iterator):
                 repeatable.append(list(argument))
             else:
                 repeatable.append(argument)
@@ -66,12 +62,3 @@ class MethodCall(NamedTuple):
             is_at_an_end = self.arguments[:1] in [(), (0,), (-1,)]
             return not is_at_an_end
         return self.name in {"__setitem__", "__delitem__", "clear", "reverse", "sort"}
-
-
-def _is_stored_file(argument: object, method: str, arguments: tuple[object, ...]) -> bool:
-    """Whether `argument` is an in-memory file that a call with these `arguments` stores without reading it."""
-    if not isinstance(argument, BytesIO | StringIO):
-        return False
-    if method == "__setitem__":
-        return not isinstance(arguments[0], slice)
-    return method in {"append", "insert"}

@@ -487,13 +487,10 @@ def test_clear_while_another_thread_reads_a_value(background, during_weak_loop):
     assert "old" not in shared
 
 
-def test_in_memory_file_is_stored_whole_unless_the_method_iterates():
-    shared = Dict(job={"log": []})
-    job = shared["job"]
-    job["image"] = io.BytesIO(b"a\nb")
-    job["log"].append(io.StringIO("c\nd"))
-    job["log"][1:] = io.StringIO("e\nf")
-    job["log"].extend(io.StringIO("g"))
-    stored = shared.copy()["job"]
-    text, *lines = stored["log"]
-    assert (stored["image"].read(), text.read(), lines) == (b"a\nb", "c\nd", ["e\n", "f", "g"])
+def test_file_is_stored_as_its_lines_and_may_be_closed():
+    shared = Dict(log=[])
+    log = shared["log"]
+    with io.StringIO("a\nb") as file:
+        log.append(file)
+    log.append("c")
+    assert shared.copy()["log"] == [["a\n", "b"], "c"]
