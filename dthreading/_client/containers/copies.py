@@ -58,7 +58,7 @@ def remember(value: object, original: Callable[[], object], container: str, alte
         with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
             oldest = watched.pop(next(iter(watched)))
             if _references(oldest) <= _UNREFERENCED:
-                _compare(oldest)
+                _warn_if_changed(oldest)
 
 
 def remember_all(surveyed: Survey, original: Callable[[], object], container: object) -> None:
@@ -103,10 +103,10 @@ def check(*, exiting: bool = False) -> None:
     for value_id, copy in watched.copy().items():
         is_dropped = exiting or _references(copy) <= _UNREFERENCED
         if is_dropped and watched.pop(value_id, None) is not None:  # only one thread gets it
-            _compare(copy)
+            _warn_if_changed(copy)
 
 
-def _compare(copy: _Copy) -> None:
+def _warn_if_changed(copy: _Copy) -> None:
     """Warns if the copy differs from the object that was read."""
     try:
         is_changed = not is_equal(copy.original(), copy.value)

@@ -79,7 +79,8 @@ class Matching:
             return []
         is_unwritten = id(part) in self._unwritten
         # Comparing is costly, and a dict's values are matched by key whether or not the dict has changed.
-        if not is_equal and (kind is not dict or is_unwritten):
+        needs_comparison = kind is not dict or is_unwritten
+        if needs_comparison and not is_equal:
             is_equal = self._equals_written(new, part)
         if is_unwritten and not is_equal:
             return []
@@ -113,7 +114,8 @@ def rebuilt(value: Part, root: Part, pairs: Pairs) -> list[Part]:
     pending = [(value, root)]
     for new, old in pending:  # breadth first: the loop appends to this list
         kind = type(new)
-        if kind not in PLAIN or kind is not type(old) or id(new) in seen:
+        are_same_kind_of_part = kind in PLAIN and kind is type(old)
+        if not are_same_kind_of_part or id(new) in seen:
             continue
         seen.add(id(new))
         if id(new) not in pairs:

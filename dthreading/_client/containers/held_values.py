@@ -76,17 +76,17 @@ class HeldValue(NodeSource):
             node._node_rebuilt_in = None
         self._nodes[id(part)] = weakref.ref(node)
 
-    def with_nodes(self, value: object, loose: Container[int] = ()) -> object:
+    def with_nodes(self, value: object, also_loose: Container[int] = ()) -> object:
         """Returns `value` as the program gets it: with nodes in place of its parts.
 
-        Loose parts are returned as they are, and so are the parts whose ids are in `loose`.
+        Loose parts are returned as they are, and so are the parts whose ids are in `also_loose`.
         """
-        return self._map_to_nodes(lambda node_of: parts.map_value(value, node_of), loose)
+        return self._map_to_nodes(lambda node_of: parts.map_value(value, node_of), also_loose)
 
     def _content_with_nodes(self, content: Part) -> Part:
         return self._map_to_nodes(lambda node_of: parts.map_content(content, node_of))
 
-    def _map_to_nodes(self, function: Callable[[Replacer], T], loose: Container[int] = ()) -> T:
+    def _map_to_nodes(self, function: Callable[[Replacer], T], also_loose: Container[int] = ()) -> T:
         """Calls `function` with a replacer that gives each part's node, and then fills the nodes that are new."""
         new: dict[int, Node] = {}
         unfilled: list[tuple[Node, Part]] = []
@@ -95,7 +95,7 @@ class HeldValue(NodeSource):
             if type(part) not in NODE_OF:
                 return part
             part_id = id(part)
-            if part_id in self.loose or part_id in loose:
+            if part_id in self.loose or part_id in also_loose:
                 return part
             node = new.get(part_id, self._node(part_id))
             if node is None:
@@ -133,10 +133,12 @@ class HeldValue(NodeSource):
         bound: list[Part] = []
         for child in pending:  # the list grows during the loop
             part_id = id(child)
-            if part_id not in surveyed or part_id in loose or self._part_of(child) is not child:
+            if part_id not in surveyed or part_id in loose:  # it is not in the value, or was visited already
+                continue
+            if self._part_of(child) is not child:  # it is one of this value's nodes
                 continue
             content = surveyed[part_id].content
-            if content is None:
+            if content is None:  # it is not a dict, list or set
                 continue
             if isinstance(child, Node) and child._node_is_local():
                 self._bind(child, content)
@@ -145,7 +147,7 @@ class HeldValue(NodeSource):
             else:
                 loose[part_id] = Surveyed(child, content)
             pending += parts.children(content)
-        for part in bound:
+        for part in bound:  # these are copies of nodes, so they still contain nodes in place of parts
             parts.fill(part, parts.map_content(part, self._part_of))
         self.root = self._part_of(self.root)
         self._set_loose(loose)
@@ -178,13 +180,13 @@ class HeldValue(NodeSource):
                 node._node_conflict = Conflict.LIST_CHANGED
         return matching.pairs
 
-    def _adopt(self, value: object, pairs: Pairs, kept: Iterable[int] = ()) -> Survey:
+    def _adopt(self, value: object, pairs: Pairs, unwritten: Iterable[int] = ()) -> Survey:
         """Makes `value` the root, and returns its survey.
 
         A part that has a counterpart in `pairs` is refilled in place, so that its node stays valid. The loose parts
-        whose ids are in `kept` have unwritten changes, and are left alone.
+        whose ids are in `unwritten` have pending changes, and are left alone.
         """
-        written = {part_id: self.loose[part_id].content for part_id in kept}
+        last_written = {part_id: self.loose[part_id].content for part_id in unwritten}
         new = parts.contents_of(parts.survey(value))
         # By the id of each new part, the part that takes its content: its counterpart, or else an empty one.
         targets = {part_id: pairs[part_id].old for part_id in new if part_id in pairs}
@@ -193,17 +195,17 @@ class HeldValue(NodeSource):
         def target_of(child: object) -> object:
             return targets.get(id(child), child)
 
-        def stored(child: object) -> object:
+        def new_part_of(child: object) -> object:
             return self._part_of(target_of(child))
 
         for part_id, content in new.items():
             part = self._part_of(targets[part_id])
             if id(part) not in self.loose:
-                parts.fill(part, parts.map_content(content, stored))
-            elif id(part) not in written:
+                parts.fill(part, parts.map_content(content, new_part_of))
+            elif id(part) not in last_written:
                 parts.fill(part, parts.map_content(content, target_of))  # the program has it, so nodes stay in it
-        self.root = parts.map_value(value, stored)
-        surveyed = self._survey(written)
+        self.root = parts.map_value(value, new_part_of)
+        surveyed = self._survey(last_written)  # so that the pending changes still show as differences
         self.classify(surveyed, ())
         return surveyed
 
@@ -227,17 +229,17 @@ class HeldValue(NodeSource):
         """
         while self._have_lost_references(self.loose):
             own = self._own_parts()
-            inside = self._count_references_from(own)
+            internal = self._count_references_from(own)
             self._references = _reference_counts(self.loose)
-            dropped = {part_id for part_id, count in self._references.items() if count == inside[part_id]}
-            if dropped:
-                dropped -= self._unwritten()
+            dropped = {part_id for part_id, count in self._references.items() if count == internal[part_id]}
+            if dropped:  # saves comparing all loose parts
+                dropped -= self._unwritten()  # replacing these would lose their changes
             if dropped:
                 self._replace_loose(dropped, own)
 
     def _own_parts(self) -> list[Part]:
         """The parts that are not empty, and can be reached from the root without passing through a loose one."""
-        surveyed = self._survey(dict.fromkeys(self.loose, ()))
+        surveyed = self._survey(dict.fromkeys(self.loose, ()))  # as if the loose parts were empty
         return [part for part, content in surveyed.values() if content]
 
     def _count_references_from(self, own: list[Part]) -> Counter[int]:
@@ -251,15 +253,15 @@ class HeldValue(NodeSource):
         """Replaces the loose parts with these ids by their contents, in the other parts, `own`, and in the nodes."""
         new = {part_id: self.loose[part_id].content for part_id in dropped}
 
-        def stored(child: object) -> object:
+        def new_part_of(child: object) -> object:
             return new.get(id(child), self._part_of(child))
 
         self._set_loose({part_id: item for part_id, item in self.loose.items() if part_id not in new})
         for part in *parts.containing(dropped, own), *new.values():
-            parts.fill(part, parts.map_content(part, stored))
-        self.root = parts.map_value(self.root, stored)
+            parts.fill(part, parts.map_content(part, new_part_of))
+        self.root = parts.map_value(self.root, new_part_of)
         for node in parts.containing(dropped, self.live_nodes()):
-            node._node_refill(self._content_with_nodes(parts.map_content(parts.shallow_copy(node), stored)))
+            node._node_refill(self._content_with_nodes(parts.map_content(parts.shallow_copy(node), new_part_of)))
 
 
 def _raw_reference_counts(surveyed: Survey) -> dict[int, int]:

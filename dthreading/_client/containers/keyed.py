@@ -61,7 +61,7 @@ class Keyed(Container):
         return self._proxy_load_removed(row)
 
     def _proxy_popitem(self) -> Steps[tuple[Any, Any]]:
-        row = yield from self._proxy_pop_row(-1)
+        row = yield from self._proxy_pop_row(-1)  # an index, so the entry that was inserted last
         if row is None:
             raise KeyError("popitem(): dictionary is empty")
         return self._proxy_decode_key(row.key), self._proxy_load_removed(row)
@@ -70,7 +70,7 @@ class Keyed(Container):
         def value_or_default(row: Row | None) -> bytes:
             if row is None:
                 return self._proxy_encode_value(default)
-            return row.value
+            return row.value  # `modify` writes nothing if the value stays the same
 
         place = self._proxy_key(key)
         yield from self._proxy_write_inserted(place)

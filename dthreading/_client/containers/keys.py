@@ -112,7 +112,7 @@ def _number_identity(number: Any) -> bytes:
     """The identity of a float, Fraction or Decimal: its exact ratio, or the identity of the int that it equals."""
     try:
         numerator, denominator = number.as_integer_ratio()
-    except OverflowError:
+    except OverflowError:  # infinity
         if number > 0:
             return _RATIO + b"+inf"
         return _RATIO + b"-inf"
@@ -138,7 +138,7 @@ def _has_type(key: object, module: str, name: str) -> bool:
 
 def _compared_fields(kind: type) -> list[str] | None:
     """The fields by which a frozen dataclass compares. None for any other class, and if it has its own `__eq__`."""
-    cls: Any = next(cls for cls in kind.__mro__ if "__eq__" in vars(cls))
+    cls: Any = next(base for base in kind.__mro__ if "__eq__" in vars(base))  # the class whose `__eq__` applies
     options = vars(cls).get("__dataclass_params__")
     if options is None or not options.frozen:
         return None
@@ -154,7 +154,7 @@ def _time_identity(key: Any) -> bytes | None:
     """
     if _has_type(key, "datetime", "datetime"):
         offset = key.utcoffset()
-        elapsed = key.replace(tzinfo=None) - type(key).min
+        elapsed = key.replace(tzinfo=None) - type(key).min  # a timedelta, so subtracting the offset cannot overflow
         if offset:
             elapsed -= offset
         return _DATETIME + _identity((offset is None, str(elapsed)))
@@ -173,7 +173,7 @@ def _object_identity(key: Any) -> bytes:
     """The identity of an Enum member, class, UUID, date, path, IP address or frozen dataclass; else a TypeError."""
     kind = type(key)
     if isinstance(key, Enum):
-        member = key.value if isinstance(key, Flag) else key.name
+        member = key.value if isinstance(key, Flag) else key.name  # a value of a Flag may have no name
         return _ENUM + _identity((*_name_of(kind), member))
     if isinstance(key, type):
         return _CLASS + _identity(_name_of(key))

@@ -67,6 +67,7 @@ class _ChainedPart:
         self._change("__delitem__", key)
 
     def __getattr__(self, name: str) -> Callable[..., object]:
+        # `_for_subscript` has made sure that `name` is a method that changes the part.
         return functools.partial(self._change, name)
 
     def _change(self, name: str, /, *arguments: object, **keywords: object) -> object:
@@ -89,6 +90,7 @@ class Node:
     _node_base: ClassVar[Any]
     """The built-in class: dict, list or set."""
     _node_source: NodeSource | None = None
+    """Writes the node's changes. None if the node is not part of an entry's value."""
     _node_part: parts.Part = None
     """The plain dict, list or set in the source's value that this node stands for."""
     _node_conflict: Conflict | None = None
@@ -124,6 +126,7 @@ class Node:
         return dict, (), None, None, iter(self.items())
 
     def _node_is_local(self) -> bool:
+        """Whether the node is an ordinary value by now, whose changes are not written."""
         return self._node_source is None or self._node_source.is_released
 
     def _node_refill(self, content: parts.Part) -> None:
@@ -171,7 +174,7 @@ def _reading_method(name: str, inherited: Callable[..., object]) -> Callable[...
             return value
         del value  # the source counts references to see whether the program still has the object
         source.before_read(value_id)
-        value = inherited(self, *arguments)
+        value = inherited(self, *arguments)  # again, since a node may have replaced the object
         if name == "__getitem__":
             return _for_subscript(source, value, sys._getframe().f_back)
         return value
@@ -243,6 +246,7 @@ class NestedDict(Node, dict[Any, Any]):
         changes[thread] = changes.get(thread, 0) + 1
 
     def _node_content(self) -> dict[object, object]:
+        """A shallow copy. It is a method so that `_wrap_methods` can treat it as a read of all values."""
         return dict.copy(self)
 
     def _node_items(self, order: Callable[..., Iterator[tuple[object, object]]]) -> Iterator[tuple[object, object]]:
@@ -253,10 +257,10 @@ class NestedDict(Node, dict[Any, Any]):
         """
         content = self._node_content()
         thread = _thread.get_ident()
-        changes = self._node_changes.get(thread)
+        changes_before = self._node_changes.get(thread)
 
         def item(key: object, value: object) -> tuple[object, object]:
-            if self._node_changes.get(thread) == changes:
+            if self._node_changes.get(thread) == changes_before:
                 return key, value
             return key, dict.get(self, key, value)
 

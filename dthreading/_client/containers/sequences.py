@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""List: a shared sequence of values."""
+"""List: a shared sequence of values.
+
+Operations are generators of calls (see `steps`), and a *body* is an encoded element. The functions named `arrange` tell
+`Indexed._proxy_rearranging` where elements have moved, so that those which the program holds still write through.
+"""
 
 from __future__ import annotations
 
@@ -105,13 +109,16 @@ class ListBase(Indexed, Generic[T]):
         yield from self._proxy_rearranging(steps.cut_extended(where), arrange)
 
     def _proxy_rewrite(self, function: Callable[[list[Any]], object]) -> Steps[None]:
-        """Lets `function` move, repeat or remove elements, without looking at them."""
+        """Lets `function` move, repeat or remove the elements of a list in place.
+
+        It must not look at them: it gets the encoded values for the write, and rows to find where each has gone.
+        """
         yield from self._proxy_rearranging(turns.rewrite(function), lambda before, _: function(before))
 
     def _proxy_pop(self, index: SupportsIndex) -> Steps[Any]:
         row = yield from self._proxy_pop_row(bounded_index(index))
         if row is None:
-            if bounded_index(index) in {0, -1}:
+            if bounded_index(index) in {0, -1}:  # only an empty list lacks these
                 raise IndexError("pop from empty list")
             raise IndexError("pop index out of range")
         return self._proxy_load_removed(row)

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Set: shared elements, which are the keys of a mapping on the replicas."""
+"""Set: shared elements, which are the keys of a mapping on the replicas.
+
+A *key* is an encoded element. Equal elements, such as 1 and 1.0, may have different keys, but these have the same
+*identity*, by which the replicas find an entry. An identity can therefore stand for its key in a lookup or removal.
+"""
 
 from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableSet
 from collections.abc import Set as AbstractSet
-from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+from typing import Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
 
 from dthreading._client.containers import lookups, steps, turns
 from dthreading._client.containers.base import Container
@@ -103,7 +107,7 @@ class SetBase(Container, Generic[T]):
         return steps.revise(_paired(self._proxy_encode_elements(*others), steps.REMOVED))
 
     def _proxy_intersect(self, others: Iterable[Iterable[object]]) -> Steps[None]:
-        sets = [set(other) for other in others]
+        sets = [set(other) for other in others]  # read once, since `removals` runs again after a conflict
 
         def removals(keys: list[bytes]) -> list[bytes]:
             batch: list[bytes] = []
@@ -136,7 +140,7 @@ def _paired(keys: Iterable[bytes], value: bytes) -> list[bytes]:
 
 
 def _revise(function: Callable[[list[bytes]], list[bytes]]) -> Steps[None]:
-    """Applies the batch that `function` makes of all keys, atomically."""
+    """Applies the batch that `function` makes of all keys, atomically. It is called again after a conflict."""
 
     def attempt(_has_turn: bool) -> Steps[bool]:
         rows, version = yield from steps.snapshot(with_values=False)
@@ -146,6 +150,9 @@ def _revise(function: Callable[[list[bytes]], list[bytes]]) -> Steps[None]:
 
 
 # --- The methods and operators of `Set` that only read. Each applies that of `set` to a copy or to an excerpt.
+
+_Reader: TypeAlias = Callable[..., set[object]]
+"""`_read_whole`, or `_read_excerpt` if the result cannot contain elements that only the Set has."""
 
 
 def _read_whole(shared: Set[Any], *_operands: Iterable[object]) -> set[object]:
@@ -164,7 +171,7 @@ def _read_excerpt(shared: Set[Any], *operands: Iterable[object]) -> set[object]:
     return excerpt
 
 
-def _method(method: Callable[..., object], read: Callable[..., set[object]], summary: str) -> Callable[..., Any]:
+def _method(method: Callable[..., object], read: _Reader, summary: str) -> Callable[..., Any]:
     """A method of `set` that is applied to what `read` returns."""
 
     def call(self: Set[Any], *others: Iterable[object]) -> object:
@@ -178,7 +185,7 @@ def _method(method: Callable[..., object], read: Callable[..., set[object]], sum
 
 
 def _operator(
-    function: Callable[..., object], read: Callable[..., set[object]], *, is_reflected: bool = False
+    function: Callable[..., object], read: _Reader, *, is_reflected: bool = False
 ) -> Callable[[Any, Any], Any]:
     """An operator of `set` that is applied to what `read` returns."""
 

@@ -104,11 +104,13 @@ class Source(HeldValue):
         self.is_current = True
         """Whether its nodes show the value of `row`, so that another read may return them."""
         self.is_writing = False
+        """Whether any thread is writing this source. `_this_thread.is_writing` is about one thread and any source."""
         self._sent: _Attempt | None = None
         """The write in progress, or the last one if it was interrupted."""
         self._has_new_copies = False
         """Whether `change_loose` has written objects that are not parts, and no `flush` has followed."""
         self._locks: dict[int, _thread.RLock] = {}
+        """The `lock` of each process, by pid."""
         entry.latest = weakref.ref(self)
 
     @property
@@ -157,6 +159,7 @@ class Source(HeldValue):
         def apply_change() -> Contents:
             nonlocal result
             conflict = node._node_conflict
+            # A call that does not depend on the order, such as `append`, is valid on a changed list too.
             if conflict is Conflict.PART_REMOVED or (conflict is Conflict.LIST_CHANGED and call.depends_on_order):
                 raise self._refusal(conflict.value)
             part = node._node_part
@@ -174,11 +177,11 @@ class Source(HeldValue):
         with self.lock:
             if node._node_source is not self or self.is_released:  # another thread has just removed it
                 return call.apply(node)
-            loose = self.loose
+            formerly_loose = self.loose  # the program has these parts directly, even if the call removes them
             surveyed = self._write(apply_change, node)
             # Parts that have left the value and have no node are returned as they are.
             if any(part_id in surveyed or self._node(part_id) is not None for part_id in parts.survey(result)):
-                result = self.with_nodes(result, loose)
+                result = self.with_nodes(result, formerly_loose)
             self._detach_nodes(surveyed)
             if call.is_pop:
                 self.mark_popped(result)
@@ -194,7 +197,7 @@ class Source(HeldValue):
         if call.runs_program_code:
             result = call.apply(part)  # without the lock, since a generator may wait for another thread
             with self.lock:
-                self._flush_chained_change(self._survey(), to_recheck)
+                self._finish_loose_change(self._survey(), to_recheck)
             return result
         with self.lock:
             if id(part) not in self.loose or self.is_released:
@@ -226,11 +229,15 @@ class Source(HeldValue):
             return result  # a signal handler has used the source meanwhile, which has brought the part up to date
         # Another thread may have changed the part, so repeat the call on it, and write any difference.
         result = call.apply(part)
-        self._flush_chained_change(surveyed, to_recheck)
+        self._finish_loose_change(surveyed, to_recheck)
         return result
 
-    def _flush_chained_change(self, surveyed: Survey, to_recheck: list[Source]) -> None:
-        """Ends `change_loose`. Its flushes clear `_has_new_copies`, which must last until the program's next call."""
+    def _finish_loose_change(self, surveyed: Survey, to_recheck: list[Source]) -> None:
+        """Writes what `change_loose` has left unwritten, and sets `_has_new_copies`.
+
+        That flag must last until the program's next call, but each flush clears it. So it is set again on `to_recheck`,
+        the sources that had it when `change_loose` began.
+        """
         self.flush()
         for source in to_recheck:
             source._has_new_copies = True
@@ -244,6 +251,7 @@ class Source(HeldValue):
                 node._node_popped_from = target.namespace, target.name
 
     def _write_earlier_changes(self) -> None:
+        """Writes the pending changes of loose parts, including this source's, so that they precede a new change."""
         if self in pending_writes.held:
             pending_writes.note_use(self)
         pending_writes.write()
@@ -254,6 +262,7 @@ class Source(HeldValue):
         Each attempt first catches up with other writers, and then calls `apply_change`, which returns `{id(part): new
         content}` for the part that is changed. `node`, if given, stands for that part, and gets the new content too.
         """
+        # Each attempt sets these three, so afterwards they describe the attempt that has succeeded.
         surveyed: Survey = {}
         contents: Contents = {}
         base = self.row
@@ -273,6 +282,7 @@ class Source(HeldValue):
         if self.row is not base:  # a signal handler or a greenlet has used this source during the write
             if row.version > self.row.version:
                 self._catch_up(row)
+            # The source now includes this write, and perhaps later ones. Its state replaces that of the attempt.
             surveyed = self._survey()
             row = self.row
             contents = {}
@@ -334,7 +344,10 @@ class Source(HeldValue):
             copies.warn(f"a change of an object that was put into {self.title} is lost: another writer has changed it")
 
     def follow(self, row: Row, value: object, pairs: Pairs) -> None:
-        """Takes in the result of this process's own `change()`."""
+        """Updates the nodes after this process's own `change()` has written `value` as `row`.
+
+        `pairs` is what `match` returned for the argument of the program's function, before that was called.
+        """
         rebuilt = [self._node(id(part)) for part in counterparts.rebuilt(value, self.root, pairs)]
         self._detach_nodes(self._adopt(value, pairs))
         for node in rebuilt:
@@ -347,8 +360,8 @@ class Source(HeldValue):
 
     # --- loose parts
 
-    def _compare_new_copies(self) -> bool:
-        """Returns whether an object that `change_loose` has written was edited since. Each is compared only once.
+    def _check_new_copies_once(self) -> bool:
+        """Returns whether an object that `change_loose` has written was edited since. Clears `_has_new_copies`.
 
         In `job["log"].append(step); step.done = True`, the step is compared until the time when `log.append(step)`
         would have written it.
@@ -364,15 +377,16 @@ class Source(HeldValue):
     def flush(self) -> bool:
         """Writes the changes of the loose parts, and returns whether there were any.
 
-        A failure only warns, since the caller's own call has not failed.
+        A failure only warns, since the caller's own call has not failed. If a write is in progress that this thread
+        must not wait for, the result is True, which keeps the source among those that `pending_writes` compares.
         """
         if self.is_writing and _waiting_may_deadlock():
             return True
         with self.lock:
-            row = self.row
+            row_before = self.row
             try:
                 if not self.is_released and not self.is_writing:
-                    if self._compare_new_copies() or self._unwritten():
+                    if self._check_new_copies_once() or self._unwritten():
                         self._detach_nodes(self._write())
                     self._replace_unreferenced()
             except (DThreadingError, RuntimeError, TypeError) as error:
@@ -381,10 +395,13 @@ class Source(HeldValue):
                 copies.warn(f"a change of an object that was put into {self.title} was not written: {error}")
             if self.is_released or not self.loose:
                 pending_writes.forget(self)
-            return self.row is not row
+            return self.row is not row_before
 
     def before_read(self, value_id: int) -> None:
-        """Called before a node returns the object with that id, which is a loose part or may contain some."""
+        """Replaces by nodes the loose parts that the program has dropped, and has the others compared again.
+
+        A node calls this before it returns the object with that id, which is a loose part or may contain some.
+        """
         if not self.is_released:
             with self.lock:
                 if value_id not in self.loose or self._have_lost_references({value_id: self.loose[value_id]}):
