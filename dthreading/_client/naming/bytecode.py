@@ -97,7 +97,9 @@ def store_after(code: CodeType, call: int) -> StoreInstruction | None:
 
     It need not follow the call directly, as in `a, b = Lock(), Lock()`.
     """
-    if not 0 <= call < len(code.co_code) or not operation_at(code, call).startswith(("CALL", "PRECALL")):
+    if not 0 <= call < len(code.co_code):
+        return None
+    if not operation_at(code, call).startswith(("CALL", "PRECALL")):
         return None  # C code has called the constructor, as a `defaultdict` or an iterator does
     _, operation, argument = _consumer(code, call)
     if operation not in _NAME_STORES:
@@ -109,7 +111,7 @@ def is_collected(code: CodeType, call: int) -> bool:
     """Whether the call's result is an item of a comprehension, or of a display that is assigned and not passed on."""
     offset, operation, _ = _consumer(code, call)
     is_in_display = operation in _DISPLAYS
-    while operation in _DISPLAYS:
+    while operation in _DISPLAYS:  # follows nested displays to the outermost
         offset, operation, _ = _consumer(code, offset)
     if operation in _COMPREHENSION_ADDS:
         return True
@@ -147,9 +149,9 @@ def _consumer(code: CodeType, call: int) -> _Instruction:
                 return offset, _NO_OPERATION, argument
             break
         elif operation == "SWAP":
-            depth = _depth_after_swap(depth, argument - 1)
+            depth = _depth_after_swap(depth, argument - 1)  # SWAP counts the top of the stack as 1
         elif operation in _SEQUENCES and _is_unpacked(code, offset, argument):
-            offset, _, _ = _next_significant(code, offset)
+            offset, _, _ = _next_significant(code, offset)  # skips the UNPACK_SEQUENCE
             if depth < argument:  # packing and unpacking reverse the values
                 depth = argument - 1 - depth
         else:
@@ -189,8 +191,10 @@ def depth_change(operation: str, argument: int) -> int:
 
 def _takes_value_at(depth: int, operation: str, effect: int) -> bool:
     """Whether an instruction with that net effect on the stack pops the value at `depth`."""
-    if operation in _PUSHES or (operation.startswith("BUILD_") and effect > 0):
+    builds_empty = operation.startswith("BUILD_") and effect > 0
+    if operation in _PUSHES or builds_empty:
         return False
+    # Only the net effect is known, so assume that each instruction other than a store pushes one result.
     results = 0 if operation.startswith("STORE_") else 1
     operands = results - effect
     return depth == 0 or depth < operands
@@ -233,7 +237,10 @@ def operation_after(code: CodeType, call: int) -> str:
 
 
 def cache_last_code(read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType], list[T]]:
-    """Caches the result for the last code object. (`functools.cache` would hash the whole code at each call.)"""
+    """Makes a generator function return a list, which is cached for the last code object.
+
+    `functools.cache` would hash the whole code at each call.
+    """
     last: tuple[CodeType | None, list[T]] = None, []  # one tuple, so that threads replace both at once
 
     def cached(code: CodeType) -> list[T]:
@@ -273,7 +280,7 @@ def called_name(code: CodeType, call: int) -> str | None:
 
 def _loaded_name(code: CodeType, offset: int) -> str | None:
     """The variable that the instruction at `offset` loads; None unless it belongs to a module or class."""
-    while offset > 0 and operation_at(code, offset - UNIT) == "EXTENDED_ARG":
+    while offset > 0 and operation_at(code, offset - UNIT) == "EXTENDED_ARG":  # these hold the argument's high bytes
         offset -= UNIT
     _, operation, argument = next(instructions(code, offset))
     if operation == "LOAD_NAME":

@@ -77,7 +77,7 @@ def _flock(lock_type: int, byte: int) -> bytes:
 def _open_source(path: str) -> Descriptor | None:
     """The descriptor that holds this process's marks in that file; None if too many files are open."""
     source = _sources.get(path)
-    if source is not None and source.is_ours():
+    if source is not None and source.is_ours():  # the program may have closed it
         return source
     if len(_sources) >= FILES_MAX:
         return None
