@@ -42,6 +42,7 @@ def holding(lock: AbstractContextManager[object], function: Callable[P, R]) -> C
     # Another decorator may run the generator to its end, which is safe. Only the result of a call shows whether it has.
     hides_generator = _suspends(function, unwrap=True)
 
+    # `pool_jobs` recognises this wrapper's frames by the name `locked`.
     @functools.wraps(function)
     def locked(*arguments: P.args, **keywords: P.kwargs) -> R:
         with lock:

@@ -3,6 +3,7 @@
 
 The group knows one hold for each side that a thread has, so only the first acquire and the last release of a side make
 a call. The acquires in between are *levels*, which only this process records: see `holding.levels`.
+The levels of one side are equal values, and all levels of a thread belong to one session.
 """
 
 # ruff: noqa: SLF001 - a lock and its sides know each other; the underscore is for users
@@ -160,11 +161,14 @@ class ReadWriteLock(Proxy):
         return self._levels_of(runtime.thread_token())
 
     def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
-        """Acquires one level. If an interrupt follows the grant, the level is recorded for the caller to release."""
+        """Acquires one level within `seconds`: 0 only tries, and None waits without limit.
+
+        If an interrupt follows the grant, the level is recorded for the caller to release.
+        """
         thread = runtime.thread_token()
         waits = seconds != 0
         request = self._begin_acquire(thread, writes, waits=waits)
-        if request is None:
+        if request is None:  # the thread has re-entered the side
             return True
         timeout = seconds if waits else None
         answer = None
@@ -185,7 +189,7 @@ class ReadWriteLock(Proxy):
             if is_in_fork():  # a lock that is acquired around a fork is released in both processes
                 return
             raise LockLost(f"{self._proxy_target}: this process was forked, and left the hold to its parent")
-        level, rest = without_last(levels, writes)
+        level, rest = without_last(levels, writes)  # raises RuntimeError if the thread does not hold the side
         try:
             self._proxy_holds.note(thread, rest)
             self._check_valid(level)
@@ -270,7 +274,7 @@ class ReadWriteLock(Proxy):
         if not has_side(levels, writes=writes):
             return None
         self._check_valid(levels[0])
-        return levels[0].fence
+        return levels[0].fence  # a writer that has added the reader keeps its fence
 
     def _check_valid(self, level: Level) -> None:
         check_valid(self._proxy_target, level.session, level.fence)
