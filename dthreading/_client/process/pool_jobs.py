@@ -80,6 +80,7 @@ def note_grant(record: _Record, skip: int = 0) -> bool:
     """
     if record.label.startswith(("RLock", "ReadWriteLock")):  # a label begins with the object's kind
         return False
+    # Find the frame that holds the object: the first that does not merely acquire it for its caller.
     frame = sys._getframe(1 + skip)
     while (caller := frame.f_back) is not None:
         if not _is_wrapper(frame, caller):
@@ -102,7 +103,7 @@ def left_behind(thread: int, frames: Iterable[FrameType]) -> Iterator[Any]:
     """The records of the objects that the thread last acquired in a function that is not among these frames."""
     if (places := _by_thread.get(thread)) is None:
         return
-    running = {(id(frame), frame.f_code): frame.f_lasti for frame in frames}
+    instruction_of = {(id(frame), frame.f_code): frame.f_lasti for frame in frames}
     for reference in places.keyrefs():
         record = reference()
         if record is None:
@@ -110,7 +111,7 @@ def left_behind(thread: int, frames: Iterable[FrameType]) -> Iterator[Any]:
         place = places.get(record)
         if place is None:
             continue
-        instruction = running.get((place.frame_id, place.code))
+        instruction = instruction_of.get((place.frame_id, place.code))
         # A frame that is still at the acquiring instruction is not the holder. It is either the pool's loop, which now
         # calls another job, or a new frame of the same function that has reused the id.
         if instruction is None or instruction == place.instruction:

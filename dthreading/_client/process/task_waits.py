@@ -37,7 +37,8 @@ def endless_calls(
 ) -> Iterator[tuple[PendingCall, list[FrameType]]]:
     """The calls without a timeout that `task` awaits, directly or through other tasks, each with its frames.
 
-    `timed_by_loop` caches the ids of the futures that timers may cancel: a loop may have very many timers.
+    `timed_by_loop` is a cache that this function fills, since a loop may have very many timers. For each loop it has
+    the ids of the futures that its timers may cancel.
     """
     loop = task.get_loop()
     for future in _reachable(task, _awaited):
@@ -49,9 +50,9 @@ def endless_calls(
                 yield call, frames_in(future)
 
 
-def _may_time_out(future: object, timed: set[int]) -> bool:
+def _may_time_out(future: object, timed_ids: set[int]) -> bool:
     """Whether a timeout applies to the future itself, or to an outer future whose cancellation would reach it."""
-    return any(_has_timeout(outer, timed) for outer in _reachable(future, _awaiters))
+    return any(_has_timeout(outer, timed_ids) for outer in _reachable(future, _awaiters))
 
 
 def _reachable(first: object, neighbours: Callable[[object], Iterator[object]]) -> list[Any]:
@@ -77,7 +78,7 @@ def _locals_of_type(future: Any, kind: type[T]) -> Iterator[T]:
 
 def _awaited(future: object) -> Iterator[object]:
     """The futures that `future` waits for: by `await`, by `gather`, or at the end of a TaskGroup."""
-    yield from getattr(future, "_children", ())
+    yield from getattr(future, "_children", ())  # only the future of `gather` has these
     if (awaited := getattr(future, "_fut_waiter", None)) is not None:
         yield awaited
         for group in _locals_of_type(future, asyncio.TaskGroup):
@@ -89,7 +90,7 @@ def _awaiters(future: object) -> Iterator[object]:
     """The futures that wait for `future`, and so pass a cancellation down to it. Each has added a callback to it."""
     for callback in _callbacks(future):
         owner = getattr(callback, "__self__", None)
-        if getattr(owner, "_fut_waiter", None) is future:
+        if getattr(owner, "_fut_waiter", None) is future:  # a task that awaits it
             yield owner
         elif type(owner) is asyncio.TaskGroup:
             yield getattr(owner, "_parent_task", None)
@@ -160,16 +161,16 @@ def _has_anyio_deadline(task: object) -> bool:
     return False
 
 
-def _has_timeout(future: object, timed: set[int]) -> bool:
+def _has_timeout(future: object, timed_ids: set[int]) -> bool:
     """Whether a timer, a cancel scope, `asyncio.wait` or `asyncio.wait_for` may end the future."""
-    if id(future) in timed or _has_anyio_deadline(future):
+    if id(future) in timed_ids or _has_anyio_deadline(future):
         return True
     return any(map(_is_of_timed_wait, _callbacks(future)))
 
 
 def _is_of_timed_wait(callback: object) -> bool:
     """Whether the callback was added by `asyncio.wait_for` (up to Python 3.11), or by `asyncio.wait` with a timeout."""
-    function = getattr(callback, "func", None)
+    function = getattr(callback, "func", None)  # `wait_for` adds a partial
     if getattr(function, "__name__", "") == "_release_waiter":
         return True
     variables = _closure_of(callback, qualname_prefix="_wait.")

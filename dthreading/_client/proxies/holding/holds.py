@@ -121,7 +121,7 @@ class Holds(KeepableRecord):
         return 0
 
     def note(self, thread: int, hold: Hold) -> None:
-        """Records a grant to `thread`."""
+        """Records a new or changed hold of `thread`, and ends the keeping of any lock that would endanger it."""
         self._by_thread[thread] = hold
         if self._outlives_proxies:
             outliving.add(self)
@@ -152,6 +152,7 @@ class Holds(KeepableRecord):
     def forget(self, hold: Hold) -> None:
         """Removes a hold, whichever thread it was granted to."""
         for thread, other in list(self._by_thread.items()):
+            # The second test spares a hold that has replaced `other` since the copy was made.
             if other.fence == hold.fence and self._by_thread.get(thread) is other:
                 self._by_thread.pop(thread, None)
         if not self._by_thread:
