@@ -16,7 +16,7 @@ import asyncio
 import contextlib
 import os
 import weakref
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dthreading._client.calls import runtime
 from dthreading._client.calls.cancellation import DeferredCancel, deferred_tasks
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
 
     from dthreading._client.session.calls import Answer, PendingCall, Request
+
+    _OnOutcome: TypeAlias = Callable[[Answer | Exception], object]
 
 __all__ = [
     "AsyncCall",
@@ -77,7 +79,8 @@ class AsyncCall:
         self._request = request
         self._on_late_answer = on_late_answer
         self._sleeper: LoopSleeper | None = None
-        self._on_outcome: Callable[[Answer | Exception], object] | None = None
+        """Wakes the task that awaits the call, while there is one."""
+        self._on_outcome: _OnOutcome | None = None
         """Is called with the outcome if no task awaits the call: after `run`, or after `leave`."""
         self.ignored: asyncio.CancelledError | None = None
         """The last cancellation that `outcome` has ignored and that anyio will not repeat."""
@@ -88,7 +91,7 @@ class AsyncCall:
         """Makes the call and awaits its answer. A caller that is cancelled calls `leave`, or awaits `outcome`."""
         if deferred_tasks and asyncio.current_task() in deferred_tasks:
             await asyncio.sleep(0)  # raises the deferred cancellation before anything is sent
-        call = None
+        call = None  # a retry passes the previous attempt to `start_call`, and so inherits its due time
         while True:
             # Always suspend, even if the answer is there at once, so that tasks resume in the order of their answers.
             self._sleeper = LoopSleeper(self.leave)
@@ -139,10 +142,13 @@ class AsyncCall:
         if not self._request.policy.interrupt_keeps:  # a Condition's wait must be sent, as it releases the lock
             self._client.withdraw(self._calls[0])
         self._on_outcome = self._deliver_late
-        self.release()
+        self.release()  # the call may be completed already, and then nobody else would deliver its answer
 
-    def run(self, on_outcome: Callable[[Answer | Exception], object], former: PendingCall | None = None) -> None:
-        """Makes the call and returns at once. `on_outcome` is called with the outcome, in any thread."""
+    def run(self, on_outcome: _OnOutcome, former: PendingCall | None = None) -> None:
+        """Makes the call and returns at once. `on_outcome` is called with the outcome, in any thread.
+
+        `former` is the previous attempt, if this is a retry.
+        """
         self._on_outcome = on_outcome
         call = self._client.start_call(self._request, self, former)
         self._calls.append(call)
@@ -179,7 +185,7 @@ class AsyncCall:
                     continue
                 self._end(call, on_outcome)
 
-    def _end(self, call: PendingCall, on_outcome: Callable[[Answer | Exception], object]) -> None:
+    def _end(self, call: PendingCall, on_outcome: _OnOutcome) -> None:
         """Passes the outcome of a completed attempt to `on_outcome`, or retries the call in a new session."""
         outcome: Answer | Exception | None
         try:
@@ -244,7 +250,7 @@ def call_blocking(request: Request) -> Answer:
         return client.call_ordered(request, client.answer_s())
     full_timeout = min(client.answer_s(), BLOCK_MAX_S)
     timeout = full_timeout
-    if _unreachable_until:
+    if _unreachable_until:  # nearly always empty
         until = _unreachable_until.pop(client, 0.0)  # it is set again below if this call times out too
         if monotonic() < until:
             timeout = client.settings.patience / 2
@@ -269,6 +275,7 @@ class SentCall:
         self._sleepers: list[LoopSleeper] = []
         self._failure: Exception | None = None
         self._is_reported = False
+        """Whether `_failure` was raised or logged."""
         self.answer: Answer | None = None
 
     def __await__(self) -> Generator[object, None, None]:
@@ -310,7 +317,7 @@ _unanswered: Final[set[SentCall]] = set()
 
 
 def send_call(request: Request, proxy: object) -> SentCall:
-    """Sends a call that returns no value. Without a running loop it blocks until the call is answered.
+    """Sends a call that returns no value. It blocks until the answer only without a running loop or at `SENT_MAX`.
 
     Args:
         request: the request.
@@ -357,15 +364,15 @@ async def wait_at_exit(sent: Awaitable[None], kind: type[BaseException] | None) 
 
 def _wait_for_answers() -> None:
     """Runs at exit, since a program may end right after a `set()`."""
-    awaited = list(_unanswered)  # their failures are logged here, since their finalizers would run too late
-    if not awaited:
+    in_flight = list(_unanswered)  # their failures are logged here, since their finalizers would run too late
+    if not in_flight:
         return
     until = monotonic() + runtime.client().settings.lease
     while _unanswered and monotonic() < until:
         sleep(EXIT_POLL_S)
     for sent in list(_unanswered):
         logger.error("%s may not have happened: the process ends, and the group has not answered", sent)
-    for sent in awaited:
+    for sent in in_flight:
         sent.log_failure()
 
 

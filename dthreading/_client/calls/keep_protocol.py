@@ -59,9 +59,11 @@ class KeepProtocol:
         self._session = session
         self.target = target
         self._link = self._service.dialer.link
+        """The connection of the request. The lock is kept only as long as this one is in use."""
         self._pid = os.getpid()
         self._token = new_token()
         """Identifies this request in the group's recall, and in `give_back`."""
+        # `_send_request` may replace the call's target with an older one. `others` has this one attached all the same.
         self._call = PendingCall(
             target, "keep", (self._token,), ACQUIRE, others=(target,), wake=self, within=session.id
         )
@@ -148,7 +150,7 @@ class KeepProtocol:
         if is_safe and now < idle_at and not self._must_give_back(now):
             return idle_at
         self.close()
-        if not self._call.finished:
+        if not self._call.finished:  # the group may still agree, so the request is undone
             self._session.abandon(self._call)
         self._service.closers.discard(self.close)
         self._end(idle=now >= idle_at and self.is_agreed)
@@ -203,5 +205,6 @@ class KeepProtocol:
             self._session.finish(call)
         if self.is_agreed:
             self._open()
+        # Not an `else`: a lock that was closed before the group agreed can be given back only now.
         if self.is_closed or not self.is_agreed:
             self.close()

@@ -11,7 +11,7 @@ permits of a semaphore or tasks of a queue.
 import sys
 from collections.abc import Callable, Iterator
 from types import FrameType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from dthreading._client.connection import long_waits
 from dthreading._client.process import pool_jobs, thread_ids
@@ -26,11 +26,23 @@ from dthreading.wire.messages import Deadlocked, Probe, Wait, Waits
 
 __all__ = ["answer", "report", "takers"]
 
-takers: Final[list[Callable[[str, str, int], dict[int, int]]]] = []
-"""Functions that map (namespace, name, session) to the number of permits or tasks that each thread has taken.
+_CountTaken: TypeAlias = Callable[[str, str, int], dict[int, int]]
+"""Maps (namespace, name, session id) to the number of that object's permits or tasks that each thread has taken."""
 
-`proxies.process_records` appends its function, since this lower layer may not import that module.
-"""
+_TimerCache: TypeAlias = dict[object, set[int]]
+"""For each event loop, the ids of the futures that its timers may cancel."""
+
+takers: Final[list[_CountTaken]] = []
+"""`proxies.process_records` appends its function here, since this lower layer may not import that module."""
+
+
+class _HoldRecord(Protocol):
+    """Who in this process holds a Lock or a semaphore. `proxies.process_records` documents the members."""
+
+    label: str
+
+    def fences(self, thread: int, session: int) -> bool: ...
+    def takers(self, session: int) -> dict[int, int]: ...
 
 
 class _BlockedCall(NamedTuple):
@@ -38,7 +50,7 @@ class _BlockedCall(NamedTuple):
 
     call: PendingCall
     frames: list[FrameType]
-    is_own: bool
+    is_own_call: bool
     """False for a call that blocks a task only because it blocks the task's whole event loop."""
 
 
@@ -55,7 +67,7 @@ def answer(probe: Probe, session: ClientSession) -> Waits:
     threads = list(probe.threads)
     threads += [taker.thread for taker in _probed_takers(probe, session)]
     current_frames = sys._current_frames() if long_waits.endless else {}  # noqa: SLF001 - a documented function
-    timer_cache: dict[object, set[int]] = {}
+    timer_cache: _TimerCache = {}
     waits: list[Wait] = []
     for thread in dict.fromkeys(threads):  # without duplicates, in order
         waits += _waits(thread, session, _blocked_calls(thread, session.id, current_frames, timer_cache))
@@ -77,7 +89,7 @@ def _probed_takers(probe: Probe, session: ClientSession) -> Iterator[_Taker]:
 
 
 def _blocked_calls(
-    thread: int, session: int, current_frames: dict[int, FrameType], timer_cache: dict[object, set[int]]
+    thread: int, session_id: int, current_frames: dict[int, FrameType], timer_cache: _TimerCache
 ) -> list[_BlockedCall]:
     """Returns the calls on which a thread or task waits without a timeout.
 
@@ -90,39 +102,44 @@ def _blocked_calls(
     if (blocked := long_waits.endless.get(key)) is not None:
         call, caller = blocked
         frames = list(thread_ids.frames_of(caller, current_frames))
-        if not pool_jobs.is_delegated_call(frames) and not _holds_for_others(thread, frames, session):
-            calls.append(_BlockedCall(call, frames, is_own=task is None))
+        if not pool_jobs.is_delegated_call(frames) and not _holds_for_others(thread, frames, session_id):
+            calls.append(_BlockedCall(call, frames, is_own_call=task is None))
     if task is not None:
         from dthreading._client.process.task_waits import endless_calls  # noqa: PLC0415 - imports asyncio
 
-        calls += [_BlockedCall(awaited, stack, is_own=True) for awaited, stack in endless_calls(task, timer_cache)]
+        calls += [_BlockedCall(awaited, stack, is_own_call=True) for awaited, stack in endless_calls(task, timer_cache)]
     return calls
 
 
 def _waits(thread: int, session: ClientSession, calls: list[_BlockedCall]) -> Iterator[Wait]:
     """Yields a `Wait` for each of the calls that is still pending in this session."""
-    for call, frames, is_own in calls:
+    for call, frames, is_own_call in calls:
         if call.session is not session or call.call_slot is None:
             continue
         if call.completed or call.abandoned:
             continue
         raises = config.current().on_deadlock == "raise" and _may_raise(call, frames)
-        may_signal = is_own and not thread_ids.is_entering(frames)
+        # Outside a `with` statement a Lock may serve as a signal: its holder acquires it again, and expects another
+        # thread to release it.
+        may_signal = is_own_call and not thread_ids.is_entering(frames)
         places = with_name(thread_ids.places(frames), thread_ids.name_of(thread))
         yield Wait(thread, call.call_slot.index, call.number, may_signal, raises, places)
 
 
-def _holds_for_others(thread: int, frames: list[FrameType], session: int) -> bool:
+def _holds_for_others(thread: int, frames: list[FrameType], session_id: int) -> bool:
     """Whether a pool's thread still holds something that an earlier job acquired. Another thread may release it."""
-    for record in pool_jobs.left_behind(thread, frames):
-        # A label begins with the object's kind. A Lock records its holders by fence, other kinds by count.
-        if record.label.startswith("Lock"):
-            is_held = record.fences(thread, session)
-        else:
-            is_held = thread in record.takers(session)
-        if is_held:
-            return True
-    return False
+    return any(_is_held_by(record, thread, session_id) for record in pool_jobs.left_behind(thread, frames))
+
+
+def _is_held_by(record: _HoldRecord, thread: int, session_id: int) -> bool:
+    """Whether the thread holds the Lock, or any permit of the semaphore.
+
+    Neither method serves both kinds: a Lock has no takers, and a semaphore's `fences` sees only the latest permits.
+    """
+    is_lock = record.label.startswith("Lock")  # a label begins with the object's kind
+    if is_lock:
+        return record.fences(thread, session_id)
+    return thread in record.takers(session_id)
 
 
 def _may_raise(call: PendingCall, frames: list[FrameType]) -> bool:
@@ -136,8 +153,8 @@ def _may_raise(call: PendingCall, frames: list[FrameType]) -> bool:
 def report(message: Deadlocked, session: ClientSession) -> None:
     """Warns of a deadlock once, however many replicas report it, and fails the calls that are to raise."""
     calls = []
-    for call_slot, number in message.calls:
-        call = session.find_waiting_call(call_slot, number)
+    for slot_index, number in message.calls:
+        call = session.find_waiting_call(slot_index, number)
         if call is None:
             return  # already resolved
         calls.append(call)

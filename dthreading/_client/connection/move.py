@@ -50,7 +50,7 @@ class MoveToLeader:
         self._connect = connect
         self._cluster = cluster
         self.timer.start(now)
-        self.tick(now)
+        self.tick(now)  # begins to connect
 
     @property
     def next_at(self) -> float:

@@ -15,7 +15,8 @@ from __future__ import annotations
 import _thread
 import os
 from collections import deque
-from typing import TYPE_CHECKING, Final, TypeVarTuple
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVarTuple
 
 from dthreading._client.connection import reader
 from dthreading._client.connection.dialer import Dialer
@@ -39,14 +40,18 @@ from dthreading._system.platforms import POLLIN, POLLOUT
 from dthreading._system.processes import fresh_nonce
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from dthreading._client.settings.config import Settings
     from dthreading.wire.notes import Note
 
 __all__ = ["Service"]
 
 _Ts = TypeVarTuple("_Ts")
+
+_Request: TypeAlias = tuple[Callable[..., object], tuple[object, ...]]
+"""A function for the service thread to call, and its arguments."""
+
+_PeriodicTask: TypeAlias = Callable[[float], float | None]
+"""Is called with the time in each iteration. Returns when it is next due, or None when it is done."""
 
 INNER_ITERATIONS_PER_LEASE: Final = 8
 """How often per lease to run an iteration of an idle inner client, which then notices a closed connection."""
@@ -57,15 +62,14 @@ INNER_POLL_S: Final = 0.005
 STOP_S: Final = 2.0
 """How long to wait for the service thread to exit. It never blocks, so this is for an overloaded machine."""
 
-DOUBT_S: Final = 0.005
+DOUBT_POLL_S: Final = 0.005
 """How often a caller checks whether a lease is still in doubt."""
 
-CONFIRM_S: Final = 0.001
+CONFIRM_POLL_S: Final = 0.001
 """How often an exiting process checks whether its last releases are in the log."""
 
 WATCHED_DOUBT_S: Final = 0.2
 """How long a lease may be in doubt if `on_lost` is set: its user wants work to stop when the lock is gone."""
-
 
 GOODBYE_CHECKS: Final = 100
 """How many times within its time limit `say_goodbye` checks whether all output is written."""
@@ -125,8 +129,8 @@ class Service(ServiceThread):
         """The cache for the latest connection on which the embedded group has offered its change counts."""
         if settings.embedded and threaded:
             self.dialer.on_counts = self._start_read_cache
-        self._requests: deque[tuple[Callable[..., object], tuple[object, ...]]] = deque()
-        """What other threads want done in the service thread: each a function and its arguments."""
+        self._requests: deque[_Request] = deque()
+        """What other threads want done in the service thread, in order."""
         self._in_request = False
         """Whether a request has been taken from `_requests`, and is still running."""
         self._unused = UnusedObjects()
@@ -137,8 +141,7 @@ class Service(ServiceThread):
         self._errors = ServiceErrors(self.dialer, clock)
         self._news: list[PendingCall] = []
         """The calls whose callers are to be woken. The session appends to this list, and `wake_callers` empties it."""
-        self.periodic_tasks: list[Callable[[float], float | None]] = []
-        """Called with the time in each iteration. Each returns when it is next due, or None when it is done."""
+        self.periodic_tasks: list[_PeriodicTask] = []
         self.periodic_tasks_at = NEVER
         """When the earliest of the periodic tasks is due."""
         self.closers: set[Callable[[], None]] = set()
@@ -191,7 +194,7 @@ class Service(ServiceThread):
         """Releases `lock` once a session is open."""
         self._request(self._open, lock)
 
-    def add_periodic_task(self, periodic_task: Callable[[float], float | None]) -> None:
+    def add_periodic_task(self, periodic_task: _PeriodicTask) -> None:
         """Adds to `periodic_tasks`."""
         self._request(self.periodic_tasks.append, periodic_task)
 
@@ -212,10 +215,10 @@ class Service(ServiceThread):
         return session.holds(self._clock())
 
     def _wait_while_in_doubt(self, session: CallSession) -> None:
-        for _ in range(int(self._doubt_s / DOUBT_S)):
+        for _ in range(int(self._doubt_s / DOUBT_POLL_S)):
             if not session.in_doubt(self._clock()):
                 return
-            self._sleep(DOUBT_S)
+            self._sleep(DOUBT_POLL_S)
 
     def received(self, call: PendingCall) -> bool:
         """Acknowledges an item before its caller returns it.
@@ -231,7 +234,7 @@ class Service(ServiceThread):
             if session.received(call):  # more answers are expected
                 link.flush_last(NO_SIGNAL)
             else:
-                link.flush_last(NO_HURRY)
+                link.flush_last(NO_HURRY)  # the kernel may hold it back until the next call
             if link.broken is not None or link.unsent:
                 self.wake()
         return True
@@ -278,7 +281,7 @@ class Service(ServiceThread):
         if self.stopped:
             return
         poll = self._prepare_poll(session, now)
-        self._poll(poll, session, self._due(session, now, most_s))
+        self._poll(poll, session, self._next_deadline(session, now, most_s))
 
     def _prepare_poll(self, session: ClientSession | None, now: float) -> Poller:
         """Returns a poll object for the wake-up and the connections. Takes the read role back first if that is due."""
@@ -338,7 +341,7 @@ class Service(ServiceThread):
                 self.periodic_tasks.remove(periodic_task)
             else:
                 self.periodic_tasks_at = min(self.periodic_tasks_at, at)
-        self.dialer.recalled.clear()
+        self.dialer.recalled.clear()  # the task of each kept lock has now seen its recall
 
     def _poll(self, poll: Poller, session: ClientSession | None, due: float) -> None:
         """Sleeps until input comes or until the time `due`, and handles the input.
@@ -365,10 +368,11 @@ class Service(ServiceThread):
             now = self._now()
 
             if ready:
+                # If several descriptors are ready, one is not the link. A single one is examined below.
                 only_replies = len(ready) == 1
             else:
                 only_replies = link is not None and self._reader.check_callers(link, now)
-            if stalls.longest_s:
+            if stalls.longest_s:  # the thread is starved
                 only_replies = False
                 self._after_starved_poll(session, ready, now)
             for descriptor, events in ready:
@@ -382,6 +386,7 @@ class Service(ServiceThread):
                 if not self.dialer.serve(session, events, self._now):
                     only_replies = False
                 if self._news and link is not None and session is not None and self.threaded:
+                    # This thread has read answers for callers, who may now read their own again.
                     self._reader.leave_role_if_due(link, session, now)
                     if not link.role.with_service:  # callers read from now on, so `poll` is outdated
                         only_replies = False
@@ -412,7 +417,7 @@ class Service(ServiceThread):
             session.tick(now)  # a keepalive that is due goes out first, since reading takes further stalls
             self.dialer.flush(self._now)
 
-    def _due(self, session: ClientSession | None, now: float, most_s: float) -> float:
+    def _next_deadline(self, session: ClientSession | None, now: float, most_s: float) -> float:
         """When to stop polling: at the earliest deadline, or at once if work is waiting."""
         link = self.dialer.current
         if self._requests:
@@ -442,7 +447,7 @@ class Service(ServiceThread):
             most_s = 0.0
         else:
             most_s = self._settings.lease / INNER_ITERATIONS_PER_LEASE
-        return max(now + INNER_POLL_S, self._due(session, now, most_s))
+        return max(now + INNER_POLL_S, self._next_deadline(session, now, most_s))
 
     def _flush(self, session: ClientSession | None) -> None:
         """Writes the session's frames to the socket, and wakes the callers that have news."""
@@ -489,9 +494,9 @@ class Service(ServiceThread):
         """Returns the current session, after creating a new one if there is none or it has ended."""
         session = self.session
         if session is not None:
-            if not session.over or self.closing:
+            if not session.over or self.closing:  # once the client is closing, an ended session is not replaced
                 return session
-            self._reporter.report(session)
+            self._reporter.report(session)  # the last chance to report its end
         self.session = ClientSession(
             namespace=self._settings.namespace,
             label=self._label,
@@ -508,6 +513,7 @@ class Service(ServiceThread):
             self.read_cache = ReadCache(counts, link, session, self._clock, self.is_behind)
 
     def _withdraw(self, call: PendingCall) -> None:
+        # A call that has begun belongs to its own session, which need not be the current one.
         session = call.session or self.session
         if session is not None:
             session.withdraw(call, call.policy.expired)
@@ -540,7 +546,7 @@ class Service(ServiceThread):
         self._request(self._reader.note_contention, self._clock())  # makes the service thread read now
         until = self._clock() + self._settings.lease
         while not all(call.completed for call in calls) and self._clock() < until:
-            self._sleep(CONFIRM_S)
+            self._sleep(CONFIRM_POLL_S)
 
     def stop(self) -> None:
         """Closes the session and stops the thread. Waits for the thread, but not for the group."""
@@ -552,7 +558,8 @@ class Service(ServiceThread):
             self.run_once(most_s=0.0)
             self.dialer.close()
         elif not self._thread_claim.acquire(blocking=False):
-            # The service thread has the claim. Had this call obtained it, no thread would ever serve or connect.
+            # The service thread is running. If this call gets the claim instead, nothing was ever connected, and
+            # keeping the claim prevents a thread from serving later.
             self._request(self._close)
             if self.ended.acquire(True, STOP_S):
                 self.dialer.close()

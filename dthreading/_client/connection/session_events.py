@@ -55,6 +55,7 @@ class Reporter:
         self._settings = settings
         self._on_lost = on_lost
         self._session: ClientSession | None = None
+        """The session that `_reported_state` refers to."""
         self._reported_state = State.NEW
         self._log_jeopardy: Callable[..., None] = logger.warning
         """Logs at the level of the latest jeopardy, so that the recovery is logged at the same level."""
@@ -101,7 +102,7 @@ class Reporter:
                 "session %d is lost: %s; what it held may be another's by now%s",
                 session.id, session.why_over, _in_use(session),
             )  # fmt: skip
-        finally:
+        finally:  # a failure to log must not suppress `on_lost`
             self._on_lost.handle(Lost(session.id, session.why_over))
 
     def report_refusal(self, call: PendingCall) -> None:
@@ -155,7 +156,7 @@ class SilenceLog:
     def update(self, session: ClientSession, now: float, error: Exception | None) -> None:
         """Called in each iteration of the service thread. `error` is why there is no connection, if that is known."""
         if session.over:
-            self._over_at = min(self._over_at, now)
+            self._over_at = min(self._over_at, now)  # keeps the first time that it was seen to be over
             return
         follows_gap = now - self._over_at > OUTAGE_GAP_S
         self._over_at = NEVER
@@ -168,10 +169,11 @@ class SilenceLog:
             self._silent_since = now
             self._is_logged = False
         elif not self._is_logged and self._is_long(now - self._silent_since, error):
-            self._warn(session, now - self._silent_since, error)
+            self._warn_unless_idle(session, now - self._silent_since, error)
 
-    def _warn(self, session: ClientSession, silent_s: float, error: Exception | None) -> None:
-        if (session.id or session.notes.runs_joined) and not session.pending:
+    def _warn_unless_idle(self, session: ClientSession, silent_s: float, error: Exception | None) -> None:
+        was_connected = session.id != 0 or bool(session.notes.runs_joined)  # in this session, or an earlier one
+        if was_connected and not session.pending:
             return  # the client reconnects in the background, and no caller waits for it yet
         self._is_logged = True
         cause = "" if error is None else f": {error}"

@@ -37,7 +37,7 @@ REFRESH_S_MIN: Final = 10.0
 REFRESH_S: Final = 60.0
 """The interval if there is no TTL, and after a failed lookup."""
 
-_Result: TypeAlias = list[Endpoint] | DThreadingError
+_LookupResult: TypeAlias = list[Endpoint] | DThreadingError
 
 
 class _Lookups:
@@ -45,7 +45,7 @@ class _Lookups:
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._pending: dict[str, deque[_Result]] = {}
+        self._pending: dict[str, deque[_LookupResult]] = {}
         """By name, a deque that is empty while the lookup runs. Appending the result to it takes no lock."""
 
     def is_pending(self, name: str) -> bool:
@@ -58,18 +58,18 @@ class _Lookups:
         """Starts a lookup of that name, unless one is pending. Raises GroupUnreachable if no thread can be started."""
         if self.is_pending(name):
             return
-        result: deque[_Result] = deque()
+        result: deque[_LookupResult] = deque()
         try:
             run_in_thread(self._resolve, name, result)
         except RuntimeError as error:
             raise GroupUnreachable(f"looking up {name} failed: {error}") from None
         self._pending[name] = result
 
-    def take_result(self, name: str) -> _Result:
+    def take_result(self, name: str) -> _LookupResult:
         """Removes a finished lookup, and returns its endpoints or its error."""
         return self._pending.pop(name).popleft()
 
-    def _resolve(self, name: str, result: deque[_Result]) -> None:
+    def _resolve(self, name: str, result: deque[_LookupResult]) -> None:
         try:
             result.append(resolve.endpoints(name))
         except DThreadingError as error:
@@ -92,6 +92,7 @@ class Finder:
     def __init__(self, settings: Settings, jitter: Callable[[], float], wake: Callable[[], None]) -> None:
         self._settings = settings
         self._starter = embedded_start.Starter() if settings.embedded else None
+        """Starts the embedded group; None if servers are configured."""
         self.route = Route(settings.servers or (embedded.server_name(),), jitter)
         self.name = ""
         """The server that was tried last."""
@@ -127,16 +128,17 @@ class Finder:
         """
         self._group_check.check()
         if self._awaited_name is None:
-            endpoint = self._next_server(now)
+            endpoint = self._advance_to_next_server(now)
         else:
             endpoint = self._poll_lookup(self._awaited_name, now)
         if endpoint is None:
             return None
         return self._with_credentials(self.name, endpoint)
 
-    def _next_server(self, now: float) -> Endpoint | None:
+    def _advance_to_next_server(self, now: float) -> Endpoint | None:
         """Goes on to the next server. Returns its endpoint if that can be dialed at once."""
         if self.route.is_before_first_attempt:
+            # There was no connection yet, or it has just ended, so the lookups of all groups' names are due.
             self._refresh_at = dict.fromkeys(self._refresh_at, now)
         self.refresh_names(now)
         self.name = self.route.next(now)
@@ -181,7 +183,8 @@ class Finder:
 
     def _with_credentials(self, server: str, endpoint: Endpoint) -> Destination:
         host = self._hosts.get(endpoint.name, endpoint.host)
-        return with_credentials(self._settings, endpoint._replace(forces_tls=server in self._relayed, host=host))
+        is_relayed = server in self._relayed
+        return with_credentials(self._settings, endpoint._replace(forces_tls=is_relayed, host=host))
 
     def start_group_check(self, welcome: Welcome, now: float) -> bool:
         """Asks the servers that `welcome` does not list which group they belong to (see `group_check`).
@@ -204,7 +207,7 @@ class Finder:
         self.route.failed(self.name, now)
         if self._starter is not None:
             self._starter.ensure(now)
-            self.route.dial_at = now + embedded_start.RETRY_S
+            self.route.dial_at = now + embedded_start.RETRY_S  # replaces the route's backoff while the group starts
 
     def disk_failed(self, why: str, now: float) -> None:
         """The embedded replica has reported that it exits because of its disk."""
@@ -242,6 +245,7 @@ class Finder:
                     self._lookups.start(name)
                 except GroupUnreachable:
                     self._refresh_at[name] = now + REFRESH_S
+        # The time of a pending lookup may be in the past, and would make the caller spin.
         times = [at for name, at in self._refresh_at.items() if not self._lookups.is_pending(name)]
         return min(times, default=NEVER)
 
@@ -264,7 +268,7 @@ class Finder:
         return result
 
 
-def _refresh_interval_s(result: _Result) -> float:
+def _refresh_interval_s(result: _LookupResult) -> float:
     """How long to wait before a group's name is looked up again."""
     if isinstance(result, DThreadingError):
         return REFRESH_S

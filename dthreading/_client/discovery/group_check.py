@@ -11,10 +11,8 @@ The same check, which then includes the former members, runs before a process fo
 from it: a copy of a live group must not draw that group's clients away.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from dthreading._client.discovery import resolve
 from dthreading._client.discovery.admin_client import fetch_welcome
@@ -30,6 +28,13 @@ ANSWER_S: Final = 1.0
 """How long a server may take to name its group. A dead one never answers, and must not delay us for long."""
 
 
+class _FirstContact(NamedTuple):
+    """The server whose `Welcome` has started a check, and with whose group the others are compared."""
+
+    server: str
+    welcome: Welcome
+
+
 class GroupCheck:
     """Asks servers for their group, and compares the answers.
 
@@ -42,9 +47,10 @@ class GroupCheck:
     def __init__(self, settings: Settings, wake: Callable[[], None]) -> None:
         self._settings = settings
         self._wake = wake
-        self._first: tuple[str, Welcome] | None = None
-        """The server whose `Welcome` started the current check, and that message. None between checks."""
+        self._first: _FirstContact | None = None
+        """None between checks."""
         self._asked: set[str] = set()
+        """The servers asked since `forget`. They outlast a check, so that the dial after it does not start another."""
         self._answers: dict[str, Welcome | None] = {}
         """By server. None: it did not answer, or is no replica."""
         self.until = 0.0
@@ -68,7 +74,7 @@ class GroupCheck:
         others = unlisted - self._asked
         if not welcome.servers or not others:
             return False
-        self._first = server, welcome
+        self._first = _FirstContact(server, welcome)
         self._answers[server] = welcome
         self._asked |= {server, *others}
         self.until = now + ANSWER_S
@@ -80,7 +86,7 @@ class GroupCheck:
         return True
 
     def check(self) -> None:
-        """Compares the answers, once all have come or the deadline has passed.
+        """Ends the current check, if any, and compares the answers that have come. It does not wait for the others.
 
         Raises:
             WrongGroup: one of them belongs to another group.

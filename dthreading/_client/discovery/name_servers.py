@@ -69,7 +69,9 @@ class _SystemConfiguration(NamedTuple):
     servers: list[tuple[str, int]]
     """The address and port of each name server."""
     search: list[str]
+    """The domains that are appended to a name which is not fully qualified."""
     ndots: int
+    """See `DEFAULT_NDOTS`."""
 
 
 class NameServers:
@@ -122,7 +124,7 @@ class NameServers:
             query = dns.message.make_query(name, kind)
         except (dns.exception.DNSException, UnicodeError):  # an invalid name, which getaddrinfo reports later
             return None
-        for host, port in list(self._servers):
+        for host, port in list(self._servers):  # a copy, since a failure removes an entry
             try:
                 reply = self._exchange(query, host, port)
                 if reply.rcode() in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
@@ -155,6 +157,7 @@ class NameServers:
 def _system_configuration() -> _SystemConfiguration:
     """The system's name servers, search list and `ndots`: from the registry on Windows, else from resolv.conf."""
     try:
+        # dnspython also accepts an open file in place of a file name.
         resolver = dns.resolver.Resolver(_resolv_conf())  # type: ignore[arg-type,unused-ignore]
     except (dns.exception.DNSException, OSError, ValueError, NotImplementedError):
         return _SystemConfiguration([(LOCAL_SERVER, PORT)], search=[], ndots=DEFAULT_NDOTS)

@@ -6,7 +6,7 @@ Each call borrows a *call slot*. (session, call slot, number) identifies it for 
 that the leader has answered early keeps its call slot, and is resent in order, until the log has answered too.
 
 A call names its object by a *handle*, which an `Attach` message has bound. `calls` defines the states of a call:
-parked, withdrawn, undone and so on.
+parked, withdrawn, undone and so on. `lease` defines when a lease is *in doubt*.
 
 Many threads use one session and share no lock: a call may be nested in another call of the same thread (a signal
 handler, `__del__`), and would deadlock. So there are two kinds of methods:
@@ -119,6 +119,7 @@ class ClientSession:
         self.is_flowing = False
         """The session is ready and all earlier calls are in the outbox, so a new call cannot overtake any of them."""
         self._calls_before_open: deque[PendingCall] = deque()
+        """Calls that wait for the session's id, without which they cannot be encoded."""
         self._with_due_time: deque[PendingCall] = deque()
         """Calls with a `due` time that were submitted while they could not be sent."""
         self._last_handle = 0
@@ -144,6 +145,7 @@ class ClientSession:
         Every operation runs this method and `try_reply`, so they are not split into smaller ones.
         """
         handle = self.handles.get(call.target)
+        # `within` is the id of the session whose hold the call depends on, or 0.
         if handle is None or self.over or (call.within and call.within != self.id):
             return False
         arguments = call.arguments
@@ -151,8 +153,9 @@ class ClientSession:
             if any(other not in self.handles for other in call.others):
                 return False
             arguments = tuple([self.handles[value] if type(value) is Target else value for value in arguments])
-        tell = call.tell
+        tell = call.tell  # whether the group is to report that the call is parked
         if call.unwaited or call.policy.early:
+            # Its caller may go on before the call is in the log, so a resend has to keep it ahead of later calls.
             if not call.sequence:
                 call.sequence = next(sequence_numbers)
             if not call.unwaited:
@@ -193,7 +196,7 @@ class ClientSession:
         if call_slot is None:
             self._record_forced_release(reply)
             return False
-        addressee = call_slot.pending
+        addressee = call_slot.pending  # the call that the reply is for
         if addressee is None or addressee.number != number:
             return False
         if addressee is not call and not (addressee.unwaited and status == _OK):
@@ -218,6 +221,8 @@ class ClientSession:
 
         An early answer completes the call. A copy of the call then keeps the call slot until the log has answered too.
         """
+        # An early answer is used only if the policy allows it, a caller waits for it, and this process will still be
+        # there to resend the call. Otherwise the call waits for the log's answer.
         if value is None or not call.policy.early or call.unwaited or self.is_leaving:
             call.record(_PARKED, value, now)
             return
@@ -331,8 +336,9 @@ class ClientSession:
                 assert begun, "attached, and in a session that is not over"
 
     def withdraw(self, call: PendingCall, code: str = "") -> None:
-        """Withdraws a call that has timed out; its caller waits for the final answer. A call that was never sent is
-        completed here, with the error `code`, or with False if that is "".
+        """Withdraws a call that has timed out. Its caller waits for the final answer.
+
+        A call that was never sent is completed here: with the error `code`, or with the value False if `code` is empty.
         """
         if call.completed or call.withdrawn:
             return
@@ -490,13 +496,14 @@ class ClientSession:
         if self.over:
             return
         match message:
-            case wire.Reply() if self.id:
+            case wire.Reply() if self.id:  # the lease is neither valid nor expired, so it is in doubt
                 self._held_replies.append(message)
             case wire.Alive(session=session, beat=beat) if session == self.id:
                 self._on_alive(beat, now)
             case wire.Opened(nonce=nonce) if nonce == self.opening.nonce and not self.id:
                 self._on_opened(message, now)
             case wire.Resumed() | wire.Ended() if not self.id and self._outbox is not None:
+                # These are about the previous session, which is closed before this one is opened.
                 self._outbox.extend([frame(encode(answer)) for answer in self.opening.step(message, now)])
             case wire.Resumed(session=session) if session == self.id and self._ready_outbox is None:
                 self._has_resumed = True
@@ -555,6 +562,7 @@ class ClientSession:
         return sorted(calls, key=lambda call: call.sequence)
 
     def _on_opened(self, opened: wire.Opened, now: float) -> None:
+        """Adopts the id and the lease that the group has granted, and sends the calls that have waited for them."""
         check_opened(opened)
         # Only a session whose nonce is marked can be given a grace period, so only its lease can be in doubt.
         doubt_s = self._doubt_s if is_marked(opened.nonce) else 0
@@ -607,7 +615,7 @@ class ClientSession:
         waiting, self._calls_before_open = self._calls_before_open, deque()
         for call in waiting:
             self.submit(call)
-        self._with_due_time.clear()
+        self._with_due_time.clear()  # a due time applies only until the call is sent
         self.is_flowing = True
 
     def _resend_one_way(self, outbox: deque[bytes]) -> None:
@@ -659,7 +667,9 @@ class ClientSession:
         The next call then attaches to whichever object has the name by now.
         """
         target = call.target
-        if self.notes.describe is None or self.handles.get(target) != handle:
+        if self.notes.describe is None:  # this client sends no notes, so it cannot tell the group
+            return
+        if self.handles.get(target) != handle:  # the loss concerns another object, or an earlier attachment
             return
         if call.unwaited or call.policy.is_ignored:  # no caller learns of the loss
             return
@@ -691,6 +701,7 @@ class ClientSession:
         self.state = state
         self.why_over = why
         self.disconnected()
+        # `pending` is read again after `over` is set, since another thread may have published a call meanwhile.
         for call in self.pending:
             self._complete(call, lost=True)
         self._calls_before_open.clear()

@@ -82,16 +82,17 @@ class Place:
         self.module = origin.module
         self._is_own = origin.is_own
         self._project = project_of(origin.file) if origin.is_own else None
+        """None while it is undetermined: a file that is not the user's own gets the program's project at first use."""
 
     def namespace(self, *, named: bool) -> str:
         """The namespace of the named, or the unnamed, objects that this module makes."""
         if self._project is None:
             self._project = program()  # at first use, when it is known which program runs
-        run = runner_process.current()
-        project = of_run(self._project, run) if run else self._project
+        test_run = runner_process.current()
+        project = of_run(self._project, test_run) if test_run else self._project
         if named:
             return _within_limit(project)
-        if self._is_own and not run:
+        if self._is_own and not test_run:
             return _within_limit(self.file)
         return _within_limit(f"{project}: {self.file}")
 
@@ -101,7 +102,8 @@ def _origin_of(file: str) -> _Origin:
     path = real_path(file)
     relative = workers.copied_as(path)
     if relative is None:
-        return _Origin(path, _import_name(path), is_own=_is_users_file(file) and _is_users_file(path))
+        is_own = _is_users_file(file) and _is_users_file(path)  # a symbolic link may lead to or from installed code
+        return _Origin(path, _import_name(path), is_own=is_own)
     original = workers.original_of(relative, program())
     if original is None:  # it is not on this machine, but the relative path is the same in all workers
         return _Origin(relative, _import_name(path), is_own=False)
@@ -109,6 +111,7 @@ def _origin_of(file: str) -> _Origin:
 
 
 def _import_name(path: str) -> str:
+    """The dotted name of the module in that file, judged by the packages around it."""
     stem, _ = os.path.splitext(path)
     folder, name = os.path.split(stem)
     package = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
@@ -180,7 +183,7 @@ def program() -> str:
         return _inherited[0]
     if not _cached:
         main = file_of(getattr(sys.modules.get("__main__"), "__dict__", {}))
-        if main is None:
+        if main is None:  # interactive code
             return _project_at(STARTED_IN)
         project = _find_program(main)
         if project is None:
@@ -243,7 +246,8 @@ def _users_modules() -> dict[str, str]:
     modules: list[tuple[str, object]] = list(sys.modules.items())  # not all are modules
     for name, module in modules:
         # "sitecustomize" and gunicorn's "__config__" belong to the machine, not to the program.
-        if name.startswith("__") or name.endswith("customize") or not isinstance(module, ModuleType):
+        is_configuration = name.startswith("__") or name.endswith("customize")
+        if is_configuration or not isinstance(module, ModuleType):
             continue
         file = attributes(module).get("__file__")
         if not isinstance(file, str):
