@@ -24,7 +24,7 @@ from dthreading.wire.admin.deadlocks import with_name
 from dthreading.wire.limits import PROBED_MAX
 from dthreading.wire.messages import Deadlocked, Probe, Wait, Waits
 
-__all__ = ["answer", "report", "takers"]
+__all__ = ["answer", "report", "taken_counters"]
 
 _CountTaken: TypeAlias = Callable[[str, str, int], dict[int, int]]
 """Maps (namespace, name, session id) to the number of that object's permits or tasks that each thread has taken."""
@@ -32,7 +32,7 @@ _CountTaken: TypeAlias = Callable[[str, str, int], dict[int, int]]
 _TimerCache: TypeAlias = dict[object, set[int]]
 """For each event loop, the ids of the futures that its timers may cancel."""
 
-takers: Final[list[_CountTaken]] = []
+taken_counters: Final[list[_CountTaken]] = []
 """`proxies.process_records` appends its function here, since this lower layer may not import that module."""
 
 
@@ -83,7 +83,7 @@ def answer(probe: Probe, session: ClientSession) -> Waits:
 def _probed_takers(probe: Probe, session: ClientSession) -> Iterator[_Taker]:
     """Yields the takers of each probed object."""
     for number, namespace, name in probe.objects:
-        for count_taken in takers:
+        for count_taken in taken_counters:
             for thread, count in count_taken(namespace, name, session.id).items():
                 yield _Taker(number, thread, count)
 
