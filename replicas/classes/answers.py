@@ -68,6 +68,7 @@ class AnswerEncoder:
         def size_of(count: int) -> int:
             return len(self._codec.dumps_answer(elements[:count]))
 
+        # The candidates are 1, 2, 3 and so on, so the number of those that fit is also the largest that fits.
         count = bisect_right(range(1, len(elements)), ANSWER_BYTES_MAX, key=size_of)
         return self._codec.dumps_answer(elements[: max(count, 1)])
 

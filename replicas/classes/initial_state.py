@@ -73,6 +73,7 @@ def initial_image(loaded: LoadedProgram, encoded_arguments: bytes) -> bytes | No
 def _is_pure_code(frame: FrameType, loaded: LoadedProgram) -> bool:
     """Whether this Python function may be entered. The user's own always may, since its calls are checked too."""
     module = frame.f_globals.get("__name__") or "builtins"  # a generated method may have none
+    # The generated `__new__` of a named tuple has the module name "namedtuple_CLASS".
     is_users = module in loaded.modules.by_name or module.startswith("namedtuple_")
     return is_users or frame.f_code in _PURE_STAND_INS or _is_pure_module(module)
 

@@ -57,6 +57,7 @@ class _Replay:
 
     def __init__(self, stored: Stored, make_image: _MakeImage, report_progress: Callable[[], None]) -> None:
         self._stored = stored._replace(journal=())
+        """The state from which the next instance is made. `_unload` updates it."""
         self._make_image = make_image
         self._report_progress = report_progress
         self._clock = Clock(lambda: 0.0)  # only the journal's times move it
@@ -65,9 +66,10 @@ class _Replay:
         self._instance: Instance | None = None
         self._waiting: dict[Key, _WaitingCall] = {}
         """The waiting calls, while there is no instance."""
-        self._still_waiting = {key for key, _ in stored.waiting}
+        self._unanswered = {key for key, _ in stored.waiting}
         """The calls that the log has not answered. The outcomes of all other calls are discarded."""
         self._steps: dict[Key, Step] = {}
+        """The latest step of each unanswered call."""
 
     def apply(self, tag: int, fields: list[Any]) -> None:
         """Applies one event of the journal. `Tag` describes the fields."""
@@ -84,12 +86,13 @@ class _Replay:
             (key,) = fields
             self._waiting.pop(key, None)
         else:
-            if tag == Tag.TIME:
+            if tag == Tag.TIME:  # before the instance is made, and even if that fails
                 self._clock.advance_to(*fields)
-            if (instance := self._instantiate()) is not None:
+            if (instance := self._ensure_instance()) is not None:
                 self._run(instance, tag, fields)
 
     def _run(self, instance: Instance, tag: int, fields: list[Any]) -> None:
+        """Applies an event that needs the instance."""
         if tag == Tag.TIME:
             instance.run_timers()
             instance.recheck_guards()
@@ -107,14 +110,14 @@ class _Replay:
         while True:
             steps, _reads = instance.batch.take()
             for outcome, key, value in steps:
-                if key in self._still_waiting:
+                if key in self._unanswered:
                     self._steps[key] = outcome, key, value
             instance.batch.begin()
             if instance.is_served:
                 return
             instance.serve()
 
-    def _instantiate(self) -> Instance | None:
+    def _ensure_instance(self) -> Instance | None:
         """Returns the instance, which is made on first use; None if making it fails."""
         if self._instance is None:
             try:
@@ -145,6 +148,6 @@ class _Replay:
     def finish(self) -> Past:
         """Ends the replay. Each call that still waits is reported as `SENT_ON`, which records its present method."""
         self._unload()
-        waiting = [(key, tuple(call)) for key, call in self._waiting.items() if key in self._still_waiting]
+        waiting = [(key, tuple(call)) for key, call in self._waiting.items() if key in self._unanswered]
         steps = self._steps | {key: (CallOutcome.SENT_ON, key, payload) for key, payload in waiting}
         return Past(self._stored._replace(waiting=waiting), [*steps.values()])

@@ -37,6 +37,7 @@ _CONTAINERS: Final[dict[str, Callable[[], object]]] = {
 }  # fmt: skip
 
 _TYPES: Final = {cls.__name__: cls for cls in (int, float, str, bytes, bool, list, tuple, object, *WRITERS)}
+"""The classes outside the program that a value ("c", name) may refer to."""
 
 
 def instance_from_rows(rows: Iterable[tuple[Any, ...]], loaded: LoadedProgram) -> object:
@@ -44,6 +45,14 @@ def instance_from_rows(rows: Iterable[tuple[Any, ...]], loaded: LoadedProgram) -
 
     The objects may refer to each other, so all are made empty before any is filled.
     """
+    objects, contents = _empty_objects(rows, loaded)
+    for index in _filling_order(objects, contents):
+        _fill(objects[index], [_decode(value, objects, loaded) for value in contents[index]])
+    return objects[0]
+
+
+def _empty_objects(rows: Iterable[tuple[Any, ...]], loaded: LoadedProgram) -> tuple[list[object], list[list[object]]]:
+    """Returns the mutable objects, still empty, and the encoded contents of each."""
     objects: list[object] = []
     contents: list[list[object]] = []
     for row in rows:
@@ -60,10 +69,7 @@ def instance_from_rows(rows: Iterable[tuple[Any, ...]], loaded: LoadedProgram) -
             case kind, *values:
                 objects.append(_CONTAINERS[kind]())
         contents.append(values)
-
-    for index in _filling_order(objects, contents):
-        _fill(objects[index], [_decode(value, objects, loaded) for value in contents[index]])
-    return objects[0]
+    return objects, contents
 
 
 def _decode(value: object, objects: list[object], loaded: LoadedProgram) -> object:
@@ -96,7 +102,7 @@ def _filling_order(objects: list[object], contents: list[list[object]]) -> list[
     for index in reversed(range(len(objects))):  # an object's row comes after the row that refers to it
         if isinstance(objects[index], dict | set):
             dicts_and_sets.append(index)
-        elif _has_frozenset(contents[index]):
+        elif _has_frozenset(contents[index]):  # decoding a frozenset hashes its elements
             with_frozensets.append(index)
         else:
             plain.append(index)
@@ -121,7 +127,7 @@ def _fill(target: object, values: list[Any]) -> None:
         target.update(values)
         return
     if isinstance(target, defaultdict):
-        target.default_factory = values.pop(0)
+        target.default_factory = values.pop(0)  # its entries follow, as for any dict
     for key, value in zip(values[::2], values[1::2], strict=True):
         if isinstance(target, dict):
             target[key] = value

@@ -25,6 +25,7 @@ COPIED_TYPES: Final = frozenset({list, dict, set})
 """A value of one of these types is copied at each access if its name is in upper case."""
 
 _CONTAINERS: Final = (list, dict, set, tuple, bytearray, deque, SimpleNamespace, Count, Cycle)
+"""The classes whose instances hold the program's data, although the program has not defined them."""
 
 ValuesByPath: TypeAlias = Iterator[tuple[str, object]]
 """(path, value) pairs. Errors show the paths and stored pickles refer to them, so their wording must not change."""
@@ -104,11 +105,12 @@ def in_function(name: str, function: FunctionType) -> ValuesByPath:
         except ValueError:  # it is empty
             continue
         if not callable(contents):
-            yield f"the variable {variable} around {name}()", cell
+            yield f"the variable {variable} around {name}()", cell  # the cell also shows a `nonlocal` assignment
 
 
 def _is_data_attribute(name: str, value: object) -> bool:
     """Whether a function's attribute is the program's data, as opposed to a decorator's mark such as `@reads`."""
+    # The marks of `@when` and `@at` are functions, which `callable` excludes.
     is_from_decorator = name.startswith("_") or name == "reads"
     return not is_from_decorator and not callable(value)
 
@@ -122,6 +124,7 @@ def _in_value(path: str, value: object, own_ids: Container[int], *, is_copied: b
     is_tuple = type(value) is tuple
     if is_tuple or (is_copied and type(value) in COPIED_TYPES):
         for subscript, element in _elements(value):
+            # Only a list, dict or set is known to be copied, so the containers inside a tuple are watched.
             yield from _in_value(f"{path}[{subscript!r}]", element, own_ids, is_copied=is_copied and not is_tuple)
         return
     if type(value) is MethodType:

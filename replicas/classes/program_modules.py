@@ -48,7 +48,7 @@ class ProgramModules:
     def __init__(self, program: Program, stand_ins: dict[str, ModuleType], *, is_alone: bool) -> None:
         self.by_name: dict[str, ModuleType] = {}
         self.codes: dict[tuple[str, str], list[CodeType]] = {}
-        """The code of all functions, by module and qualified name."""
+        """The code of all functions, by module and qualified name. Several may share a name, as lambdas do."""
         self.is_pure = True
         """Whether the program is deterministic, as far as its imports have shown."""
         self.builtins = {**vars(builtins), "__import__": self._import, "hash": stable_hash}
@@ -58,12 +58,13 @@ class ProgramModules:
         self._stand_ins = stand_ins
         self._is_alone = is_alone
         if program.parts:
-            self._run([_Statement(part.module, _compiled(part.module, part.tree)) for part in program.parts])
+            self._load([_Statement(part.module, _compiled(part.module, part.tree)) for part in program.parts])
         else:  # a built-in class, whose code is not sent
-            self._run([_Statement(READY, _ready_made())])
+            self._load([_Statement(READY, _ready_made())])
             self.is_pure = True  # whatever `_import` has concluded from that module's imports
 
-    def _run(self, statements: list[_Statement]) -> None:
+    def _load(self, statements: list[_Statement]) -> None:
+        """Makes the modules, indexes the code of their functions, and executes the statements."""
         for name, code in statements:
             if name not in self.by_name:
                 self.by_name[name] = ModuleType(name)
@@ -99,7 +100,7 @@ class ProgramModules:
         from_names: Sequence[str] = (),
         level: int = 0,
     ) -> object:
-        """The program's `__import__`. It finds the program's own modules and the stand-ins first."""
+        """The program's `__import__`. It prefers the program's modules and the stand-ins, and may clear `is_pure`."""
         if from_names and name in self.by_name:
             return self.by_name[name]
         package, _, _ = name.partition(".")

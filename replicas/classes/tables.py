@@ -25,7 +25,11 @@ __all__ = ["TABLES", "Residents", "Table", "Tracker"]
 Residents: TypeAlias = Iterable[tuple[int, object, object]]
 """The serial, key and value of each resident entry."""
 
-_Loads: TypeAlias = Callable[[bytes], tuple[object, object]]
+_Entry: TypeAlias = tuple[object, object]
+"""A key and its value."""
+
+_Dumps: TypeAlias = Callable[[_Entry], bytes]
+_Loads: TypeAlias = Callable[[bytes], _Entry]
 
 _NO_DEFAULT: Final = object()
 
@@ -55,7 +59,9 @@ class Tracker:
     def __init__(self, table: Table, number: int) -> None:
         self.table = table
         self.base = table.base
+        """The dict class whose methods reach the table's entries without touching them."""
         self.number = number
+        """Identifies the table in images and in the log."""
         self.rows: dict[object, _Row] = {}
         """The entries of the last image by key, in the order of their serials."""
         self.mutable: set[object] = set()
@@ -67,19 +73,20 @@ class Tracker:
         self.deleted: set[object] = set()
         """Keys that were deleted since the last image. One that is inserted again is also in `touched`."""
         self._last_serial = 0
+        """The highest serial so far. It never decreases, so a new entry comes after all others."""
         self._prepared: dict[object, _Row] = {}
         """The changed rows, between `prepare` and `commit`."""
 
     # --- to an image, in two phases, since pickling the rest of the object may fail in between
 
-    def prepare(self, dumps: Callable[[tuple[object, object]], bytes], root: object) -> int:
+    def prepare(self, dumps: _Dumps, root: object) -> int:
         """Pickles the touched entries, and returns the size of those that changed. `root` is the user's instance."""
         prepared = {}
         size = 0
         shared: set[int] = set()
         for key in self.touched:
             row = self.rows.get(key)
-            if row is None or key in self.deleted:
+            if row is None or key in self.deleted:  # a key that was inserted again has moved to the end
                 self._last_serial += 1
                 row = _Row(self._last_serial, key, _NEW)
             piece = _RESIDENT
@@ -100,7 +107,7 @@ class Tracker:
         return {row.serial: row.piece for row in self.rows.values()}
 
     def residents(self) -> Residents:
-        """The resident entries, which the image itself holds."""
+        """The resident entries as they will be after `commit`, in the order of their serials."""
         rows = [self.rows[key] for key in self.resident if key not in self.deleted and key not in self._prepared]
         rows += [row for row in self._prepared.values() if row.is_resident]
         return [(serial, key, self.base.__getitem__(self.table, key)) for serial, key, _ in sorted(rows)]
@@ -147,14 +154,15 @@ class Tracker:
         # The empty list is a probe: it shows how many references the counting itself makes, on this interpreter.
         # Neither it nor the value may be in a local variable, which would be one more reference.
         start: list[object] = [self.base.__getitem__(self.table, key), []]
-        parts, inside = _mutable_parts(start, root, shared)
+        parts, inner_references = _mutable_parts(start, root, shared)
         if parts:
-            overhead, *counts = [sys.getrefcount(part) - inside[id(part)] for part in parts]  # the probe comes first
+            # The probe is the first part.
+            overhead, *counts = [sys.getrefcount(part) - inner_references[id(part)] for part in parts]
             outside_references = sum(counts) - overhead * len(counts)
             if outside_references == 1:  # the table's own reference
                 return True
         _, probe = start
-        shared.update(inside.keys() - {id(probe)})
+        shared.update(inner_references.keys() - {id(probe)})
         return False
 
     # --- from an image
@@ -194,7 +202,7 @@ class Tracker:
             if key in self.table:
                 self.base.__delitem__(self.table, key)
         elif row.is_resident:
-            self.base.__setitem__(self.table, key, None)
+            self.base.__setitem__(self.table, key, None)  # `undo` sets the value
         else:
             _, value = loads(row.piece)
             self.base.__setitem__(self.table, key, value)
@@ -215,19 +223,19 @@ def _mutable_parts(start: list[object], root: object, shared: set[int]) -> tuple
     """
     value, probe = start
     parts = [probe, value]
-    inside = {id(probe): 1, id(value): 1}
+    inner_references = {id(probe): 1, id(value): 1}
     for part in parts:  # the list grows meanwhile
         if part is root or id(part) in shared or isinstance(part, Table | FunctionType):
-            return [], inside
+            return [], inner_references
         for inner in gc.get_referents(part):
             if type(inner) in ATOMS:
                 continue
-            if id(inner) in inside:
-                inside[id(inner)] += 1
+            if id(inner) in inner_references:
+                inner_references[id(inner)] += 1
             elif not is_immutable(inner):
-                inside[id(inner)] = 1
+                inner_references[id(inner)] = 1
                 parts.append(inner)
-    return parts, inside
+    return parts, inner_references
 
 
 class _Values(ValuesView[object]):
@@ -282,6 +290,7 @@ class Table(_Dict):
 
     def __reduce_ex__(self, protocol: object) -> tuple[object, ...]:
         arguments = (self.default_factory,) if isinstance(self, defaultdict) else ()
+        # A copy or an ordinary pickle is a plain dict: (constructor, arguments, state, list items, dict items).
         return self.base, arguments, None, None, iter(self.items())
 
     def __iter__(self) -> Any:
@@ -309,6 +318,8 @@ class Table(_Dict):
             return self[key]
         return default
 
+    # Reading an immutable value needs no tracking, so the base's faster views serve unless a value is mutable.
+
     def values(self) -> Any:
         if self.tracker.mutable:
             return _Values(self)
@@ -335,7 +346,7 @@ class Table(_Dict):
 
     def popitem(self, last: bool = True) -> Any:
         if not self:
-            return self.base.popitem(self)
+            return self.base.popitem(self)  # raises the base's own KeyError
         keys = reversed(self) if last else iter(self)
         key = next(keys)
         return key, self.pop(key)

@@ -42,8 +42,8 @@ class Worker:
         self._runs: dict[int, ObjectRun] = {}
         self._busy: dict[int, ObjectRun] = {}
         """The runs that have work, in the order of their turns."""
-        self._key = MAKING
-        """The call that is running."""
+        self._running_call = MAKING
+        """The call to blame if the worker fails."""
         self._leader_ms = 0
         """The time in the leader's last message."""
 
@@ -66,7 +66,7 @@ class Worker:
         name = stored.name  # the function below must not keep all of `stored` alive
 
         def on_user_code(key: Key) -> None:
-            self._key = key
+            self._running_call = key
             self._on_user_code(number, key, name)
 
         run = ObjectRun(number, stored, self._clock, self._load_program, on_user_code)
@@ -84,10 +84,10 @@ class Worker:
         self._clock.advance_to(self._leader_ms)
         try:
             done = run.run_batch()
-        except Corrupted as corrupted:
+        except Corrupted as corrupted:  # the whole worker is unusable, so all its runs end
             self._runs = {}
             self._busy = {}
-            return WorkerFailed(run.number, self._key, corrupted.code, corrupted.message)
+            return WorkerFailed(run.number, self._running_call, corrupted.code, corrupted.message)
         if run.has_work_left:
             self._busy[run.number] = run
         return done
@@ -104,6 +104,7 @@ class Worker:
         except MemoryError:
             raise
         except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
+            # `outdated` keeps the client from registering the class again, which would not help.
             why = f"its class cannot be made: {error!r}"[:MESSAGE_MAX]
             raise class_mismatch(why, outdated=True) from None
         if len(self._programs) >= PROGRAMS_KEPT:
