@@ -58,7 +58,8 @@ def check_watched(arguments: list[object]) -> None:
 
 def _objects_in(value: Any, seen: set[int]) -> Iterator[object]:
     """The mutable objects in a value, other than the standard containers."""
-    if value.__class__ is not tuple and value.__class__ not in _READ_ONLY:
+    is_container = value.__class__ is tuple or value.__class__ in _READ_ONLY  # `__class__` covers read-only ones too
+    if not is_container:
         if not is_immutable(value) and not arrays.is_numpy(value):
             yield value
     elif id(value) not in seen:

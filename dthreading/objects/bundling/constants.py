@@ -3,6 +3,8 @@
 
 The *worker* is the process that runs the methods of replicated classes. Throughout, `use` is the name that refers to
 the value, and `scope` is the definition in which that name occurs.
+
+The expressions are part of a class's digest. Sets are therefore sorted, since their order differs between processes.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
 from types import BuiltinFunctionType, FunctionType, NoneType, UnionType
-from typing import Any, Final, Union, get_args, get_origin
+from typing import Any, Final, TypeAlias, Union, get_args, get_origin
 
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
@@ -32,6 +34,8 @@ __all__ = ["ConstantWriter", "call_of"]
 _ENCODED_TYPES: Final = (float, Decimal, Fraction, datetime, date, time, timedelta, timezone)
 """Immutable types whose values may have no literal. Among floats, those are the infinities and NaN."""
 
+_ReferenceTo: TypeAlias = Callable[[Callable[..., object], Use, Scope], ast.expr]
+
 
 class ConstantWriter:
     """Turns values into expressions that make them again.
@@ -42,9 +46,7 @@ class ConstantWriter:
 
     """
 
-    def __init__(
-        self, reference_to: Callable[[Callable[..., object], Use, Scope], ast.expr], *, keeps_zone_rules: bool
-    ) -> None:
+    def __init__(self, reference_to: _ReferenceTo, *, keeps_zone_rules: bool) -> None:
         self._reference_to = reference_to
         self._keeps_zone_rules = keeps_zone_rules
 
@@ -77,7 +79,7 @@ class ConstantWriter:
 
     def _write_immutable(self, value: Any, use: Use, scope: Scope) -> ast.expr | None:
         """Writes a literal, enum member, tuple, frozenset, frozen dataclass or type. Returns None for other values."""
-        if isinstance(value, Flag):
+        if isinstance(value, Flag):  # by value, since a combination of flags is no attribute of the class
             return ast.Call(self._reference_to(type(value), use, scope), [ast.Constant(value.value)], [])
         if isinstance(value, Enum):
             return ast.Attribute(self._reference_to(type(value), use, scope), value.name, ast.Load())
@@ -111,7 +113,8 @@ class ConstantWriter:
 
     def _write_encoded(self, value: Any) -> ast.expr:
         """Writes the value as bytes, which the worker decodes with its built-in function `$constant`."""
-        if not self._keeps_zone_rules and type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo":
+        has_zone_rules = type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo"
+        if has_zone_rules and not self._keeps_zone_rules:
             offset = value.utcoffset()
             zone = None if offset is None else timezone(offset)
             value = value.replace(tzinfo=zone)
@@ -135,7 +138,7 @@ class ConstantWriter:
             return ast.Dict([*write_all(value)], write_all(value.values()))
         if type(value) is list:
             return ast.List(write_all(value), ast.Load())
-        if not value:
+        if not value:  # an empty set has no literal
             return call_of("set")
         return ast.Set(write_all(sorted(value, key=repr)))
 
@@ -148,7 +151,7 @@ class ConstantWriter:
             if is_filled:  # under the container's name, `write` would refuse it as changing
                 use = use._replace(name=f"an entry of {use.name}")
             return self.write(value, use, scope)
-        if is_filled and getattr(sys.modules.get(value.__module__), value.__name__, None) is not value:
+        if is_filled and not _has_global_name(value):
             raise NotByValue(f"{use.name}, which {scope.subject} uses, has a function without a global name", use.line)
         if value.__name__ == "<lambda>":
             raise NotByValue(f"{use.name}, which {scope.subject} uses, has a lambda in it", use.line)
@@ -158,6 +161,11 @@ class ConstantWriter:
 def call_of(function: str, *arguments: ast.expr) -> ast.expr:
     """An expression that calls the function of that name."""
     return ast.Call(ast.Name(function, ast.Load()), [*arguments], [])
+
+
+def _has_global_name(definition: Callable[..., object]) -> bool:
+    """Whether the module of this class or function has it under its own name."""
+    return getattr(sys.modules.get(definition.__module__), definition.__name__, None) is definition
 
 
 def _is_literal(value: object) -> bool:

@@ -101,7 +101,7 @@ class Draft:
         """Appends a generated statement that binds the name to `value`."""
         self._keep_alive.append(value)
         self.bound[name] = value
-        statement.lineno = 1
+        statement.lineno = 1  # `encode_tree` needs a line, and a generated statement has none
         self.parts.append(Part(name.module, encode_tree(statement)))
 
     def assign(self, name: GlobalName, value: object, expression: ast.expr) -> None:

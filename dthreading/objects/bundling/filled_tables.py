@@ -72,13 +72,13 @@ def _fillers(name: str, body: list[ast.stmt]) -> dict[str, ast.stmt] | None:
     while True:  # until there are no more, since whatever uses a filler is a filler too
         before = len(fillers)
         for statement in body:
-            functions = [function for function in _outer_functions(statement) if _body_fills(function, name, fillers)]
-            if isinstance(statement, ast.ClassDef) and all(map(_is_hook, functions)):
-                if functions or _inherits_from(statement, _classes(fillers)):
+            filling = [function for function in _outer_functions(statement) if _body_fills(function, name, fillers)]
+            if isinstance(statement, ast.ClassDef) and all(map(_is_hook, filling)):  # also if there are none
+                if filling or _inherits_from(statement, _class_names(fillers)):
                     fillers[statement.name] = statement
-            elif functions and isinstance(statement, _Function):
+            elif filling and isinstance(statement, _Function):
                 fillers[statement.name] = statement
-            elif functions:
+            elif filling:  # an ordinary method, a lambda, or a function inside a block
                 return None
         if len(fillers) == before:
             return fillers
@@ -92,24 +92,24 @@ def _inherits_from(statement: ast.ClassDef, classes: set[str]) -> bool:
     return any(classes & _names_in(base) for base in statement.bases)
 
 
-def _classes(fillers: dict[str, ast.stmt]) -> set[str]:
+def _class_names(fillers: dict[str, ast.stmt]) -> set[str]:
     return {name for name, statement in fillers.items() if isinstance(statement, ast.ClassDef)}
 
 
-def _fills_at_import(statement: ast.stmt, name: str, fillers: set[str]) -> bool:
-    return any(_fills(part, name, fillers) for part in _parts_run_at_import(statement))
+def _fills_at_import(statement: ast.stmt, name: str, filler_names: set[str]) -> bool:
+    return any(_fills(part, name, filler_names) for part in _parts_run_at_import(statement))
 
 
 def _body_fills(function: _Function | ast.Lambda, name: str, fillers: dict[str, ast.stmt]) -> bool:
     """Whether calling the function changes the container. Its local names hide fillers of the same name."""
     body = [function.body] if isinstance(function, ast.Lambda) else function.body
-    called = fillers.keys() - _classes(fillers) - locals_of(function)
-    return any(_fills(part, name, called) for part in body)
+    visible_functions = fillers.keys() - _class_names(fillers) - locals_of(function)
+    return any(_fills(part, name, visible_functions) for part in body)
 
 
-def _fills(tree: ast.AST, name: str, fillers: set[str]) -> bool:
+def _fills(tree: ast.AST, name: str, filler_names: set[str]) -> bool:
     """Whether the code changes the container, or mentions one of the fillers."""
-    return name in changed_by(tree) or not fillers.isdisjoint(_names_in(tree))
+    return name in changed_by(tree) or not filler_names.isdisjoint(_names_in(tree))
 
 
 def _outer_functions(tree: ast.AST) -> list[_Function | ast.Lambda]:

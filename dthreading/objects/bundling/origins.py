@@ -50,6 +50,7 @@ def origin_of(value: object, use: Use, scope: Scope) -> GlobalName | None:
         return GlobalName(OBJECTS, name)
     if scope.is_user_module(defined_in) or defined_in == READY:
         return None
+    # Our exceptions are imported like those of any library.
     if package_of(defined_in) == "dthreading" and not defined_in.endswith(".errors"):
         return GlobalName(_module_of_equivalent(value, name, use, scope), name)
     module = _exporting_module(value, name, defined_in)

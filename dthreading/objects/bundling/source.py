@@ -39,7 +39,8 @@ def functions_of(cls: type) -> Iterator[FunctionType]:
             continue
         # A library may rename a function that it adds to the class, but its code still says where it was written.
         names = inner.__qualname__, inner.__code__.co_qualname
-        if inner.__module__ == cls.__module__ and all(name.startswith(f"{cls.__qualname__}.") for name in names):
+        is_in_body = all(name.startswith(f"{cls.__qualname__}.") for name in names)
+        if inner.__module__ == cls.__module__ and is_in_body:
             yield inner
 
 
@@ -65,7 +66,7 @@ def closed_over(target: type | FunctionType) -> dict[str, object]:
     variables = {}
     for function in functions_in(target):
         for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=False):
-            if name != "__class__":
+            if name != "__class__":  # the compiler adds that cell for `super()`
                 with suppress(ValueError):  # it is not assigned yet
                     variables[name] = cell.cell_contents
     return variables
@@ -124,6 +125,7 @@ def _is_edited(module: str, codes: list[CodeType], file: str, lines: tuple[str, 
 
 
 def _defines(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, name: str, line: int | None) -> bool:
+    """Whether the definition has that name and, with its decorators, contains `line`. None matches any line."""
     if node.name != name:
         return False
     if line is None:
@@ -164,7 +166,7 @@ def _is_compiled_by_python(module: str) -> bool:
 def _file_of_class(module: str, name: str) -> str:
     """The file or the notebook's cell of a class that has no functions, such as an enum."""
     names = getattr(sys.modules.get(module), "__dict__", {})
-    if "get_ipython" in names:
+    if "get_ipython" in names:  # the namespace of a notebook
         for cell in cells_of(names):
             if any(_binds_class(node, name) for node in ast.walk(parse(cell))):
                 return cell
@@ -196,5 +198,5 @@ def _fingerprint(code: CodeType) -> Hashable:
         if isinstance(constant, CodeType):
             constants.append(_fingerprint(constant))
         else:
-            constants.append(repr(constant))
+            constants.append(repr(constant))  # as values, 1, 1.0 and True would be equal
     return code.co_name, code.co_firstlineno, code.co_code, code.co_names, code.co_varnames, tuple(constants)

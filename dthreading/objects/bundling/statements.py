@@ -56,7 +56,7 @@ def _as_binding(statement: ast.stmt, name: str) -> ast.stmt | None:
         case ast.FunctionDef() if statement.name == name:
             return statement
         case ast.Assign():
-            return _assigning_only(statement, name)
+            return _discard_other_targets(statement, name)
         case ast.AnnAssign(target=ast.Name(id=bound_name), value=ast.expr() as value) if bound_name == name:
             return ast.copy_location(ast.Assign([statement.target], value), statement)
         case ast.ImportFrom(names=aliases):
@@ -66,8 +66,11 @@ def _as_binding(statement: ast.stmt, name: str) -> ast.stmt | None:
     return None
 
 
-def _assigning_only(statement: ast.Assign, name: str) -> ast.Assign | None:
-    """Changes `name, other = pair` into `name, $ = pair`, since a later statement may give `other` another value."""
+def _discard_other_targets(statement: ast.Assign, name: str) -> ast.Assign | None:
+    """Changes `name, other = pair` into `name, $ = pair`, since a later statement may give `other` another value.
+
+    Returns the statement, which is modified in place, or None if it does not assign to `name`.
+    """
     targets = assigned_names(*statement.targets)
     if not any(target.id == name for target in targets):
         return None
@@ -152,28 +155,28 @@ def _top_level(body: list[ast.stmt]) -> Iterator[ast.stmt]:
 
 def is_changed(name: str, file: str) -> bool:
     """Whether any code in that file mutates the container with this name."""
-    return name in _changed_in(lines_of(file))
+    return name in _changed_in_lines(lines_of(file))
 
 
 def rebound_in(file: str) -> frozenset[str]:
     """The names that the file declares `global`."""
-    return _rebound_in(lines_of(file))
+    return _rebound_in_lines(lines_of(file))
 
 
 # These two are cached by a file's lines and not by its name, since the file may be edited and loaded again.
 @lru_cache(FILES_CACHED)
-def _rebound_in(lines: tuple[str, ...]) -> frozenset[str]:
+def _rebound_in_lines(lines: tuple[str, ...]) -> frozenset[str]:
     names = (node.names for node in ast.walk(ast.parse("".join(lines))) if isinstance(node, ast.Global))
     return frozenset(chain.from_iterable(names))
 
 
 @lru_cache(FILES_CACHED)
-def _changed_in(lines: tuple[str, ...]) -> frozenset[str]:
+def _changed_in_lines(lines: tuple[str, ...]) -> frozenset[str]:
     return changed_by(ast.parse("".join(lines)))
 
 
 def changed_by(tree: ast.AST) -> frozenset[str]:
-    """The names of the containers that this code mutates."""
+    """The names of the containers that this code mutates, judged by syntax alone: `n += 1` counts too."""
     names: set[str] = set()
     for node in ast.walk(tree):
         match node:

@@ -119,6 +119,7 @@ class _Stripper(ast.NodeTransformer):
         self._keeps_annotations = keeps_annotations
         self._filled = filled
         self._locals: frozenset[str] = frozenset()
+        """The arguments and local variables of the functions around the node that is being visited."""
 
     def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
         """Replaces `helpers.total` with a plain name if `helpers` is bundled, since a worker cannot import it."""
@@ -146,7 +147,7 @@ class _Stripper(ast.NodeTransformer):
         if is_taken:
             return None
         self._names[name] = value
-        self._names[f"${name}"] = ModuleAttribute(module, node.attr)
+        self._names[f"${name}"] = ModuleAttribute(module, node.attr)  # for `replaced_attribute`
         return name
 
     def visit_Name(self, node: ast.Name) -> ast.expr:
@@ -154,10 +155,10 @@ class _Stripper(ast.NodeTransformer):
 
         Otherwise a method could change the constant for all objects, and the group would not keep that change.
         """
-        is_constant = (
-            type(self._names.get(node.id)) in CONSTANT_CONTAINERS and node.id.isupper() and node.id not in self._filled
-        )
-        if not is_constant or node.id in self._locals or not isinstance(node.ctx, ast.Load):
+        is_container = type(self._names.get(node.id)) in CONSTANT_CONTAINERS
+        is_constant = node.id.isupper() and node.id not in self._filled
+        reads_global = isinstance(node.ctx, ast.Load) and node.id not in self._locals
+        if not (is_container and is_constant and reads_global):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 
@@ -197,8 +198,8 @@ class _Stripper(ast.NodeTransformer):
 
     def visit_ClassDef(self, node: ast.ClassDef) -> ast.ClassDef:
         _drop_type_params(node)
-        node.bases = [_without_type_arguments(base) for base in node.bases if not self._is_no_op(base)]
-        decorators = [decorator for decorator in node.decorator_list if self._name_of(decorator) != "replicated"]
+        node.bases = [_without_type_arguments(base) for base in node.bases if not self._is_no_op_base(base)]
+        decorators = [decorator for decorator in node.decorator_list if self._decorator_name(decorator) != "replicated"]
         node.decorator_list = self._without_checker_decorators(decorators)
         node.body = _without_docstring([statement for statement in node.body if not self._is_overload(statement)])
         self.generic_visit(node)
@@ -216,12 +217,12 @@ class _Stripper(ast.NodeTransformer):
         function = self._resolve(decorator)
         return getattr(function, "__module__", "") in _TYPING and getattr(function, "__name__", "") in names
 
-    def _is_no_op(self, base: ast.expr) -> bool:
+    def _is_no_op_base(self, base: ast.expr) -> bool:
         while isinstance(base, ast.Subscript):  # Generic[T]
             base = base.value
         return self._resolve(base) in _NO_OP_BASES
 
-    def _name_of(self, decorator: ast.expr) -> str:
+    def _decorator_name(self, decorator: ast.expr) -> str:
         if isinstance(decorator, ast.Call):
             decorator = decorator.func
         return getattr(self._resolve(decorator), "__name__", "")
@@ -232,12 +233,13 @@ class _Stripper(ast.NodeTransformer):
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
         """Keeps the annotated name, of which a dataclass makes a field, and drops the type."""
         dotted_name, _, _ = ast.unparse(node.annotation).partition("[")
-        _, _, mark = dotted_name.rpartition(".")
-        if mark == "ClassVar" and not self._keeps_annotations:
+        _, _, type_name = dotted_name.rpartition(".")
+        if type_name == "ClassVar" and not self._keeps_annotations:
+            # With any annotation but `ClassVar`, a dataclass would take the name for a field.
             statement: ast.stmt = ast.Pass() if node.value is None else ast.Assign([node.target], node.value)
             statement.lineno = node.lineno
             return self.generic_visit(statement)
-        if mark in _FIELD_MARKS:
+        if type_name in _FIELD_MARKS:
             node.annotation = _without_type_arguments(node.annotation)
         elif self._keeps_annotations and not self._locals:  # no library reads the annotations inside a function
             node.annotation = ast.Constant(ast.unparse(node.annotation))
@@ -264,6 +266,7 @@ def _drop_type_params(node: ast.AST) -> None:
 
 
 def _first_name(node: ast.expr) -> str | None:
+    """`shop` for `shop.orders.total`; None if the expression does not begin with a name."""
     while isinstance(node, ast.Attribute):
         node = node.value
     if isinstance(node, ast.Name):

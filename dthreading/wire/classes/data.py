@@ -116,6 +116,7 @@ WRITERS: Final[dict[type, Writer]] = {
     _Omitted: lambda _: ("omitted",),
     Iterated: lambda value: ("iterator", *value),
 }
+"""By exact type, the function that returns a value's tag and parts."""
 
 _READERS: Final[dict[str, Reader]] = {
     **standard_types.READERS,
@@ -126,10 +127,11 @@ _READERS: Final[dict[str, Reader]] = {
 """The reader of each tag, apart from `_BUNDLED_TAGS`."""
 
 _DATA_TYPES: Final = frozenset({int, float, str, bytes, list, tuple, *WRITERS})
+"""The bases that `data_type_of` looks for. Their instances have contents besides attributes."""
 
-_BASES: Final[dict[type, Callable[[Any], object]]] = {
+_TO_BASE: Final[dict[type, Callable[[Any], object]]] = {
     **{base: base for base in (int, float, bytes, list, tuple, dict, set, frozenset, Decimal, Counter, OrderedDict)},
-    str: str.__str__,
+    str: str.__str__,  # `str(value)` would call the subclass's `__str__`
 }
 """The data types whose subclasses can travel, each with the function that converts an instance to the base type."""
 
@@ -240,7 +242,7 @@ class DataCodec:
             unpickled: Exception = pickled.loads(attributes.pop(_PICKLED_ERROR_KEY), self._bundled.__getitem__)
             return unpickled
         cls: Any = self._bundled.get(name) or getattr(builtins, name, Exception)
-        error: Exception = cls.__new__(cls, *arguments)
+        error: Exception = cls.__new__(cls, *arguments)  # its `__init__` may take other arguments than `args`
         error.args = tuple(arguments)
         error.__dict__.update(attributes)
         return error
@@ -256,7 +258,7 @@ class DataCodec:
             return int.from_bytes(data, "big", signed=True)
         if code == _PICKLE and not self._is_worker:
             return pickled.loads(data, self._bundled.__getitem__)
-        if code not in {_TUPLE, _TAGGED}:
+        if code not in {_TUPLE, _TAGGED}:  # this also refuses a pickle in a worker
             raise ProtocolError(f"a value of extension type {code}")
         parts = self._unpack(data)
         if code == _TUPLE:
@@ -285,7 +287,7 @@ class DataCodec:
 
 def _needs_pickle(value: object) -> bool:
     """Whether the value has a writer, but not every caller could make the same value from what that writes."""
-    if value.__class__ is defaultdict:
+    if value.__class__ is defaultdict:  # unlike `type()`, this is also true of a worker's `Table`
         return True
     return type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo"
 
@@ -326,7 +328,7 @@ class _Encoder:
             value = value.item()
             if type(value) in SCALARS:
                 return value
-        if type(value) is int:
+        if type(value) is int:  # msgpack passes on only those beyond 64 bits
             return _big_int(value)
         if self._depth >= NESTING_MAX:
             raise NotPlain(f"a {type(value).__name__} nests deeper than {NESTING_MAX} levels, or contains itself")
@@ -362,7 +364,7 @@ class _Encoder:
         """The tag and parts of an instance of a bundled class."""
         name = self._names.get(cls)
         base = data_type_of(cls)
-        has_supported_base = base is None or base in _BASES
+        has_supported_base = base is None or base in _TO_BASE
         if name is None or isinstance(value, Exception) or not has_supported_base:
             why = "is not plain data, nor of a class that the replicated one uses or names in its annotations"
             raise NotPlain(f"a {cls.__name__} {why}")
@@ -371,8 +373,8 @@ class _Encoder:
         if isinstance(value, Enum):
             return _MEMBER_TAG, name, value.name
         if base is not None:
-            return _OBJECT_TAG, name, state_of(value), _BASES[base](value)
-        if isinstance(value, tuple):
+            return _OBJECT_TAG, name, state_of(value), _TO_BASE[base](value)
+        if isinstance(value, tuple):  # a named tuple, since any other has a `base`
             return _TUPLE_TAG, name, *value
         return _OBJECT_TAG, name, state_of(value)
 
@@ -398,6 +400,6 @@ def is_record(cls: object) -> bool:
 
 def data_type_of(cls: type) -> type | None:
     """The data type that `cls` derives from, as in `class Row(dict)`; None if its instances have only attributes."""
-    if issubclass(cls, Enum) or hasattr(cls, "_fields"):  # a named tuple
+    if issubclass(cls, Enum) or hasattr(cls, "_fields"):  # enums and named tuples have tags of their own
         return None
     return next((base for base in cls.__mro__ if base in _DATA_TYPES), None)

@@ -59,7 +59,7 @@ def _read_time(cls: type[datetime | time], text: str, fold: int = 0, zone: tzinf
 
 
 WRITERS: Final[dict[type, Writer]] = {
-    dict: lambda value: ("dict", dict(value)),
+    dict: lambda value: ("dict", dict(value)),  # for tables and read-only copies, whose `__class__` is `dict`
     set: lambda value: ("set", *value),
     frozenset: lambda value: ("frozenset", *value),
     deque: lambda value: ("deque", value.maxlen, *value),

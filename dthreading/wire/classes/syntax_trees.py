@@ -157,7 +157,7 @@ def _encode_constant(value: object) -> object:
     if value is ...:
         return (_ELLIPSIS,)
     if type(value) is complex:
-        return (value.imag,)
+        return (value.imag,)  # a literal has no real part: `1 + 2j` is a sum
     return value
 
 
@@ -218,11 +218,11 @@ def _decode_node(value: Any, line: int, depth: int) -> object:
             decode = _decode_list if field.is_list else _decode_field
             children[field.name] = decode(part, line, depth - 1)
         node = getattr(ast, name)(**children)
-    _complete(node, line)
+    _add_omitted_attributes(node, line)
     return node
 
 
-def _complete(node: Any, line: int) -> None:
+def _add_omitted_attributes(node: Any, line: int) -> None:
     """Sets the attributes that `compile` requires and that are not sent."""
     kind = type(node)
     if kind in {ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef}:
