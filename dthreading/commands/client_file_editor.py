@@ -30,7 +30,7 @@ def remove_keys(path: Path, keys: list[str], *, is_system: bool) -> bool:
     """Removes these keys, and returns whether the file had any of them. Otherwise it is not written."""
     with _refusing_os_errors(path):
         text = _updated_text(path, dict.fromkeys(keys))
-        if text == _updated_text(path, {}):
+        if text == _updated_text(path, {}):  # the old text, with its line ends normalized in the same way
             return False
         _write(path, text, is_system=is_system)
     return True

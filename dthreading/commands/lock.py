@@ -123,7 +123,8 @@ def _run(arguments: argparse.Namespace) -> int:
         was_held_throughout = hold.release()
         if not was_held_throughout and not arguments.keep_running:
             return LOST
-    if IS_POSIX and status == INTERRUPTED and supervisor.was_interrupted:
+    ended_by_ctrl_c = IS_POSIX and status == INTERRUPTED and supervisor.was_interrupted
+    if ended_by_ctrl_c:
         _exit_by_sigint()
     return status
 
@@ -150,7 +151,8 @@ def _configure(arguments: argparse.Namespace) -> None:
         os.environ.pop(config.SERVERS_VARIABLE, None)
         os.environ[client_file.FILE_VARIABLE] = os.devnull  # ignore client.toml
     config.configure(namespace=arguments.namespace)
-    if configure_client(arguments).by_project:
+    settings = configure_client(arguments)
+    if settings.by_project:
         config.configure(namespace=projects.of_typed())
         if not arguments.local:
             print_error(

@@ -78,9 +78,8 @@ def _save(path: Path, options: dict[str, str], *, is_system: bool) -> None:
 
 def _with_variables(typed: dict[str, str | None]) -> dict[str, str]:
     """The options that were typed, completed from the environment. After --secret-file, no credential is added."""
-    variables = {name: os.environ.get(config.VARIABLES[name]) for name in SAVED}
-    if typed["secret"]:
-        variables |= dict.fromkeys(CREDENTIALS)
+    ignored = CREDENTIALS if typed["secret"] else ()
+    variables = {name: os.environ.get(config.VARIABLES[name]) for name in SAVED if name not in ignored}
     options = {name: value for name, value in variables.items() if value}
     return options | {name: value for name, value in typed.items() if value is not None}
 
@@ -120,9 +119,10 @@ def _values_to_write(options: dict[str, str], settings: config.Settings) -> dict
 def _reasons_ignored(path: Path, options: dict[str, str]) -> list[str]:
     """The reasons why some programs will not use what was written."""
     warnings = []
-    if os.environ.get(config.SERVERS_VARIABLE, options["servers"]) != options["servers"]:
+    servers_in_effect = os.environ.get(config.SERVERS_VARIABLE, options["servers"])
+    if servers_in_effect != options["servers"]:
         warnings.append(f"{config.SERVERS_VARIABLE} is set here, and overrides the file: unset it")
-    default_user_file = client_file.user_file({"HOME": os.environ.get("HOME", "")})
+    default_user_file = client_file.user_file({"HOME": os.environ.get("HOME", "")})  # as without XDG_CONFIG_HOME
     if str(path) == client_file.SYSTEM_FILE:
         if not path.parent.stat().st_mode & stat.S_IXOTH:
             warnings.append(f"other users cannot enter {path.parent}, so their programs cannot read the file")
@@ -156,7 +156,7 @@ def _secret_warnings(path: Path, settings: config.Settings, files: dict[str, str
     if "secret" not in files and not uses_default_secret:
         return []
     try:
-        read_key(files.get("secret"))
+        read_key(files.get("secret"))  # None reads the default secret
     except NotAuthenticated as error:
         return [str(error)]
     if is_system and not Path(files["secret"]).stat().st_mode & stat.S_IRGRP:

@@ -95,10 +95,10 @@ def _fetch(ask: Callable[..., Any], path: Path) -> tuple[int, int]:
             raise GroupUnreachable(f"it has not written its snapshot within {TIMEOUT_S:g} s")
         time.sleep(POLL_S)
     checker = BackupChecker()
-    with _replacing(path) as file:
+    with _replacing(path) as descriptor:
         while part:
             with _reporting_write_errors(path):
-                _write_all(file, part)
+                _write_all(descriptor, part)
             checker.update(part)
             part = ask("backup.next")
         if not checker.is_whole:
@@ -112,23 +112,24 @@ def _replacing(path: Path) -> Iterator[int]:
     temporary = path.with_name(f"{path.name}.{os.getpid()}.new")
     try:
         with _reporting_write_errors(path):
-            file = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
+            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
         try:
-            chown_to_folder_owner(file, temporary.absolute().parent)
-            yield file
+            chown_to_folder_owner(descriptor, temporary.absolute().parent)
+            yield descriptor
             with _reporting_write_errors(path):
-                os.fsync(file)
+                os.fsync(descriptor)
         finally:
-            os.close(file)
+            os.close(descriptor)
         with _reporting_write_errors(path):
             temporary.replace(path)
     finally:
         temporary.unlink(missing_ok=True)
 
 
-def _write_all(file: int, part: bytes) -> None:
+def _write_all(descriptor: int, part: bytes) -> None:
     while part:
-        part = part[os.write(file, part) :]
+        written = os.write(descriptor, part)
+        part = part[written:]
 
 
 @contextlib.contextmanager

@@ -71,7 +71,7 @@ def _parse(pickle: bytes) -> _Node:
     """Runs the opcodes on a stack of nodes, and returns the outermost object."""
     stack: list[_Node] = []
     memo: list[_Node] = []
-    marks: list[int] = []
+    marks: list[int] = []  # the size of the stack at each open MARK
     with suppress(*_DAMAGED):
         for code, argument, _ in pickletools.genops(pickle):
             if code.name == "STOP":
@@ -83,18 +83,18 @@ def _parse(pickle: bytes) -> _Node:
             elif code.name in {"BINGET", "LONG_BINGET"}:
                 stack.append(memo[argument or 0])  # these opcodes always have an argument, though its type allows None
             else:
-                # Any other opcode replaces its operands with its results, as `pickletools` describes them.
-                start = _find_operands(code, len(stack), marks)
-                stack[start:] = [_result(code.name, after.name, argument, stack[start:]) for after in code.stack_after]
+                _apply(code, argument, stack, marks)
     return _class_of_truncated(stack, marks)
 
 
-def _find_operands(code: pickletools.OpcodeInfo, stack_size: int, marks: list[int]) -> int:
-    """Returns where the opcode's operands begin on the stack. Pops the last mark if the opcode consumes it."""
-    if pickletools.markobject not in code.stack_before:
-        return stack_size - len(code.stack_before)
-    operands_below_mark = code.stack_before.index(pickletools.markobject)
-    return marks.pop() - operands_below_mark
+def _apply(code: pickletools.OpcodeInfo, argument: object, stack: list[_Node], marks: list[int]) -> None:
+    """Replaces the opcode's operands, which may include a mark, with its results, as `pickletools` describes them."""
+    if pickletools.markobject in code.stack_before:
+        operands_below_mark = code.stack_before.index(pickletools.markobject)
+        start = marks.pop() - operands_below_mark
+    else:
+        start = len(stack) - len(code.stack_before)
+    stack[start:] = [_result(code.name, after.name, argument, stack[start:]) for after in code.stack_after]
 
 
 def _class_of_truncated(stack: list[_Node], marks: list[int]) -> _Node:
@@ -120,7 +120,7 @@ def _result(code: str, kind: str, argument: object, operands: list[_Node]) -> _N
         return _Node("type", value=f"{module.value}.{name.value}"[:TEXT_MAX])
     if code in _CALLING:
         called, arguments, *_ = operands
-        parts = arguments.parts[:TEXT_MAX]
+        parts = arguments.parts[:TEXT_MAX]  # more could not be shown, since each takes a character at least
         is_factory = str(called.value).startswith(_FACTORIES)
         if is_factory and parts and isinstance(parts[0].value, str):
             called, *parts = parts

@@ -12,7 +12,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from dthreading.commands.printing import cut
 
@@ -56,6 +56,9 @@ _PAGES_OF_KEY: Final = {
 _STDIN: Final = 0
 _READ_BYTES: Final = 1024
 
+_ReadKeys: TypeAlias = Callable[[float], bytes]
+"""Waits up to that many seconds for input, and returns it; empty if there was none."""
+
 
 class Line(NamedTuple):
     """One line of the view."""
@@ -67,8 +70,8 @@ class Line(NamedTuple):
 
 
 @contextlib.contextmanager
-def alternate_screen() -> Iterator[Callable[[float], bytes]]:
-    """Switches to the alternate screen. Yields a function that waits up to so many seconds for keys."""
+def alternate_screen() -> Iterator[_ReadKeys]:
+    """Switches to the alternate screen. Yields the function that reads keys, for a `Viewer`."""
     with contextlib.ExitStack() as stack:
         read_keys = _read_no_keys
         if sys.platform != "win32" and sys.stdin is not None and sys.stdin.isatty():
@@ -99,15 +102,15 @@ def _read_no_keys(timeout_s: float) -> bytes:
 class Viewer:
     """Shows as many lines as fit the terminal, and scrolls through the others."""
 
-    def __init__(self, read_keys: Callable[[float], bytes]) -> None:
+    def __init__(self, read_keys: _ReadKeys) -> None:
         self._read_keys = read_keys
-        self._first = 0  # the index of the line at the top
+        self._top_index = 0  # the index of the line at the top
 
     def show(self, lines: list[Line]) -> bool:
         """Shows the lines for `REFRESH_S`. Returns False if q was pressed."""
         until_s = time.monotonic() + REFRESH_S
         while True:
-            page = self._draw_page(lines)
+            page_size = self._draw_page(lines)
             left_s = until_s - time.monotonic()
             if left_s <= 0:
                 return True
@@ -117,20 +120,20 @@ class Viewer:
             for key in _split_keys(keys):
                 if key in {b"q", b"Q"}:
                     return False
-                step = _LINES_OF_KEY.get(key, 0) + page * _PAGES_OF_KEY.get(key, 0)
-                self._first = max(0, min(self._first + step, len(lines) - page))
+                step = _LINES_OF_KEY.get(key, 0) + page_size * _PAGES_OF_KEY.get(key, 0)
+                self._top_index = max(0, min(self._top_index + step, len(lines) - page_size))
 
     def _draw_page(self, lines: list[Line]) -> int:
         """Draws the lines that fit the terminal at its present size, and returns their number."""
         width, height = shutil.get_terminal_size()
-        page = _page_size(len(lines), height)
-        hidden = len(lines) - page
-        self._first = min(self._first, hidden)
-        visible = lines[self._first : self._first + page]
+        page_size = _page_size(len(lines), height)
+        hidden = len(lines) - page_size
+        self._top_index = min(self._top_index, hidden)  # the lines may be fewer now, or the terminal taller
+        visible = lines[self._top_index : self._top_index + page_size]
         if hidden:
-            visible.append(_footer(above=self._first, below=hidden - self._first))
-        _draw(visible[:height], width)
-        return page
+            visible.append(_footer(above=self._top_index, below=hidden - self._top_index))
+        _draw(visible[:height], width)  # a terminal with one row has no room for the footer
+        return page_size
 
 
 def _page_size(line_count: int, height: int) -> int:

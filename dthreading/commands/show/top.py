@@ -60,7 +60,7 @@ def _can_redraw() -> bool:
 
 
 def _watch(viewer: Viewer, overviews: _Overviews, overview: OverviewDocument) -> None:
-    """Shows `overview` and the following ones, until the user quits."""
+    """Shows `overview` and the following ones, until the user quits. After a failure, the last one stays visible."""
     failure: list[Line] = []
     while viewer.show([*failure, *_lines_of(overview, EVENTS_SHOWN)]):
         failure = []

@@ -38,6 +38,7 @@ POLL_S: Final = 0.25
 """How often changes are fetched. The replica buffers about one second of the busiest lock."""
 
 _PROCESS_FIELDS: Final = {"pid": 1}
+"""Added to every event, since the trace has only one process."""
 
 # The types ("phases") of trace events.
 _METADATA: Final = "M"
@@ -87,7 +88,7 @@ class _Recorder:
             self.trace.close()
 
     def _poll(self, ask: Callable[..., Any]) -> None:
-        ends_s = time.monotonic() + self._duration_s
+        deadline_s = time.monotonic() + self._duration_s
         fetch_changes = functools.partial(ask, "trace", self._entry["namespace"], self._entry["name"])
         first: TracePart = fetch_changes()
         if "refused" in first:
@@ -98,8 +99,9 @@ class _Recorder:
         print_error(f"recording {described(self._entry)} for {self._duration_s:g} s; Ctrl-C ends it sooner")
         is_over = False
         while not is_over:
-            time.sleep(max(0, min(POLL_S, ends_s - time.monotonic())))
-            is_over = self._is_interrupted or time.monotonic() >= ends_s
+            time.sleep(max(0, min(POLL_S, deadline_s - time.monotonic())))
+            # This is decided before fetching, so that the last answer covers the time up to the end.
+            is_over = self._is_interrupted or time.monotonic() >= deadline_s
             try:
                 changes = fetch_changes()
             except OSError as error:
@@ -113,13 +115,13 @@ class _Recorder:
         self._is_interrupted = True
 
 
-def _category_of(party: SpanStart) -> str:
-    if party["waits"]:
+def _category_of(start: SpanStart) -> str:
+    if start["waits"]:
         return "wait"
     return "hold"
 
 
-def _backdated(first: TracePart) -> list[SpanStart | SpanEnd]:
+def _backdate(first: TracePart) -> list[SpanStart | SpanEnd]:
     """Moves the start of each span that was already open back by its age, and returns the sorted changes."""
     for start in filter(is_start, first["changes"]):
         start["at_us"] -= int(start.get("for_s", 0) * 1e6)
@@ -148,8 +150,10 @@ class _EventFile:
         except OSError as error:
             raise ValueError(f"cannot write {path!r}: {error.strerror}") from None
         self._before_next_event = '{"traceEvents": [\n'
+        """The opening of the list at first, and then the separator."""
 
     def write(self, **event: object) -> None:
+        """Appends an event. `ph` is its type, `tid` its row, and `ts` and `dur` its time and length in microseconds."""
         try:
             self._file.write(self._before_next_event + json.dumps(event | _PROCESS_FIELDS))
         except OSError as error:
@@ -191,12 +195,15 @@ class _Trace:
         """By category, a heap of the rows without an open span, so that the topmost is reused first."""
         self._row_count = 0
         self._waiting = 0
+        """The number of open waits."""
         self._now_us = 0
+        """The time at which events are written, counted from `_zero_us`."""
         self.holds = 0
         self.waits = 0
         self.gaps = 0
-        changes = _backdated(first)
+        changes = _backdate(first)
         self._zero_us = changes[0]["at_us"] if changes else first["now_us"]
+        """The replica's time at the beginning of the trace."""
         age_s = (first["now_us"] - self._zero_us) / 1e6
         began = moment_of(time.time() - age_s)
         file.write(ph=_METADATA, name="process_name", args={"name": f"{title}, from {began}"})
@@ -224,36 +231,36 @@ class _Trace:
             self._end(span, goes_on=True)
         self._file.close()
 
-    def _begin(self, party: SpanStart) -> None:
-        category = _category_of(party)
+    def _begin(self, start: SpanStart) -> None:
+        category = _category_of(start)
         if self._free_rows[category]:
             row = heapq.heappop(self._free_rows[category])
         else:
             self._row_count += 1
             row = self._row_count
             self._file.write(ph=_METADATA, name="thread_name", tid=row, args={"name": f"{category}s"})
-        self._open_spans[party["span"]] = _OpenSpan(party, row)
-        if party["waits"]:
+        self._open_spans[start["span"]] = _OpenSpan(start, row)
+        if start["waits"]:
             self._update_counter(change=1)
 
     def _end(self, span: int, *, goes_on: bool = False) -> None:
         """Writes a span and frees its row. `goes_on` says that only the recording has ended."""
-        party, row = self._open_spans.pop(span)
-        category = _category_of(party)
+        start, row = self._open_spans.pop(span)
+        category = _category_of(start)
         heapq.heappush(self._free_rows[category], row)
-        if party["waits"]:
+        if start["waits"]:
             self.waits += 1
         else:
             self.holds += 1
-        details = {field: party.get(field) for field in _DETAILS if party.get(field)}
+        details = {field: start.get(field) for field in _DETAILS if start.get(field)}
         if goes_on:
             details["goes_on"] = True
-        name = party["label"] or "?"
-        began_us = party["at_us"] - self._zero_us
+        name = start["label"] or "?"
+        began_us = start["at_us"] - self._zero_us
         self._file.write(
             ph=_SPAN, name=name, cat=category, tid=row, ts=began_us, dur=self._now_us - began_us, args=details
         )
-        if party["waits"] and not goes_on:
+        if start["waits"] and not goes_on:
             self._update_counter(change=-1)
 
     def _update_counter(self, *, change: int) -> None:
