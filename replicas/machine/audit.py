@@ -72,6 +72,7 @@ class AuditDigester:
         self._names: dict[int, tuple[str, str, str]] = {}
         """The kind, name and namespace of each object, by number. They are formatted only if a digest differs."""
         self._images: dict[int, Image] = {HEAD: _try_image(_head_image, machine)}
+        """The parts that are not hashed yet, by key (see HEAD). Each is an iterator, which `step` can resume."""
         for session_id, handles in audit.sessions:
             session = machine.sessions.get(session_id)
             if session is not None:
@@ -86,6 +87,7 @@ class AuditDigester:
         """The `weight` of all records that were hashed so far."""
         self._parts: list[bytes] = []
         self._hash = blake2b(digest_size=_DIGEST_BYTES)
+        """The hash of the part in progress, which is the first of `_images`."""
 
     def step(self, budget: int) -> bool:
         """Hashes records until their `weight` reaches `budget`. Returns whether all parts are done."""
@@ -100,7 +102,7 @@ class AuditDigester:
                     if self.weight >= until:
                         return False
             except MemoryError:
-                raise
+                raise  # a lack of memory must not look like divergence
             except Exception as error:  # noqa: BLE001 - a corrupt part may be unreadable, and must still be reported
                 self._hash.update(_unreadable(error))
             del self._images[key]
@@ -171,6 +173,7 @@ class AuditCursor:
     """A leader's position in its round-robin through the whole state."""
 
     def __init__(self) -> None:
+        # What is left of the current pass, or None between passes. Sessions and objects wrap around independently.
         self._sessions: Iterator[_SessionPiece] | None = None
         self._objects: Iterator[int] | None = None
 

@@ -81,7 +81,8 @@ class Graph:
         self._signalling: dict[Waiter, list[Party]] = {}
         """By call, the threads that may be waiting for another thread to release their own hold, as a signal."""
         self._edges: dict[Node, list[Node]] = {}
-        self._needs_all: dict[Node, bool] = {}
+        """The successors of each node, as they were when `deadlocks` collected them."""
+        self._one_will_do: dict[Node, bool] = {}
         """Whether a wait queue is stuck only when all its successors are, since any one of them can free it."""
 
     def add(self, reported: Waits, slots: tuple[int, ...]) -> Steps[None]:
@@ -140,12 +141,12 @@ class Graph:
                 self._edges[node] = self._successors(node)
                 nodes += self._edges[node]
                 if isinstance(node, WaitQueue):
-                    self._needs_all[node] = _blockers_at(node).one_will_do
+                    self._one_will_do[node] = _blockers_at(node).one_will_do
             yield
 
     def _successors(self, node: Node) -> list[Node]:
         """The nodes that this node waits for, according to the current state."""
-        if isinstance(node, tuple):
+        if isinstance(node, tuple):  # a `Party`
             return [*self._calls.get(node, ())]
         if isinstance(node, WaitQueue):
             return self._takers_at(node)
@@ -153,13 +154,16 @@ class Graph:
 
     def _successors_of_call(self, waiter: Waiter) -> list[Node]:
         if waiter.queue is None or parked(self._state, waiter.session, self.members[waiter].wait) is not waiter:
-            return []
+            return []  # the call has ended since it was added
         blockers = blockers_of(waiter)
-        holders: Collection[Party] = blockers.threads
-        successors: list[Node] = [*blockers.threads]
+        holders: Collection[Party]
+        successors: list[Node]
         if blockers.takers:
             holders = self._takers.get(waiter.queue.owner.number, {})
             successors = [waiter.queue]
+        else:
+            holders = blockers.threads
+            successors = [*blockers.threads]
         if any(party in holders for party in self._signalling.get(waiter, ())):
             return []  # the caller waits for its own hold, which any other thread may release
         return successors
@@ -187,7 +191,7 @@ class Graph:
             for successor in inside:
                 predecessors.setdefault(successor, []).append(node)
             remaining[node] = len(inside)
-            if inside and self._needs_all.get(node):
+            if inside and self._one_will_do.get(node):
                 # Any one successor frees it, and one outside the set is assumed to proceed.
                 has_outside = len(inside) < len(self._edges[node])
                 remaining[node] = 0 if has_outside else 1

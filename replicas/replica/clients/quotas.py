@@ -55,7 +55,7 @@ class Quotas:
 
     def __init__(self, submit: Callable[[Reset], None]) -> None:
         self._submit = submit
-        self._all_in_use: dict[str, int] = {}
+        self._search_failed_ms: dict[str, int] = {}
         """By namespace, when a search last found no unused objects in it."""
         self.limits = QuotaLimits()
         self._window_began_ms = 0
@@ -80,7 +80,7 @@ class Quotas:
         target = session.handles.get(call.handle)
         if not isinstance(target, Replicated):
             return 0, None  # the handle is invalid, or its `Attach` is not applied yet
-        if now_ms - self._window_began_ms >= WINDOW_MS:
+        if now_ms - self._window_began_ms >= WINDOW_MS:  # begin a new window
             self._window_began_ms = now_ms
             self._session_calls.clear()
             self._namespace_calls.clear()
@@ -89,7 +89,8 @@ class Quotas:
         if self._is_namespace_near(target):
             self._near_limit.add(namespace)
         is_near = self._is_session_near(session, target)
-        if is_near and _takes(target, call) and not _is_copy(session, call):
+        may_be_refused = is_near and _takes(target, call) and not _is_copy(session, call)
+        if may_be_refused:
             excess = self._call_excess(session, target, stores=target.operations[call.operation].stores)
             if excess is not None and not self._try_to_make_room(machine, namespace, excess.quota, now_ms):
                 return 0, _refusal(excess, session, namespace, is_temporary=target.is_temporary)
@@ -99,7 +100,10 @@ class Quotas:
         return batch - 1, None
 
     def _is_namespace_near(self, target: Replicated) -> bool:
-        """Whether a whole batch of calls might exceed a limit of the target's namespace."""
+        """Whether a whole batch of calls might exceed a limit of the target's namespace.
+
+        Waiters count as near from half of their limit on, here and for a session.
+        """
         limits = self.limits
         return (
             target.usage.waiters > limits.waiters_per_namespace_max // 2 - BATCH
@@ -167,15 +171,18 @@ class Quotas:
         return None
 
     def _try_to_make_room(self, machine: Machine, namespace: str, quota: Quota, now_ms: int) -> bool:
-        """Proposes to end unused objects that count against a namespace's quota. Returns whether there are any."""
+        """Proposes to end unused objects that count against a namespace's quota. Returns whether there are any.
+
+        If so, the caller lets the command pass without waiting for the room.
+        """
         if quota not in {Quota.NAMESPACE_BYTES, Quota.NAMESPACE_OBJECTS}:
             return False
-        failed_ms = self._all_in_use.get(namespace)
+        failed_ms = self._search_failed_ms.get(namespace)
         if failed_ms is not None and now_ms - failed_ms < WINDOW_MS:
             return False  # the search is slow, and has just failed
         key = _finished_owner(machine, namespace, needs_bytes=quota is Quota.NAMESPACE_BYTES)
         if key is None:
-            self._all_in_use[namespace] = now_ms
+            self._search_failed_ms[namespace] = now_ms
             return False
         self._submit(Reset(key, machine.registry.owners.idle[key], *machine.ballot_in_force))
         return True

@@ -43,6 +43,9 @@ __all__ = ["Array", "Container", "Dict", "List", "Namespace", "Set", "Value"]
 _MISSING: Final = 0
 """The version of an entry that does not exist."""
 
+_VERSIONS_PER_SLOT_MAX: Final = 2 * ENTRIES_MAX
+"""The most versions that one log entry uses: it may remove all entries, and add as many."""
+
 _WAITING_METHODS: Final = {"changed": "wait_for", "key_turn": "change"}
 """The method that a program has called when it waits in each of these operations."""
 
@@ -145,7 +148,7 @@ class Container(ContainerBatches):
         elif isinstance(place, bytes) and not self.is_sequence:
             entry = self._add(place, value, call.session)
         else:
-            return False, None
+            return False, None  # neither an index nor a key of a sequence can add an entry
         return True, entry.row(with_value=False)
 
     @operation(stores=True, since=EXPIRY_SINCE)
@@ -340,10 +343,9 @@ class Container(ContainerBatches):
     # --- hooks of `Replicated`
 
     def created(self) -> None:
-        # Clients may still have versions from a dropped container of this name, so start above all of them: one log
-        # entry changes at most 2 * ENTRIES_MAX entries.
-        self.version = self.machine.applied * 2 * ENTRIES_MAX
-        self.admit(self._initial)
+        # Clients may still have versions from a dropped container of this name, so start above all of them.
+        self.version = self.machine.applied * _VERSIONS_PER_SLOT_MAX
+        self.admit(self._initial)  # writes the initial content
         self._initial = ()
 
     def admit(self, arguments: tuple[object, ...]) -> bool:
@@ -377,10 +379,10 @@ class Container(ContainerBatches):
         return *state, tuple(self.turns.items()), self.rewriter, self.tick_us
 
     def load(self, state: tuple[Any, ...]) -> None:
-        self.version, self.is_written, self.had_initial, *turns = state
-        if turns:
-            ticks_left, self.rewriter, self.tick_us = turns
-            self.turns = dict(ticks_left)
+        self.version, self.is_written, self.had_initial, *turn_fields = state
+        if turn_fields:
+            turns, self.rewriter, self.tick_us = turn_fields
+            self.turns = dict(turns)
 
 
 def _matches(entry: ContainerEntry | None, expected: int | None) -> bool:

@@ -30,6 +30,9 @@ COUNT: Final = "count"
 KEEP: Final = "keep"
 """Queue(redeliver=True): the item itself."""
 
+_CALL_SLOT_BYTES: Final = 7
+"""How many bytes of an item reference make up its call slot: the most that fit into a signed 64-bit number."""
+
 
 def call_slot_of(item_ref: bytes) -> int:
     """Returns the artificial call slot under which a large item is delivered.
@@ -37,7 +40,7 @@ def call_slot_of(item_ref: bytes) -> int:
     The client still has to fetch the parts after its `get` is answered, so acknowledging that answer must not
     acknowledge the item. The result is negative, and therefore never a real call slot.
     """
-    return -1 - int.from_bytes(item_ref[-7:])  # seven bytes fit into a signed 64-bit number
+    return -1 - int.from_bytes(item_ref[-_CALL_SLOT_BYTES:])
 
 
 @dataclass(slots=True)
@@ -219,7 +222,7 @@ class Deliveries:
         if self.mode == KEEP:
             kept = taker.remove_oldest(thread, n)
         else:
-            if taker.items:
+            if taker.items:  # saves the search if all deliveries are acknowledged
                 for ticket in self._tickets(session, thread, is_block=False):
                     self._mark_arrived(taker, ticket)
             counted = min(n, taker.count)

@@ -27,7 +27,7 @@ __all__ = ["BatchPacker", "PackedBlock", "SortKey", "pack_entry", "sort_key_of"]
 SortKey: TypeAlias = tuple[Priority, int]
 """The priority and serial of an entry. It compares with other entries as that entry does."""
 
-_KINDS: Final = {bool: float, int: float, float: float, str: str, bytes: bytes, tuple: tuple}
+_SHAPE_OF_TYPE: Final = {bool: float, int: float, float: float, str: str, bytes: bytes, tuple: tuple}
 """Maps the type of a priority to one representative of the types that it can be compared with."""
 
 # Entries, packed records and keys all begin with these two fields.
@@ -38,7 +38,7 @@ sort_key_of: Final = itemgetter(0, 1)
 
 def _shape_of(priorities: Sequence[Priority]) -> object:
     """Returns the shape that all `priorities` have, or None if they differ."""
-    kinds = set(map(_KINDS.__getitem__, map(type, priorities)))
+    kinds = set(map(_SHAPE_OF_TYPE.__getitem__, map(type, priorities)))
     if len(kinds) != 1:
         return None
     if kinds != {tuple}:
@@ -63,7 +63,8 @@ def _records_of(entries: list[QueueEntry]) -> _Records:
     """The bytes that each entry has in a packed block.
 
     A record is (priority, serial, item, bytes cut off). An item such as `(3, "text")` is its own priority, and its
-    bytes end with those of the packed priority. Then they are cut off, so that they are stored only once.
+    bytes end with those of the packed priority. Then they are cut off, so that they are stored only once: `ends` are
+    the packed priorities, and `rests` the items without them.
     """
     priorities, serials, items, _ = zip(*entries, strict=True)
     if max(map(len, items)) > PACKED_BYTES_MAX:
@@ -132,7 +133,9 @@ class PackedBlock:
     @classmethod
     def load(cls, data: bytes, length: int, item_bytes: int, greatest: SortKey) -> PackedBlock:
         """Restores a block from a snapshot, which does not record the putters."""
-        return cls(_shape_of([_priority(greatest)]), bytearray(data), array("q", [NO_SESSION]) * length, item_bytes)
+        shape = _shape_of([_priority(greatest)])
+        putters = array("q", [NO_SESSION]) * length
+        return cls(shape, bytearray(data), putters, item_bytes)
 
     def __len__(self) -> int:
         return len(self.putters)
@@ -179,7 +182,9 @@ class PackedBlock:
         order = sorted(range(len(records)), key=keys.__getitem__)
         lower = order[: len(order) // 2]
         upper = order[len(order) // 2 :]
-        return self._part(records, sorted(lower)), sort_key_of(records[lower[-1]]), self._part(records, sorted(upper))
+        greatest = sort_key_of(records[lower[-1]])
+        # Sorting the positions keeps the records of each half in the order of their arrival.
+        return self._part(records, sorted(lower)), greatest, self._part(records, sorted(upper))
 
     def _part(self, records: list[Any], positions: list[int]) -> PackedBlock:
         """Returns a new block of the unpacked `records` at `positions`."""
@@ -194,7 +199,10 @@ class PackedBlock:
 
         Only the lengths are noted now. `_prefix` is a generator, so a snapshot copies the bytes when it reaches them.
         """
-        return replace(self)._prefix(len(self.data), len(self))  # noqa: SLF001 - of this class
+        shallow_copy = replace(self)  # keeps the present `item_bytes` and `is_by_serial`
+        return _prefix(shallow_copy, len(self.data), len(self))
 
-    def _prefix(self, size: int, length: int) -> Iterator[PackedBlock]:
-        yield replace(self, data=self.data[:size], putters=self.putters[:length])
+
+def _prefix(block: PackedBlock, size: int, length: int) -> Iterator[PackedBlock]:
+    """Yields a copy of the block's first `length` records, which take `size` bytes."""
+    yield replace(block, data=block.data[:size], putters=block.putters[:length])

@@ -45,6 +45,9 @@ class _PackedRow(NamedTuple):
 
 _Block: TypeAlias = list[QueueEntry] | PackedBlock
 
+_Packer: TypeAlias = Callable[[QueueEntry, object], bytes | None]
+"""Returns the record of an entry for a packed block of the given shape, or None if the entry does not fit."""
+
 
 class Sorted:
     """A `Store` that hands out the smallest entry first. `Fifo` documents the methods that all stores have."""
@@ -55,7 +58,12 @@ class Sorted:
         self._blocks: list[_Block] = []
         self._greatest: list[SortKey] = []  # of each block
         self._serial_bound: float = 0
-        """An upper bound of all serials, or infinity if none is known. It is not part of the replicated state."""
+        """An upper bound of all serials, or infinity if none is known. It is not part of the replicated state.
+
+        `reinsert` uses it to tell whether an entry is the newest. If so, its packed block stays in the order of the
+        serials, and a snapshot need not repack the block. A put makes the bound exact, since serials only grow; entries
+        that bypass `_insert` make it unknown.
+        """
         self.size = 0
         """The number of entries. Unlike `len()`, reading it costs no Python call."""
 
@@ -87,27 +95,26 @@ class Sorted:
                 rejected.append(entry)
         return rejected
 
-    def _insert(self, entry: QueueEntry, pack: Callable[[QueueEntry, object], bytes | None], *, is_new: bool) -> None:
+    def _insert(self, entry: QueueEntry, pack: _Packer, *, is_new: bool) -> None:
         """Inserts an entry, or raises TypeError if it cannot be compared with the others.
 
         A packed block stays packed if `pack` has a record of its shape. `is_new` says that the serial is the greatest.
         """
-        index = self._find_block(entry)
+        index = self._prepare_block(entry)
         block = self._blocks[index]
-        if isinstance(block, PackedBlock):
-            record = pack(entry, block.shape)
-            if record is None:
-                block = self._unpack(index)
-            else:
-                block.add(entry, record, is_new=is_new)
         if isinstance(block, list):
+            insort(block, entry)
+        elif (record := pack(entry, block.shape)) is not None:
+            block.add(entry, record, is_new=is_new)
+        else:
+            block = self._unpack(index)
             insort(block, entry)
         self.size += 1
         if len(block) > BLOCK_MAX:
             self._split(index)
 
-    def _find_block(self, entry: QueueEntry) -> int:
-        """Returns the index of the block into which the caller must now insert `entry`.
+    def _prepare_block(self, entry: QueueEntry) -> int:
+        """Returns the index of the block into which the caller must now insert `entry`. An empty store gets a block.
 
         An entry that is greater than all others is recorded as the last block's greatest at once. Its insertion cannot
         fail any more: it could be compared with the former greatest entry, and so can be with all.
@@ -199,6 +206,7 @@ class Sorted:
         return entry
 
     def _unpack(self, index: int) -> list[QueueEntry]:
+        """Turns the block at `index` into a sorted list, if it is packed, and returns the list."""
         block = self._blocks[index]
         if isinstance(block, PackedBlock):
             block = self._blocks[index] = block.entries()
@@ -213,7 +221,7 @@ class Sorted:
 
     def dump_rows(self) -> Iterable[object]:
         """Each entry, and whether it begins a block."""
-        blocks = map(_in_order, self._images())
+        blocks = map(_in_order, self._capture_blocks())
         return ((entry.row(), position == 0) for block in blocks for position, entry in enumerate(block))
 
     def load_row(self, row: tuple[tuple[Priority, int, bytes], bool]) -> QueueEntry:
@@ -223,7 +231,8 @@ class Sorted:
         return entry
 
     def dump_runs(self) -> Iterable[object]:
-        return chain.from_iterable(map(_rows, self._images(), self._greatest[:]))
+        # The rows are made later, while the store changes, so the keys are copied now, like the blocks.
+        return chain.from_iterable(map(_rows, self._capture_blocks(), self._greatest[:]))
 
     def load_run(self, row: Any) -> int:
         if len(row) == len(_PackedRow._fields):  # the two kinds of rows differ in their number of fields
@@ -235,8 +244,11 @@ class Sorted:
         self._load(list(entries), begins_block=run.begins_block)
         return len(run.items)
 
-    def _images(self) -> Iterator[_Block]:
-        """The blocks as they are now."""
+    def _capture_blocks(self) -> Iterator[_Block]:
+        """Returns the blocks as they are now.
+
+        This must not be a generator: a snapshot reads the result later, while the store changes.
+        """
         images: list[Iterable[_Block]] = []
         for block in self._blocks:
             if isinstance(block, PackedBlock):
