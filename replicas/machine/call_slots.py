@@ -123,7 +123,7 @@ def on_acknowledge(state: MachineState, session: Session, acknowledge: Acknowled
     for index, number in acknowledge.answers:
         call_slot = session.call_slots.get(index)
         if call_slot is None or call_slot.number != number or call_slot.waiter is not None:
-            continue
+            continue  # the acknowledgement is for another call, or this call has no answer yet
         if call_slot.subject is not None:
             _confirm(state, session, index, call_slot)
         call_slot.reply = None  # nobody will ask for it again, and it may be large

@@ -44,6 +44,7 @@ class SnapshotWriter:
         # The images that are taken, but not written yet.
         self._session_images: dict[int, Image] = {}
         self._object_images: dict[int, Image] = {}
+        # Nothing saves the head and the owners before a change, so their records are copied now.
         self._records = self._in_order([*image_of_head(state), *image_of_owners(state.registry.owners)])
 
     def save_session(self, session: Session) -> None:
@@ -64,7 +65,7 @@ class SnapshotWriter:
             self.save_object(obj)
 
     def step(self, budget: int) -> bytes:
-        """The next slice, of about `budget` in `weight`; b"" when all is written."""
+        """The next slice, of about `budget` in `weight`; b"" when all is written, which closes the writer."""
         chunks: list[bytes] = []
         size = 0
         while size < budget:
@@ -87,6 +88,7 @@ class SnapshotWriter:
         return obj.number in self._objects
 
     def _in_order(self, head: list[tuple[object, ...]]) -> Image:
+        """Yields all records. The image of a part that has not changed is taken only when its turn comes."""
         yield from head
         for session in self._sessions.values():
             self.save_session(session)

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Turns the parts of the state into records, for snapshots and audits.
 
-The records of one part are its *image*. An image is a copy, since the state goes on changing while it is written.
+The records of one part are its *image*. An image is a copy, since the state goes on changing while it is written. Only
+`image_of_head` and `image_of_owners` are generators that read the live state, so callers must exhaust them at once.
 """
 
 from __future__ import annotations
@@ -74,8 +75,8 @@ def image_of_session(
     for index, call_slot in session.call_slots.items():
         records.append(_call_slot_record(index, call_slot, is_alive))
     for index, waiter in session.waits.items():
-        identity = (waiter.owner.number, waiter.operation.name)
-        records.append((RecordType.WAIT, index, waiter.number, *identity, waiter.thread, waiter.payload))
+        called = (waiter.owner.number, waiter.operation.name)
+        records.append((RecordType.WAIT, index, waiter.number, *called, waiter.thread, waiter.payload))
     selected = session.handles if handles is None else handles
     records.extend(_handle_record(handle, session.handles.get(handle), is_alive) for handle in selected)
     if handles is None:

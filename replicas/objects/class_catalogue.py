@@ -91,7 +91,7 @@ class Catalogue:
             if len(self.definitions) >= CLASSES_MAX:
                 return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
         elif old.identity == new.identity:
-            return None
+            return None  # the group has this class already
         elif reason := _refusal_reason(old, new, replaces=replaces):
             return reason
         self.definitions[namespace, new.name] = new

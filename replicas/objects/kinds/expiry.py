@@ -75,6 +75,7 @@ class Expiry:
 
     def dump_rows(self) -> Iterable[tuple[int, int | None, int | None]]:
         """Returns (serial, ttl_us, None) for an entry that waits for `start`, or else (serial, None, due_us)."""
+        # The copies are made at once: a generator expression evaluates its first iterable when it is created.
         starting = ((serial, ttl_us, None) for serial, ttl_us in self._starting.copy().items())
         running = ((serial, None, due_us) for serial, due_us in self._due.copy().items())
         return chain(starting, running)

@@ -61,7 +61,8 @@ class LargeItems(dict[bytes, LargeItem]):
         large = self.get(item_ref)
         if large is None:
             large = LargeItem(holder=session, putter=session)
-        if large.holder != session or large.is_put or len(large.parts) != index:
+        is_being_sent = large.holder == session and not large.is_put
+        if not is_being_sent or len(large.parts) != index:
             raise Refused("outcome_unknown", "a large item was not put: its session ended while it was sent")
         if len(part) > PART_BYTES or index * PART_BYTES >= LARGE_ITEM_BYTES_MAX:
             raise Refused("limit", f"an item of more than {LARGE_ITEM_BYTES_MAX} bytes (LARGE_ITEM_BYTES_MAX)")
@@ -97,7 +98,7 @@ class LargeItems(dict[bytes, LargeItem]):
         """If `item` is an item reference, gives its parts to another queue, into which it can then be put."""
         if (large := self.find(item)) is not None:
             self.drop(item)
-            to.drop(item)
+            to.drop(item)  # an item with the same reference is replaced, so its bytes must be subtracted
             to[item] = LargeItem(holder=IN_QUEUE, putter=large.putter, parts=large.parts)
             to._add_bytes(large.putter, large.size)
 

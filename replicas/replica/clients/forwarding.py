@@ -97,7 +97,7 @@ class Forwarding:
         if self._broken:
             self.begin(now_ms)
         elif not self._clients.pending or self.unsent:
-            self._quiet_since_ms = now_ms
+            self._quiet_since_ms = now_ms  # not stalled: nothing is outstanding, or more is about to be sent
         elif now_ms - self._quiet_since_ms >= RETRY_MS:
             self.begin(now_ms)
 
@@ -108,7 +108,7 @@ class Forwarding:
         start = size = 0
         for index, body in enumerate(bodies):
             full = size + len(body) > FORWARD_BYTES_MAX or index - start == FORWARD_BODIES_MAX
-            if full and index > start:
+            if full and index > start:  # a command above the limit is sent alone
                 forwards.append(self._next_message(bodies[start:index]))
                 start = index
                 size = 0
@@ -134,9 +134,7 @@ class Streams:
         self._expected.clear()
 
     def try_accept(self, source: int, forward: Forward) -> bool:
-        """Accepts the message if it begins a stream, or continues that of `source` without a gap. Returns whether it
-        did.
-        """
+        """Accepts the message, and returns True, if it begins a stream or continues that of `source` without a gap."""
         if forward.number and self._expected.get(source) != (forward.stream, forward.number):
             return False
         self._expected[source] = (forward.stream, forward.number + 1)

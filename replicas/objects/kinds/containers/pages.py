@@ -61,6 +61,7 @@ def read_page(container: ContainerEntries, where: slice, after: int, *, with_val
         strings += (key, sent_value)
 
     # The order marks the last page. If it does not fit here, the client asks for another page.
+    # After a `break` above, `room` is negative.
     order = None
     if len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(indexes):
         order = pack_numbers(container.order.slice(indexes.start, indexes.stop))
@@ -79,8 +80,8 @@ def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted:
     order = container.order
     lowest_version = after + 1
     # Collect the serials inside the slice or those outside it, whichever are fewer.
-    lists_members = 2 * len(indexes) < order.size
-    if lists_members:
+    are_inside = 2 * len(indexes) < order.size
+    if are_inside:
         serials = set(order.slice(indexes.start, indexes.stop))
         lowest_version = max(lowest_version, min(serials))  # no entry's version is below its serial
     else:
@@ -91,7 +92,7 @@ def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted:
     for start in range(first, order.size, wanted):
         for stored in container.by_version.slice(start, min(start + wanted, order.size)):
             _, _, _, serial, _, _ = stored
-            is_in_slice = (serial in serials) == lists_members
+            is_in_slice = (serial in serials) == are_inside
             if is_in_slice:
                 newer.append(stored)
         if len(newer) >= wanted:

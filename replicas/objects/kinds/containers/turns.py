@@ -75,6 +75,7 @@ class ContainerTurns(ContainerEntries):
             self._end_turn(WHOLE_CONTAINER)
 
     def _begin_turn(self, identity: bytes | None, ticks: int) -> None:
+        """Starts a turn. If no tick is scheduled, the alarm has `ContainerBatches.on_time` call `_tick`."""
         self.turns[identity] = ticks
         if not self.tick_us:
             self._set_alarm()
@@ -110,7 +111,7 @@ class ContainerTurns(ContainerEntries):
         now_us = self.machine.clock.now_us
         if self.tick_us > now_us:
             return
-        if self.tick_us:
+        if self.tick_us:  # otherwise the turns have just begun, and this call only schedules their first tick
             for identity in tuple(self.turns):
                 self.turns[identity] -= 1
                 if self.turns[identity] <= 0:

@@ -64,6 +64,7 @@ class Redelivery:
             ]
             contents.serial += len(items)
             if session in contents.deliveries.takers and contents.deliveries.mode == COUNT:
+                # This only takes the tasks off the session's count. They stay unfinished in the queue.
                 contents.deliveries.mark_done(session, thread, len(items))
         self._requeue(entries, retries=[], cause=_UNDONE)
         contents.release_if_done(session)
@@ -83,7 +84,7 @@ class Redelivery:
         """
         contents = self._contents
         open_tasks = max(0, contents.unfinished - contents.occupied - contents.deliveries.in_blocks)
-        deliveries, lost = contents.deliveries.end_session(session)
+        deliveries, counted_tasks = contents.deliveries.end_session(session)
         outside_blocks = sum(len(delivery.entries) for delivery in deliveries if not delivery.is_block)
         done_elsewhere = 0
         if contents.options.redeliver:
@@ -98,7 +99,9 @@ class Redelivery:
         returning = self._drop_oldest(deliveries, done_elsewhere)
         self._requeue(returning, retries, ReturnCause("the worker's session ended", session))
         contents.large_items.drop(*contents.large_items.held_by(session))
-        return min(lost, max(0, open_tasks - outside_blocks))
+        # Tasks that were only counted have no items to return. They are lost, unless other sessions have ended them.
+        still_open = max(0, open_tasks - outside_blocks)
+        return min(counted_tasks, still_open)
 
     def _drop_oldest(self, deliveries: list[Delivery], n: int) -> list[QueueEntry]:
         """Forgets the first `n` entries that are outside blocks, and returns all others in their order."""
