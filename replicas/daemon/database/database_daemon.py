@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import psycopg
 
@@ -64,6 +64,10 @@ class _Loaded(NamedTuple):
     machine: Machine
 
 
+_TaskResult: TypeAlias = _Saved | _Loaded | Exception
+"""An expected error is returned to the loop, since raising it on the snapshots' thread would end the process."""
+
+
 def _secret_names(credentials: Credentials) -> list[str]:
     """Returns the public names of this server's secrets, the current one first."""
     if credentials.keys is None:
@@ -108,8 +112,8 @@ class DatabaseDaemon(Daemon):
 
     def _start_mode(self) -> Admission:
         """Loads the group's snapshot, and registers this replica in the database."""
-        secrets = _secret_names(self.credentials)
-        replica = saved_states.join_group(self._tables, self.storage, str(self.options.address), secrets)
+        secret_names = _secret_names(self.credentials)
+        replica = saved_states.join_group(self._tables, self.storage, str(self.options.address), secret_names)
         assert self.storage.snapshot is not None
         return Admission(replica, self.storage.snapshot.configuration, seeds=())
 
@@ -197,7 +201,7 @@ class DatabaseDaemon(Daemon):
                 log.info("the connection to the database is lost: %s", answer.why)
             self._connection_error = answer.why
         elif self._is_appending:
-            self.log.took.add(self.loop.time() - self._link.asked_s)
+            self.log.took.add(self.loop.time() - self._link.asked_s)  # the metrics show a commit as a sync
         elif type(answer) is Found:
             self._on_read(core, answer)
         # A successful read alone does not end the trouble, since a leader's commits may still hang.
@@ -233,6 +237,7 @@ class DatabaseDaemon(Daemon):
         self.loop.call_later(delay_s, self._poll)
 
     def _give_up(self, error: FatalError) -> None:
+        """Sends the clients to other replicas, and ends this one with the error."""
         self.clients.move_on("this replica is stopping")
         self.halt()
         self.fail(error.code, str(error))
@@ -253,7 +258,7 @@ class DatabaseDaemon(Daemon):
         if self.wake_core():
             self._database.save_snapshot()
 
-    def _run_task(self, task: SnapshotTask) -> _Saved | _Loaded | Exception:
+    def _run_task(self, task: SnapshotTask) -> _TaskResult:
         """Saves or loads a snapshot. Runs on the snapshots' thread."""
         try:
             if isinstance(task, Save):
@@ -264,7 +269,7 @@ class DatabaseDaemon(Daemon):
         except (psycopg.Error, FatalError) as error:
             return error
 
-    def _on_task_done(self, task: SnapshotTask, result: _Saved | _Loaded | Exception, *, gives_back: bool) -> None:
+    def _on_task_done(self, task: SnapshotTask, result: _TaskResult, *, gives_back: bool) -> None:
         """Installs a loaded snapshot, or reports how the task has ended.
 
         `gives_back` means that the task began before this replica was ready to lead, so a save restores lost entries.
@@ -292,6 +297,7 @@ class DatabaseDaemon(Daemon):
             log.warning("%s", self._snapshot_error)
 
     def _report_save(self, doubt: Doubt, *, gives_back: bool) -> None:
+        """Counts and logs a save that has repaired a loss. An ordinary save is not reported."""
         if doubt >= Doubt.LOSS:
             self._times_renewed += 1
             log.warning(

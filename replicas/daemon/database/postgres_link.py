@@ -100,7 +100,7 @@ class PostgresLink:
         self._location = Location(system="", timeline="")  # of the connected database
         self._descriptor = _NO_DESCRIPTOR  # our duplicate of the connection's socket
         self._request: DatabaseRequest | None = None
-        self._result: PGresult | None = None  # received, but not known to be committed
+        self._uncommitted_result: PGresult | None = None  # received, but not known to be committed
         self._error = ""  # why the request, or the next one, is lost
         self._silence = Silence(_NO_DESCRIPTOR, now_s=0.0)  # replaced for each request
         self._batch_bytes = 0  # the size of the request's batch
@@ -130,10 +130,10 @@ class PostgresLink:
         """Gives up a request of which no byte has moved for `timeout_s`. Called periodically."""
         if self._connection is None or self._request is None:
             return
-        timeout_s += min(self._batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
-        if self._silence.seconds(self._loop.time()) > timeout_s:
+        limit_s = timeout_s + min(self._batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
+        if self._silence.seconds(self._loop.time()) > limit_s:
             self._connection.fell_silent()
-            self._disconnect(f"it has not answered within {timeout_s:g} s: is a standby down that commits wait for?")
+            self._disconnect(f"it has not answered within {limit_s:g} s: is a standby down that commits wait for?")
 
     def close(self) -> None:
         """Closes the connection; a pending request gets no answer."""
@@ -152,13 +152,13 @@ class PostgresLink:
             with contextlib.closing(former), contextlib.suppress(psycopg.Error):
                 former.cancel_safe(timeout=CANCEL_S)
         try:
-            outcome = partial(self._on_connected, *self._connect())
+            report_outcome = partial(self._on_connected, *self._connect())
         except psycopg.Error as error:
-            outcome = partial(self._disconnect, reason(error))
+            report_outcome = partial(self._disconnect, reason(error))
         except FatalError as error:
-            outcome = partial(self._on_fatal_error, error)
+            report_outcome = partial(self._on_fatal_error, error)
         with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
-            self._loop.call_soon_threadsafe(outcome)
+            self._loop.call_soon_threadsafe(report_outcome)
 
     def _on_connected(self, connection: DatabaseConnection, location: Location) -> None:
         self._connection = connection
@@ -168,7 +168,7 @@ class PostgresLink:
         # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
         self._descriptor = os.dup(connection.fileno())
         self._loop.sockets.watch(self._descriptor, select.EPOLLIN, self._on_socket_ready)
-        if self._request is not None:
+        if self._request is not None:  # otherwise `close` was called meanwhile
             self._send(connection)
 
     def _on_warning(self, warning: psycopg.errors.Diagnostic) -> None:
@@ -179,7 +179,7 @@ class PostgresLink:
         """Drops the connection, and has the pending request answered with `ConnectionLost`."""
         if not self._error:  # the first reason counts
             self._error = why
-        self._result = None
+        self._uncommitted_result = None
         connection, self._connection = self._connection, None
         if connection is not None:
             self._loop.sockets.forget(self._descriptor)
@@ -253,7 +253,7 @@ class PostgresLink:
             return None
         if type(self._request) is Read:
             return parse_read(result, self._location)
-        return Written(result.command_tuples == 1)
+        return Written(result.command_tuples == 1)  # no row is affected if the condition did not hold
 
     def _receive(self, libpq: pq.abc.PGconn, events: int) -> PGresult | None:
         """The result, once its transaction has committed; None until then.
@@ -266,12 +266,13 @@ class PostgresLink:
         while self._request is not None and not libpq.is_busy():
             result = libpq.get_result()
             if result is None:  # the transaction has ended
-                result, self._result = self._result, None
-                if self._error or result is None:
+                committed, self._uncommitted_result = self._uncommitted_result, None
+                if self._error or committed is None:
+                    # If `_error` is set, `_disconnect` reports that instead of this text.
                     raise psycopg.OperationalError("it gave no answer")
-                return result
+                return committed
             if result.status not in _SUCCESS and not self._error:
                 message = " ".join(result.get_error_message().split())
                 self._error = message or "the statement failed without a message"
-            self._result = result
+            self._uncommitted_result = result
         return None

@@ -107,9 +107,9 @@ def restore(url: str, machine: Machine, former: str, fence: int) -> str:
 
 def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
     """Loads the database's snapshot into `storage`, unless `storage` has a newer one."""
-    header, contents = tables.load()
+    encoded_header, contents = tables.load()
     try:
-        writer = storage.receive_snapshot(SnapshotHeader.decode(header))
+        writer = storage.receive_snapshot(SnapshotHeader.decode(encoded_header))
         writer.write(contents)
         return writer.finish()
     except SnapshotDamaged as error:
@@ -162,7 +162,7 @@ def _encode_snapshot(header: SnapshotHeader, machine: Machine) -> tuple[Snapshot
 
 def _retrying(work: Callable[[], T]) -> T:
     """Repeats `work` for as long as the database is unreachable."""
-    logged = ""
+    logged_reason = ""
     with _exit_on_database_error():
         while True:
             try:
@@ -171,8 +171,8 @@ def _retrying(work: Callable[[], T]) -> T:
                 why = reason(error)
                 if _PERMANENT_ERRORS.search(why):
                     raise
-            if why != logged:
-                logged = why
+            if why != logged_reason:
+                logged_reason = why
                 log.warning("waiting for the database: %s", why)
             time.sleep(RETRY_S)
 

@@ -51,7 +51,7 @@ def choose_schema(connection: Connection[TupleRow], address: str) -> str | None:
     """
     schemas = [_Schema(*row) for row in connection.execute(_SCHEMAS)]
     statement = "SELECT current_schema(), source = 'client' FROM pg_settings WHERE name = 'search_path'"
-    ((current, is_path_explicit),) = connection.execute(statement)
+    ((current_schema, is_path_explicit),) = connection.execute(statement)
     on_path = [schema.name for schema in schemas if schema.is_on_path]
     writable = [schema.name for schema in schemas if schema.is_writable]
     if on_path:
@@ -65,12 +65,14 @@ def choose_schema(connection: Connection[TupleRow], address: str) -> str | None:
             f"the database has a group in the schema {' and '.join(writable)}, which is not on the search path. To"
             f" serve that group, or to found another one beside it, {_ADVICE}",
         )
-    if current is None:
+    if current_schema is None:
         return None
     if schemas:
         others = " and ".join(schema.name for schema in schemas)
-        log.warning("founding a new group in the schema %s; it shares no locks with the group in %s", current, others)
-    return str(current)
+        log.warning(
+            "founding a new group in the schema %s; it shares no locks with the group in %s", current_schema, others
+        )
+    return str(current_schema)
 
 
 def _choose_oldest(connection: Connection[TupleRow], names: list[str], address: str) -> str:

@@ -38,12 +38,12 @@ IS_CONNECTED: Final = """
     WHERE application_name = s.process AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 _SYNCHRONOUS: Final = "(current_setting('synchronous_standby_names') <> '')"
 
-_TERM: Final = "id = $1::text AND term = $2::bigint"
+_IS_OUR_TERM: Final = "id = $1::text AND term = $2::bigint"
 
 # The term is checked by locking the group's row (FOR SHARE). Updating it would pile up row versions during a long
 # backup. The lock is written to the WAL, so its commit waits for the standby. The check also fails if synchronous
 # replication was switched on or off, which makes the leader take a new term.
-_IN_TERM: Final = f"FROM dthreading_group WHERE {_TERM} AND synchronous = {_SYNCHRONOUS}"
+_FROM_GROUP_IN_TERM: Final = f"FROM dthreading_group WHERE {_IS_OUR_TERM} AND synchronous = {_SYNCHRONOUS}"
 # The batch begins directly after the snapshot or a stored batch.
 _FOLLOWS_LOG: Final = "(slot = $3::bigint - 1 OR EXISTS (SELECT FROM dthreading_log WHERE last = $3::bigint - 1))"
 _INSERT: Final = "INSERT INTO dthreading_log SELECT $4::bigint, $3::bigint, $5::bigint, $6::bytea"
@@ -64,23 +64,25 @@ _BATCH_ROW: Final = 2
 
 STATEMENTS: Final = {
     # $2 term, $3 first slot, $4 last slot, $5 chain, $6 entries.
-    "append": f"{_INSERT} {_IN_TERM} AND {_FOLLOWS_LOG} FOR SHARE",
+    "append": f"{_INSERT} {_FROM_GROUP_IN_TERM} AND {_FOLLOWS_LOG} FOR SHARE",
     # Like "append", for a leader's first batch, which also clears the doubt.
     "begin": f"""
-        WITH begun AS (UPDATE dthreading_group SET doubt = 0 WHERE {_TERM} AND {_FOLLOWS_LOG} RETURNING 1)
+        WITH begun AS (UPDATE dthreading_group SET doubt = 0 WHERE {_IS_OUR_TERM} AND {_FOLLOWS_LOG} RETURNING 1)
         {_INSERT} FROM begun""",
     # $2 term.
-    "confirm": f"SELECT {_IN_TERM} FOR SHARE",
+    "confirm": f"SELECT {_FROM_GROUP_IN_TERM} FOR SHARE",
     # $2 former term, $3 new term, $4 leader, $5 doubt, $6 system, $7 timeline.
     "take": f"""
         UPDATE dthreading_group SET term = $3::bigint, leader = $4::integer, doubt = greatest(doubt, $5::integer),
             system = $6::text, timeline = $7::text, synchronous = {_SYNCHRONOUS}
-        WHERE {_TERM}""",
+        WHERE {_IS_OUR_TERM}""",
     # $2 the slot to read after, $3 the reader's id. Each row is a kind, an array of numbers, bytes, and a sort key:
     #   - the group: [term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy] as in `Found`,
     #     and four lines with its id, system, timeline and the table's oid;
     #   - a connected server: [id, machine version], and its address;
     #   - a batch: [first, last, chain], and its entries.
+    # The leader's read advances `beat`, and any other reads it (0 for an unused sequence). `busy` counts the leader's
+    # running statement, unless that waits for the leader itself.
     "read": f"""
         SELECT {_GROUP_ROW}, ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
                 g.slot, greatest(l.last, g.slot), CASE WHEN l.last > g.slot THEN l.chain ELSE g.chain END,
@@ -126,7 +128,8 @@ def bind_request(request: DatabaseRequest, group: str, replica: int, here: Locat
     """Chooses the statement for a request that `replica` of `group` sends to the database at `here`."""
     match request:
         case Append(term, batch, begins):
-            return _bind(b"begin" if begins else b"append", group, term, *batch)
+            name = b"begin" if begins else b"append"
+            return _bind(name, group, term, batch.first, batch.last, batch.chain, batch.entries)
         case Confirm(term):
             return _bind(b"confirm", group, term)
         case Read(after):
@@ -165,9 +168,9 @@ def parse_read(result: PGresult, here: Location) -> Found:
             first_slot, last_slot, batch_chain = row.numbers
             batches.append(EntryBatch(first_slot, last_slot, batch_chain, row.data))
     term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy = group_row.numbers
-    group, system, timeline, table = group_row.data.decode().split("\n")
+    group, system, timeline, table_oid = group_row.data.decode().split("\n")
     # The location ends with the table's oid, which changes if a dump is restored under this connection.
-    if not here.system.endswith(f"/{table}"):
+    if not here.system.endswith(f"/{table_oid}"):
         raise psycopg.OperationalError("its tables were replaced")
     return Found(
         group=group,

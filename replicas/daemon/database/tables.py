@@ -148,6 +148,7 @@ class Tables:
         if self._dialer.schema is None:
             with self.connect() as connection:
                 self._dialer.schema = choose_schema(connection, address)
+        # Only a new connection has the chosen schema as its search path.
         with self.connect() as connection:
             _create_missing_tables(connection)
             row = first_row(connection, "SELECT format FROM dthreading_group")
@@ -161,7 +162,7 @@ class Tables:
         """Founds a group with this snapshot. Returns False if there is a group already."""
         with self.connect() as connection:
             connection.group = header.configuration.cluster
-            name = secrets.token_hex(8)
+            name = _new_snapshot_name()
             is_created = False
             if _write_parts(connection, name, header, contents):
                 is_created = _insert_group(connection, name, header)
@@ -224,6 +225,7 @@ class Tables:
         process = self._dialer.application_name
         if _write_to_group(connection, statement, id=replica, process=process, address=address).rowcount:
             return
+        # Nothing was written: either the group's id has changed, or the row belongs to another process.
         if self._checked_group(connection) != connection.group:
             raise psycopg.OperationalError("its group has just taken a new id")
         message = f"the database has forgotten replica {replica}, and has given its id to another one"
@@ -254,17 +256,17 @@ class Tables:
         """
         leadership = _Leadership(term, replica)
         with self.connect() as connection:
-            previous = first_row(connection, "SELECT slot FROM dthreading_group")
-            name = secrets.token_hex(8)
+            previous_row = first_row(connection, "SELECT slot FROM dthreading_group")
+            name = _new_snapshot_name()
             is_saved = False
             if self._upload(connection, name, header, contents):
                 is_saved = _switch_snapshot(connection, name, header, leadership, renews=renews)
             _delete_unused_snapshots(connection, name, leadership)
             if is_saved:
                 # Keep the log since the previous snapshot, so that followers that are slightly behind need no snapshot.
-                (slot,) = previous
+                (previous_slot,) = previous_row
                 delete = f"DELETE FROM dthreading_log WHERE last <= %(slot)s AND {_HOLDS_OUR_GROUP}"
-                _write_to_group(connection, delete, slot=slot)
+                _write_to_group(connection, delete, slot=previous_slot)
             return is_saved
 
     def _upload(self, connection: DatabaseConnection, name: str, header: SnapshotHeader, contents: bytes) -> bool:
@@ -278,12 +280,12 @@ class Tables:
 
 
 def _create_missing_tables(connection: DatabaseConnection) -> None:
-    are_missing = "SELECT WHERE to_regclass('dthreading_group') IS NULL"
-    if connection.execute(are_missing).rowcount:
+    select_if_missing = "SELECT WHERE to_regclass('dthreading_group') IS NULL"
+    if connection.execute(select_if_missing).rowcount:
         # Servers may start together. A session-level lock lets the second check run in a new transaction, which sees
         # any tables that the lock's previous holder has created. Closing the connection releases the lock.
         connection.execute("SELECT pg_advisory_lock(hashtext('dthreading_group'))")
-        if connection.execute(are_missing).rowcount:
+        if connection.execute(select_if_missing).rowcount:
             connection.execute(SCHEMA)
 
 
@@ -305,6 +307,11 @@ def _insert_group(connection: DatabaseConnection, name: str, header: SnapshotHea
     return bool(connection.execute(statement, values).rowcount)
 
 
+def _new_snapshot_name() -> str:
+    """A random name, so that servers that upload at the same time do not mix their parts."""
+    return secrets.token_hex(8)
+
+
 def _snapshot_values(name: str, header: SnapshotHeader) -> dict[str, object]:
     """The parameters of a statement that puts this snapshot into the group's row."""
     return {"id": header.configuration.cluster, "name": name, "slot": header.slot, "chain": header.chain}
@@ -318,7 +325,7 @@ def _switch_snapshot(
         UPDATE dthreading_group SET id = %(id)s, snapshot = %(name)s, slot = %(slot)s, chain = %(chain)s,
             doubt = least(doubt, %(doubt_max)s)
         WHERE id = %(group)s AND term = %(term)s AND leader = %(replica)s AND slot < %(slot)s"""
-    doubt_max = Doubt.NONE if renews else max(Doubt)
+    doubt_max = Doubt.NONE if renews else max(Doubt)  # the highest leaves the stored doubt as it is
     values = {**_snapshot_values(name, header), **leadership._asdict(), "doubt_max": int(doubt_max)}
     if not _write_to_group(connection, statement, **values).rowcount:
         return False
