@@ -48,7 +48,7 @@ class HealthCheck:
         self._problem_log = ProblemLog()
         self._collector = GarbageCollector()
         self._timer: asyncio.TimerHandle | None = None
-        self._leader: int | None = None
+        self._logged_leader: int | None = None
         """The last leader that was logged."""
         self._reader = StatusReader(daemon)
         self._events: dict[str, deque[ShownEvent]] = defaultdict(lambda: deque(maxlen=EVENTS_MAX))
@@ -78,9 +78,9 @@ class HealthCheck:
 
     def _log_new_leader(self, facts: ReplicaStatus) -> None:
         leader = facts["leader"]
-        if leader is None or leader == self._leader:
+        if leader is None or leader == self._logged_leader:
             return
-        self._leader = leader
+        self._logged_leader = leader
         if leader == facts["replica"]:
             log.info("this replica leads")
         else:

@@ -4,6 +4,8 @@
 `--check` reads all that a start would read, and reports on it. `--recover-unsafe` is for a group that has lost its
 majority for good: it leaves the survivor's directory as it is, and writes another for a new group of one. `--restore`
 makes such a group from a backup.
+
+A directory has a *mark* if its replica's state was found to have diverged.
 """
 
 from __future__ import annotations
@@ -145,9 +147,10 @@ def _restore(path: Path, new_dir: Path, address: str, database: str) -> None:
     now_s = int(time.time())
     gc.disable()  # everything that is made here survives until exit
     backup, machine = _load_backup(path)
+    # The report describes the backup, so these are read before the machine is changed.
     slot = machine.applied
-    sessions = len(machine.sessions)
-    holders = sum(1 for session in machine.sessions.values() if session.holdings)
+    session_count = len(machine.sessions)
+    holder_count = sum(1 for session in machine.sessions.values() if session.holdings)
     end_sessions(machine)
     fence = fence_floor(machine.fence, max(now_s, backup.time_s))
     if database:
@@ -160,7 +163,7 @@ def _restore(path: Path, new_dir: Path, address: str, database: str) -> None:
     date = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.time_s))
     _print(f"{path} is a backup of the group {backup.group}, made on {date} at slot {slot}")
     _print(f"restored: {len(machine.registry.objects)} objects")
-    _print(f"ended: {sessions} sessions, of which {holders} held something, which is free now")
+    _print(f"ended: {session_count} sessions, of which {holder_count} held something, which is free now")
     _print_fence_floor(fence)
     if database:
         _print(
@@ -219,14 +222,14 @@ def _is_listening(text: str) -> bool:
     """Whether something listens at a member's address: a port file, a Unix socket or a TCP port."""
     address = Address.parse(text)
     try:
-        if address.path and (not IS_POSIX or Path(address.path).is_file()):
+        if not address.path:
+            socket.create_connection((address.host, address.port), CONNECT_TIMEOUT_S).close()
+        elif not IS_POSIX or Path(address.path).is_file():
             port_file.read_port(address.path)
-        elif address.path:
+        else:
             with socket.socket(AF_UNIX) as connection:
                 connection.settimeout(CONNECT_TIMEOUT_S)
                 connection.connect(address.path)
-        else:
-            socket.create_connection((address.host, address.port), CONNECT_TIMEOUT_S).close()
     except OSError:  # also a name that no longer resolves
         return False
     return True
@@ -240,8 +243,9 @@ def _check_majority_lost(contents: DirectoryContents) -> None:
         return
     votes = len(reachable)
     majority = f"they are a majority of the {len(members)} members"
-    if contents.replica in contents.configuration.ids and contents.mark is None:
-        votes += 1  # the survivor itself could be started again
+    survivor_can_restart = contents.replica in contents.configuration.ids and contents.mark is None
+    if survivor_can_restart:
+        votes += 1
         advice = f"and with this one {majority}, so start this one as before and nothing is lost"
     else:
         advice = f"and {majority}, so the group goes on without this one"

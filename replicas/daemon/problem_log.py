@@ -75,6 +75,7 @@ class ProblemLog:
             if record.is_due(now_ms):
                 record.logged.add(problem.text)
                 begun.append(problem.text)
+        # The records left in `former` are of problems that are gone.
         # A problem that has only turned into a worse one has not ended. Both have the same closing message, `over`.
         continuing = {problem.over for problem in problems}
         ended = [record for record in former.values() if record.logged and record.problem.over not in continuing]

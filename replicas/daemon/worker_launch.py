@@ -53,8 +53,8 @@ def launch(environment: tuple[str, ...]) -> LaunchedWorker:
     """
     # The worker's ends of the files are closed here in any case, and ours only if it cannot be started.
     with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
-        commands, to_worker = _pipe(theirs, ours)
-        from_worker, results = _pipe(ours, theirs)
+        commands, to_worker = _pipe(reader=theirs, writer=ours)
+        from_worker, results = _pipe(reader=ours, writer=theirs)
         board_file = memory_file()
         theirs.callback(os.close, board_file)
         os.ftruncate(board_file, BOARD.size)

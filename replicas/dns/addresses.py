@@ -45,7 +45,7 @@ class HostResolver:
     async def look_up(self, nodes: Sequence[ReachableMember]) -> None:
         """Resolves all nodes that have a host name."""
         hosts = [node.host for node in nodes if not is_numeric(node.host)]
-        own_names: list[str] = []
+        own_names: list[str] = []  # the hosts that resolve only to loopback, and so name this machine
 
         async def update_addresses(host: str) -> None:
             try:
@@ -109,12 +109,12 @@ async def _resolve(host: str) -> list[str]:
 
 
 def _source_address(others: Sequence[str]) -> tuple[str, ...]:
-    """The local address from which this machine reaches the others. Connecting a UDP socket sends nothing."""
+    """The local address from which this machine reaches the others, as a cache entry; () without a route."""
     for other in others:
         family = socket.AF_INET6 if ":" in other else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             try:
-                probe.connect((other, DISCARD_PORT))
+                probe.connect((other, DISCARD_PORT))  # connecting a UDP socket sends nothing
             except OSError:
                 continue
             host, *_ = probe.getsockname()

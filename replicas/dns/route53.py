@@ -125,9 +125,9 @@ def _service_key(domain: str) -> _Key:
 
 def _has_foreign_alias(existing: dict[_Key, RecordSet], alias: str, domain: str) -> bool:
     """Whether somebody else has a record of that name. Ours shares a target with our main SRV record."""
-    members = _values(existing.get(_service_key(domain)))
+    our_targets = _values(existing.get(_service_key(domain)))
     entries = [entry for key, entry in existing.items() if key.name == alias and key.kind != "TXT"]
-    return any(members.isdisjoint(_values(entry)) for entry in entries)
+    return any(our_targets.isdisjoint(_values(entry)) for entry in entries)
 
 
 def _keep_foreign_texts(
@@ -211,15 +211,16 @@ def _own_records(existing: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet],
         ZoneConflict: foreign records are in the place of ours.
 
     """
-    keys = _own_keys(existing, wanted, domain)
+    own_keys = _own_keys(existing, wanted, domain)
     ours = {}
-    names = {key.name for key in wanted}
+    wanted_names = {key.name for key in wanted}
     for key, entry in existing.items():
         name, kind = key
         is_simple = "ResourceRecords" in entry and "SetIdentifier" not in entry  # no alias, and no routing policy
-        if key in keys and is_simple:
+        redirects_our_name = name in wanted_names and kind in {"A", "AAAA", "CNAME"}
+        if key in own_keys and is_simple:
             ours[key] = entry
-        elif key in wanted or (name in names and kind in {"A", "AAAA", "CNAME"}):
+        elif key in wanted or redirects_our_name:
             raise ZoneConflict(
                 f"{name} has {kind} records in Route 53 that no group made: delete them, or choose another --domain"
             )
@@ -234,7 +235,7 @@ def _own_keys(existing: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet], do
         return keys
     service = _service_key(domain)
     keys.add(service)
-    keys.update(key for key in wanted if key.kind == "SRV")
+    keys.update(key for key in wanted if key.kind == "SRV")  # with the alias, unless `sync` has found it foreign
 
     replica_names = {f"replica-{match['id']}.{domain}" for match in map(REPLICA_TXT.fullmatch, texts) if match}
     # A member with a fully qualified host name gets no `replica-N` record, so such a record is ours only if it is

@@ -47,6 +47,7 @@ class LegacyNames:
         self._projects: dict[str, dict[str, str]] = {}
         """For each name, the scripts that have left an object of that name, each with its project."""
         self._warned: set[tuple[str, str]] = set()
+        """The (namespace, name) pairs whose ambiguity was logged."""
         for (namespace, name), obj in registry.objects.items():
             if obj.number > last_number or obj.lifetime != Lifetime.NAMED:
                 continue

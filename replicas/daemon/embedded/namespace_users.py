@@ -112,6 +112,10 @@ class NamespaceUsers:
         for key in [*self._users, *self._unknown_since]:
             if key not in keys:
                 self.forget(key)
+        self._forget_exited_users()
+
+    def _forget_exited_users(self) -> None:
+        """Removes from each owner the users that have exited, except the one that was seen last."""
         seen_s, self._exited_seen_s = self._exited_seen_s, {}
         for users in self._users.values():
             ended = [user for user in users if user in seen_s]
@@ -122,10 +126,10 @@ class NamespaceUsers:
 
     def announce_exit(self, pid: int) -> list[str]:
         """Notes that the process is about to end. Returns the owners of which it is the last user."""
-        process = str(find(pid))
+        process = str(find(pid))  # an unknown pid gives "None", which matches no user
         self._exiting = {process, *filter(is_alive, self._exiting)}
-        return [
-            key
-            for key, users in self._users.items()
-            if process in users and not any(map(is_alive, users - self._exiting))
-        ]
+        return [key for key, users in self._users.items() if process in users and not self._any_stays(users)]
+
+    def _any_stays(self, users: set[str]) -> bool:
+        """Whether one of the users is running and has not announced its exit."""
+        return any(map(is_alive, users - self._exiting))

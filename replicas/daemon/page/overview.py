@@ -3,6 +3,8 @@
 
 It sends the members the same queries as `dthreading status`, `locks` and `why`. Within a round of a few seconds
 (`round_cache.py`), each query is sent and each document is built only once, however many viewers there are.
+
+An object's *chain* lists what its holder waits for, what the holder of that waits for, and so on.
 """
 
 from __future__ import annotations
@@ -116,6 +118,7 @@ class Overview:
         answers = await self._cache.latest_results({query: self._ask(query) for query in queries})
         statuses = {self._own_address: own}
         statuses.update((query.server, status) for query, status in answers.items() if status)
+        # False sorts first, and the others keep their order.
         leader_first = sorted(statuses, key=lambda address: statuses[address]["replica"] != own["leader"])
         return {address: statuses[address] for address in leader_first}
 
@@ -185,6 +188,8 @@ class Overview:
                     return [place[-PLACE_CHARACTERS_MAX:] for place in places[:PLACES_MAX]]
                 case []:  # the program has not answered
                     return []
+                case _:  # this server does not know the session, or has not answered
+                    continue
         return None
 
 

@@ -78,7 +78,7 @@ class PageKeys:
             ends_s = min(ends_s, moment_of(proof.grant.until))
             grant_id = proof.grant.id
         name = proof.certificate_name
-        payload = msgpack.packb(_Claims(int(ends_s), namespaces, grant_id, name, self._rights(name)))
+        payload = msgpack.packb(_Claims(int(ends_s), namespaces, grant_id, name, self._certificate_rights(name)))
         secret = self._own_secret if proof.key is None else proof.key.secret
         signature = _sign(secret, payload)
         return base64.urlsafe_b64encode(signature + payload).decode().rstrip("=")
@@ -99,7 +99,7 @@ class PageKeys:
         claims = _Claims(*msgpack.unpackb(payload, use_list=False))
         if keys is not None and claims.grant_id in keys.revoked:
             return None
-        if now_s >= claims.ends_s or claims.rights != self._rights(claims.certificate_name):
+        if now_s >= claims.ends_s or claims.rights != self._certificate_rights(claims.certificate_name):
             return None
         return tuple(claims.namespaces)
 
@@ -118,7 +118,7 @@ class PageKeys:
             return ""
         return entry.page_key
 
-    def _rights(self, name: str) -> _CertificateRights | None:
+    def _certificate_rights(self, name: str) -> _CertificateRights | None:
         rights = self._credentials.rights(name)
         if rights is None:
             return None

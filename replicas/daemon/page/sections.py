@@ -41,7 +41,8 @@ STUCK_S: Final = 1
 
 def is_visible(event: ShownEvent, rights: Rights) -> bool:
     """Whether the viewer may see the event. An event without a namespace may mention any object."""
-    if not rights.namespaces or event["kind"] == "election":
+    sees_all_namespaces = not rights.namespaces
+    if sees_all_namespaces or event["kind"] == "election":
         return True
     return bool(event["namespace"]) and not rights.forbids_namespace(event["namespace"])
 
@@ -66,19 +67,19 @@ def listed_objects(
 ) -> list[OverviewObject]:
     """The listed objects. The `opened` one and the first stuck ones get a `chain`, which leads through `busiest`."""
     waits = (wait for deadlock in deadlocks for wait in deadlock["waits"])
-    deadlocked = Counter((wait.get("namespace"), wait.get("name")) for wait in waits)
-    in_chains: set[tuple[str, str]] = set()
+    deadlocked_waits = Counter((wait.get("namespace"), wait.get("name")) for wait in waits)
+    in_chains: set[tuple[str, str]] = set()  # (namespace, name) of the objects in the stuck ones' chains so far
     stuck_count = 0
     objects = []
     for entry in listed:
         key = key_of(entry)
         # An earlier chain already shows the object, or the deadlocks show all its waiters.
-        is_shown_elsewhere = key in in_chains or entry["waiting"] <= deadlocked[key]
+        is_shown_elsewhere = key in in_chains or entry["waiting"] <= deadlocked_waits[key]
         is_stuck = stuck_count < STUCK_MAX and not is_shown_elsewhere and _is_stuck(entry)
         is_open = key == opened
         waiters = entry["waiters"] if is_open else entry["waiters"][:1]
         shown = _overview_object(entry, waiters)
-        shown |= {"is_stuck": is_stuck, "is_open": is_open, "is_deadlocked": key in deadlocked}
+        shown |= {"is_stuck": is_stuck, "is_open": is_open, "is_deadlocked": key in deadlocked_waits}
         if is_stuck or is_open:
             shown["chain"] = [_overview_object(link, waiters=[]) for link in chain_of(entry, busiest)]
         if is_stuck:
@@ -118,7 +119,7 @@ def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewO
 
 def member_problems(statuses: dict[str, ReplicaStatus], now_s: float, rights: Rights) -> list[str]:
     """The problems of all members. A missing member is reported once, and deadlocks separately."""
-    texts: dict[int | str, str] = {}
+    texts: dict[int | str, str] = {}  # by the id of the member concerned, or else by the text itself
     for status in statuses.values():
         quotas = [quota for quota in status.get("quotas", ()) if not rights.forbids_namespace(quota["namespace"])]
         for problem in problems_of(status | {"quotas": quotas}, now_s):

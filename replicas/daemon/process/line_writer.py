@@ -47,6 +47,7 @@ class LineWriter:
         self._clogged = False
         """Whether a write has timed out since the queue was last empty. Callers do not wait then."""
         self._error: OSError | None = None
+        """The error of the last text that the thread has handled. With nothing waiting, that is the newest text."""
         with blocking_signals():
             threading.Thread(target=self._work, name="dthreading-journal", daemon=True).start()
         atexit.register(self._finish)

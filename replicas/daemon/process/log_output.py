@@ -38,35 +38,35 @@ _PORT: Final = re.compile(r":\d+(?=:? )")
 class LogLimiter:
     """Lets a burst of lines through, counts the rest, and logs the count with the first line of the next period."""
 
-    __slots__ = ("_left_out", "_period_ends_s", "_repeated", "_repeated_ends_s", "_written")
+    __slots__ = ("_left_out", "_period_ends_s", "_repeat_period_ends_s", "_times_written", "_written_in_period")
 
     def __init__(self) -> None:
         self._period_ends_s = 0.0
-        self._written = 0  # lines in the present `LIMITED_PERIOD_S`
+        self._written_in_period = 0  # lines in the present `LIMITED_PERIOD_S`
         self._left_out = 0  # lines that were dropped and are not reported yet
-        self._repeated: Counter[str] = Counter()  # how often each line was written in the present `REPEATED_PERIOD_S`
-        self._repeated_ends_s = 0.0
+        self._times_written: Counter[str] = Counter()  # by line, in the present `REPEATED_PERIOD_S`
+        self._repeat_period_ends_s = 0.0
 
     def warn(self, now_s: float, text: str, level: int = logging.WARNING) -> None:
         """Logs `text`, unless this line has been repeated too often or the period's burst is used up."""
-        if now_s >= self._repeated_ends_s:
-            self._repeated_ends_s = now_s + REPEATED_PERIOD_S
-            self._repeated.clear()
-        line = _PORT.sub("", text, count=1)
-        if self._repeated[line] >= LIMITED_BURST:
+        if now_s >= self._repeat_period_ends_s:
+            self._repeat_period_ends_s = now_s + REPEATED_PERIOD_S
+            self._times_written.clear()
+        without_port = _PORT.sub("", text, count=1)
+        if self._times_written[without_port] >= LIMITED_BURST:
             self._left_out += 1
             return
         if now_s >= self._period_ends_s:
             self._period_ends_s = now_s + LIMITED_PERIOD_S
             if self._left_out:
                 log.log(level, "%d more lines like those before were left out", self._left_out)
-            self._written = 0
+            self._written_in_period = 0
             self._left_out = 0
-        if self._written >= LIMITED_BURST:
+        if self._written_in_period >= LIMITED_BURST:
             self._left_out += 1
             return
-        self._written += 1
-        self._repeated[line] += 1
+        self._written_in_period += 1
+        self._times_written[without_port] += 1
         log.log(level, "%s", text)
 
 

@@ -44,6 +44,7 @@ class AdminConnection(Connection):
         self._in_flight = asyncio.Semaphore(QUERIES_MAX)
         self._numbers = itertools.count(1)
         self._answers: dict[int, asyncio.Future[object]] = {}
+        """The awaited answers, by the number of their query."""
         self.error: DThreadingError | None = None
         """The first error that ended the connection. All pending and later queries raise it."""
         self.on_frame = self._received
@@ -135,7 +136,7 @@ class MemberClient:
                 if connection is None or connection.closed:
                     identity = self._next_identity(server)
                     connection = AdminConnection(self._clients.outgoing, identity, server)
-                    self._connections[server] = connection
+                    self._connections[server] = connection  # before dialing, so that concurrent queries share it
                     await self._dial(server, connection, identity)
                 return await connection.ask(query_name, *arguments)
         except (OSError, DThreadingError):
@@ -156,6 +157,7 @@ class MemberClient:
             server_end, client_end = private_pair()
             server_end.setblocking(False)
             client_end.setblocking(False)
+            # A stream registers itself with the loop, so no reference is kept here.
             Stream(self._loop, server_end, self._clients.accept(is_from_self=True))
             Stream(self._loop, client_end, connection)
         else:

@@ -77,7 +77,9 @@ def bind_when_free(address: Address) -> socket.socket:
         try:
             return _bind_first(address, socket.SOCK_STREAM)
         except OSError as error:
-            if error.errno != errno.EADDRINUSE or not IS_LINUX or _has_listener(address.port):
+            # Only Linux shows whether the port's holder is a listener.
+            is_held_by_connection = error.errno == errno.EADDRINUSE and IS_LINUX and not _has_listener(address.port)
+            if not is_held_by_connection:
                 raise
             if time.monotonic() >= until_s:
                 raise BadOptions(
@@ -108,12 +110,13 @@ def _listening_ports(table: str) -> Iterator[int]:
 def _bind_first(address: Address, kind: socket.SocketKind) -> socket.socket:
     """Binds the first of the name's addresses that this machine has. Clients try all of them."""
     try:
-        *others, last = socket.getaddrinfo(address.host, address.port, type=kind)
+        candidates = list(socket.getaddrinfo(address.host, address.port, type=kind))
     except UnicodeError:
         raise OSError(errno.EINVAL, "a part of the name is empty or too long") from None
     if address.host == "::":  # on a kernel without IPv6, fall back to the IPv4 wildcard
-        others.append(last)
-        last, *_ = socket.getaddrinfo(None, address.port, socket.AF_INET, kind, flags=socket.AI_PASSIVE)
+        ipv4_wildcard, *_ = socket.getaddrinfo(None, address.port, socket.AF_INET, kind, flags=socket.AI_PASSIVE)
+        candidates.append(ipv4_wildcard)
+    *others, last = candidates
     for address_info in others:
         try:
             return _bind_one(address_info)

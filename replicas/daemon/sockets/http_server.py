@@ -40,7 +40,7 @@ DISCARD_BYTES_MAX: Final = 65536
 answer.
 """
 
-_REQUEST: Final = re.compile(r"([A-Z]+) (/[^\s?]*)\??(\S*) HTTP/1\.[01]\r?\n", re.ASCII)
+_REQUEST_LINE: Final = re.compile(r"([A-Z]+) (/[^\s?]*)\??(\S*) HTTP/1\.[01]\r?\n", re.ASCII)
 _HEADER: Final = re.compile(r"\n([\w-]+):([^\r\n]*)")
 
 POLICY: Final = (
@@ -119,7 +119,7 @@ class HttpServer:
     def __init__(self, pages: Mapping[str, RequestHandler], tls: ssl.SSLContext | None = None) -> None:
         self._pages = pages
         self._tls = tls
-        self._visits = 0
+        self._visits = 0  # the requests in progress, without the streams
         self._server: asyncio.Server | None = None
 
     async def open(self, listening: socket.socket) -> None:
@@ -186,10 +186,10 @@ class HttpServer:
     async def _answer(self, head: bytes) -> Response:
         """Parses the request line and the headers, and calls the path's handler."""
         text = head.decode("latin-1")
-        request = _REQUEST.match(text)
-        if request is None:
+        request_line = _REQUEST_LINE.match(text)
+        if request_line is None:
             return Response.text(HTTPStatus.BAD_REQUEST, "this is not an HTTP/1.1 request")
-        method, path, query = request.groups()
+        method, path, query = request_line.groups()
         handler = self._pages.get(path)
         if handler is None:
             return Response.text(HTTPStatus.NOT_FOUND, f"there are {', '.join(self._pages)}")
@@ -204,6 +204,7 @@ class HttpServer:
 
 
 def _write(writer: asyncio.StreamWriter, response: Response, *, has_body: bool = True) -> None:
+    """Writes the response, except for its stream. `has_body` is False for a HEAD request."""
     lines = [f"HTTP/1.1 {response.status.value} {response.status.phrase}", f"Content-Type: {response.content_type}"]
     if response.stream is None:
         lines.append(f"Content-Length: {len(response.body)}")
@@ -220,6 +221,7 @@ def _write(writer: asyncio.StreamWriter, response: Response, *, has_body: bool =
 
 
 async def _stream(chunks: Chunks, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Writes the chunks until they end or the visitor disconnects."""
     async with contextlib.aclosing(chunks):
         async for chunk in chunks:
             if reader.at_eof():

@@ -97,7 +97,8 @@ def _check_ids(introduction: Introduction, own: int, *, is_founder: bool) -> Pee
     """Refuses a peer that means to reach another replica, or has our id."""
     source = introduction.replica
     target = introduction.to
-    if target < own and introduction.cluster and not is_founder:  # a replacement has a higher id than its predecessor
+    may_replace_target = target < own and not is_founder  # a replacement joins, and gets a higher id
+    if may_replace_target and introduction.cluster:
         return PeerRefusal(LATER, f"replica {own} is about to take the place of replica {target} here")
     if target != own:
         return PeerRefusal(WRONG_GROUP, f"replica {source} means to reach replica {target}, and this is replica {own}")

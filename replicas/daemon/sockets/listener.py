@@ -42,6 +42,7 @@ def listen(options: Options) -> socket.socket:
         if options.listen_fd is not None:
             listening = socket.socket(fileno=options.listen_fd)
         elif options.embedded and options.listen.path and not IS_LINUX:
+            # Loopback TCP stands in for the Unix socket.
             listening = bind_with_port_file(options.listen.path, BACKLOG)
         elif options.listen.path:
             listening = bind_unix(Path(options.listen.path), any_length=options.embedded)
@@ -97,7 +98,8 @@ class Listener:
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
         self._logged_error = ""
-        if options.listen_fd is None and not options.listen.is_local:
+        may_need_rebinding = options.listen_fd is None and not options.listen.is_local
+        if may_need_rebinding:
             self._timer = loop.call_later(ADDRESS_POLL_S, self._check_address)
 
     def close(self) -> None:
@@ -109,7 +111,7 @@ class Listener:
             self._socket.close()
 
     def _check_address(self) -> None:
-        if _is_ours(self._socket):
+        if _machine_has_address(self._socket):
             self._timer = self._loop.call_later(ADDRESS_POLL_S, self._check_address)
         else:  # Name resolution may block, so a thread does it.
             self._loop.run_in_executor(None, listen, self._options).add_done_callback(self._on_rebound)
@@ -152,7 +154,7 @@ def _host_of(bound: socket.socket) -> str:
     return str(host)
 
 
-def _is_ours(bound: socket.socket) -> bool:
+def _machine_has_address(bound: socket.socket) -> bool:
     """Whether the machine still has the address of that socket."""
     try:
         with socket.socket(bound.family, socket.SOCK_DGRAM) as probe:

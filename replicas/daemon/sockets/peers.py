@@ -7,7 +7,7 @@ and a long queue would only delay newer messages.
 
 While its own link is down, as behind a firewall that passes only one direction, a replica introduces itself on the
 connection that the peer has dialed, and sends there: it *borrows* that link. Messages may then overtake each other,
-which the protocol allows.
+which the protocol allows. A connection's `both_ways` says that a member has dialed it, so that we may answer on it.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Peers:
 
     def send_all(self, messages: list[tuple[int, PeerMessage]]) -> None:
         """Like `send`. A message that goes to several replicas in a row is encoded once."""
-        framed_message = None
+        framed_message = None  # the last message that was encoded; `framed` is its frame
         framed = b""
         for replica, message in messages:
             dialer = self._dialers.get(replica)
@@ -224,7 +224,8 @@ class Peers:
         dialer = self._dialers.get(source)
         if dialer is not None:
             dialer.skip_backoff()
-        if introduction.cluster:
+        is_in_group = bool(introduction.cluster)
+        if is_in_group:
             connection.on_frame = partial(self.on_member_frame, source)
             connection.both_ways = True
         else:

@@ -91,5 +91,11 @@ class Bootstrap:
             self.stop()
             self._handler.on_data_gone(output.refused)
             return
-        if self.formation.wake_ms is not None and self._timer is None and not self._stopped:
+        self._schedule_tick()
+
+    def _schedule_tick(self) -> None:
+        """Sets the timer for the formation's next repetition, unless it is set already."""
+        if self._stopped or self._timer is not None:
+            return
+        if self.formation.wake_ms is not None:
             self._timer = self._loop.call_at(self.formation.wake_ms / 1000, self._tick)

@@ -50,6 +50,7 @@ class GroupEntry:
         self.join_request: JoinRequest | None = None
         self.is_founder = isinstance(start_mode, Formation)
         self._mode = start_mode
+        """Becomes an `Admission` in `keep`, and does not change otherwise."""
         self._options = options
         self._storage = storage
         self._loop = loop
@@ -80,7 +81,7 @@ class GroupEntry:
                 self._start_forming(formation, peers)
             case Admission() as admission:
                 self._handler.on_admitted(admission)
-        if self._options.join:
+        if self._options.join:  # even an admitted replica asks, to learn the others' present addresses
             self._request_to_join(credentials, outgoing)
 
     def stop(self) -> None:
@@ -117,7 +118,7 @@ class GroupEntry:
     def _start_forming(self, formation: Formation, peers: Peers) -> None:
         self._bootstrap = Bootstrap(formation, self._storage, peers, self._loop, self._handler)
         if formation.phase is not Phase.FORMED:  # once the group is formed, the core chooses the links
-            others = dict(enumerate(self._options.cluster, 1))
+            others = dict(enumerate(self._options.cluster, 1))  # a founder's id is its position in the list
             others.pop(formation.replica, None)
             peers.link(others)
         self._bootstrap.start()

@@ -100,6 +100,7 @@ class JoinRequest:
         handler: JoinRequestHandler,
     ) -> None:
         self._servers = list(options.join)
+        """The addresses to ask. The list grows as we learn of further members."""
         self._cluster = cluster
         self._was_admitted = replica != 0
         self._directory = str(options.data_dir)
@@ -119,6 +120,7 @@ class JoinRequest:
         self._incompatible: set[Address] = set()
         """Addresses that will never admit us: they have another secret or group."""
         self._has_reached_group = False
+        """Whether a server of the right group has ever welcomed us."""
         self.former_id = ""
         """If our directory is new but the group has a member at our address, that member's id; otherwise ""."""
         self._task: asyncio.Task[None] | None = None
@@ -158,7 +160,7 @@ class JoinRequest:
         while index < len(self._servers) or not self._handler.has_leader():
             server = self._servers[index % len(self._servers)]
             next_server_pause_s = PAUSE_S / len(self._servers)
-            match await self._request(server):
+            match await self._ask_and_decide(server):
                 case _Step.FINISH:
                     return
                 case _Step.NEXT_SERVER:
@@ -169,18 +171,19 @@ class JoinRequest:
                 case _Step.WAIT:
                     await asyncio.sleep(PAUSE_S)
 
-    async def _request(self, server: Address) -> _Step:
+    async def _ask_and_decide(self, server: Address) -> _Step:
         """Sends one request, and acts on its outcome."""
-        answer = await self._try_server(server)
+        answer = await self._ask_or_note_hindrance(server)
         if answer is not None:
             return self._take_answer(answer, server)
-        if not self._incompatible.issuperset(self._servers):
+        all_are_incompatible = self._incompatible.issuperset(self._servers)
+        if not all_are_incompatible:
             return _Step.NEXT_SERVER
         if not self._was_admitted:  # an admitted replica can run without an answer
             self._handler.fail(ExitCode.REFUSED, self.hindrance)
         return _Step.FINISH
 
-    async def _try_server(self, server: Address) -> RequestAnswer | None:
+    async def _ask_or_note_hindrance(self, server: Address) -> RequestAnswer | None:
         """Returns the server's answer, or None after noting why there is none."""
         self._incompatible.discard(server)
         try:
@@ -212,11 +215,12 @@ class JoinRequest:
                 raise ProtocolError(f"{server} has sent no admission")
             self._handler.on_admitted(admission)
             return _Step.FINISH
-        if not answer.get("begun"):
+        is_under_way = answer.get("begun")
+        if not is_under_way:
             self._note_hindrance(server, f"the group answers: {answer.get('say')}")
         if not is_from_leader:
             return _Step.NEXT_SERVER
-        return _Step.POLL if answer.get("begun") else _Step.WAIT
+        return _Step.POLL if is_under_way else _Step.WAIT
 
     async def _ask(self, server: Address) -> RequestAnswer:
         """Connects to the server, and returns its answer to one request."""
@@ -251,8 +255,8 @@ class JoinRequest:
         if not isinstance(status, dict):
             status = {}
         if not self._was_admitted:
-            ids = dict(zip(status.get("servers", ()), status.get("ids", ()), strict=False))
-            self.former_id = str(ids.get(self._address, ""))
+            id_by_address = dict(zip(status.get("servers", ()), status.get("ids", ()), strict=False))
+            self.former_id = str(id_by_address.get(self._address, ""))
         self._check_durability(server, is_durable=status.get("durable", True))
         answer: RequestAnswer | None = await connection.ask("members.join", *self._join_arguments)
         return answer
@@ -284,6 +288,8 @@ class JoinRequest:
             )
 
     def _note_hindrance(self, server: Address, message: str) -> None:
-        if self._was_admitted and server in self._incompatible and message != self._hindrances.get(server):
+        """Records why a request failed. An admitted replica survives an incompatible server, so it logs a warning."""
+        is_new_incompatibility = server in self._incompatible and message != self._hindrances.get(server)
+        if self._was_admitted and is_new_incompatibility:
             log.warning("%s. This replica goes on as its directory says", message)
         self._hindrances[server] = message

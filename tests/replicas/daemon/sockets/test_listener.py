@@ -33,7 +33,7 @@ def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.
         return find()
 
     monkeypatch.setattr(listener, "ADDRESS_POLL_S", 0.0)
-    monkeypatch.setattr(listener, "_is_ours", lambda _: False)
+    monkeypatch.setattr(listener, "_machine_has_address", lambda _: False)
     monkeypatch.setattr(listener, "listen", listen)
     options: Any = SimpleNamespace(listen_fd=None, listen=Address("locks.example", 7450))
 
