@@ -92,6 +92,7 @@ def _frames() -> Iterator[tuple[FrameType, MainModule | None]]:
 
 
 def _lookup(names: Mapping[str, object], dotted: str) -> object:
+    """Returns the value of a dotted name in the globals `names`; None if there is no such name."""
     first, *rest = dotted.split(".")
     value = names.get(first)
     for name in rest:
@@ -159,11 +160,16 @@ def find_copy(script: MainModule, name: str, *, anywhere: bool) -> object:
                 return copy
     if not anywhere:
         return None
+    return _newest_sent_class(script, name)
+
+
+def _newest_sent_class(script: MainModule, name: str) -> type | None:
+    """Returns the newest copy of a script's class that the framework has sent, and not one made from a definition."""
     for cls in reversed(_tracked_classes()):
         if cls.__qualname__ != name or cls in _script_by_copy or not is_copy(cls):
             continue
         origin = _script_of_code(cls)
-        if origin is None or origin.name == script.name:
+        if origin is None or origin.name == script.name:  # a class without methods does not reveal its script
             return cls
     return None
 
@@ -266,6 +272,7 @@ def _dump_definition(value: object) -> bytes:
     with loading():
         import zlib  # noqa: PLC0415 - few items have definitions
 
+    # The class is local because its base exists only once the program has imported cloudpickle.
     class Pickler(_loaded_packages()[0].CloudPickler):  # type: ignore[misc]
         def reducer_override(self, item: object) -> object:
             # A copy of a sentinel would equal nothing, and pickling a private lock or queue would share it.

@@ -31,7 +31,8 @@ _SKIPPED_FIELDS: Final = frozenset({"message", "exceptions", "obj"})
 """The fields that are not copied, unless they are a class's own slots and hold a scalar.
 
 An ExceptionGroup's `message` and `exceptions` are read-only. An AttributeError's `obj` may be unpicklable, and CPython
-leaves it out of pickles too. So may a slot of these names, and programs written for 0.4.0 send such exceptions.
+leaves it out of pickles too. A class's own slot with one of these names may be unpicklable as well, and programs
+written for 0.4.0 send such exceptions.
 """
 
 _SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
@@ -99,7 +100,7 @@ def _with_state_setter(
 
 
 def _with_links(error: BaseException, links: dict[str, object]) -> str | tuple[object, ...]:
-    """The class's own reduction, with cause and context added."""
+    """Returns the class's own reduction, with `links` added, and the notes unless the class has a `__setstate__`."""
     reduction = error.__reduce_ex__(_PROTOCOL)
     has_own_state = _overrides(type(error), "__setstate__")
     if "__notes__" in vars(error) and not has_own_state:

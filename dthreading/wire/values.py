@@ -181,13 +181,15 @@ def _is_plain(item: Any, budget: _Budget, depth: int) -> bool:
 
 
 def _pack(item: object) -> bytes:
+    """Returns the whole body of a plain item, including its first byte."""
     try:
         return PLAIN + _pack_strictly(item)
     except (UnicodeEncodeError, ValueError):
         return PICKLED + pickles.dump(item)  # msgpack refuses strings with lone surrogates
 
 
-def _pack_other(item: object) -> msgpack.ExtType:
+def _pack_extension(item: object) -> msgpack.ExtType:
+    """Encodes the plain values that msgpack cannot: tuples, and ints beyond 64 bits."""
     if type(item) is tuple:
         # ExtType's own constructor checks its arguments in Python, which takes as long as the packing.
         return tuple.__new__(msgpack.ExtType, (_TUPLE, _pack_strictly(list(item))))
@@ -195,7 +197,7 @@ def _pack_other(item: object) -> msgpack.ExtType:
     return msgpack.ExtType(_BIG_INT, item.to_bytes(item.bit_length() // 8 + 1, "big", signed=True))
 
 
-_pack_strictly: Final = packing(_pack_other, strict_types=True)
+_pack_strictly: Final = packing(_pack_extension, strict_types=True)
 
 
 class _FromNewerVersion(TypeError):
@@ -232,7 +234,7 @@ def _unpack(data: bytes, depth: int) -> object:
     try:
         return msgpack.unpackb(data, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[depth])
     except (ProtocolError, _FromNewerVersion):
-        raise
+        raise  # from `_unpack_extension`, whose message the next clause must not replace
     except _DAMAGE_ERRORS as error:
         raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None
 

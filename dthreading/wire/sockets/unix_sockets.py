@@ -38,7 +38,7 @@ def bindable_path(path: str) -> Iterator[str]:
 
     """
     if not IS_LINUX or len(os.fsencode(path)) <= PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):  # noqa: PTH112
-        yield path
+        yield path  # it is short enough, or this system has no shorter name for it
         return
     parent, name = os.path.split(path)
     folder = os.open(parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
