@@ -42,7 +42,7 @@ CHAIN_BYTES: Final = 16
 CHAIN_START: Final = bytes(CHAIN_BYTES)
 
 _STAMP: Final = struct.Struct(">Q")
-_SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{ROOM}s")
+_STAMPED_SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{ROOM}s")
 _STAMP_MARK: Final = 0xD7EB << 48
 """The upper 16 bits of every stamp, so that no written sector is all zeros. The lower 48 hold the batch's number."""
 _NUMBER_MAX: Final = (1 << 48) - 1
@@ -123,6 +123,7 @@ def encode(
     length = len(body)
     assert length <= BATCH_BYTES_MAX
     assert number <= _NUMBER_MAX
+    # The mark is `number - 1`, since one batch is written at a time.
     fields = _FIELDS.pack(
         _MAGIC, number, number - 1, segment, sectors, length, *promised, chosen, first, last, previous
     )
@@ -147,7 +148,7 @@ def read(data: bytes, position: int) -> Batch | None:
     if end > len(data):
         return None
     stamp = _STAMP.pack(_STAMP_MARK | header.number)
-    stamps, parts = zip(*_SECTOR.iter_unpack(data[position:end]), strict=True)
+    stamps, parts = zip(*_STAMPED_SECTOR.iter_unpack(data[position:end]), strict=True)
     if stamps.count(stamp) != header.sectors:
         return None
     stream = b"".join(parts)

@@ -102,7 +102,7 @@ class LogState:
         # A slot occurs at most once in a batch, so an intact record is that slot's latest, whatever follows it.
         covered = self.apply(batch)
         header = batch.header
-        slots = range(header.first, header.last + 1) if header.last else range(0)
+        slots = range(header.first, header.last + 1) if header.last else range(0)  # 0: the batch wrote no slot
         self.doubtful.update(slot for slot in slots if slot not in covered and slot > self.floor)
         saved = [self.entries[slot] for slot in sorted(covered - self.doubtful) if slot > self.floor]
         self.doubtful_batch = DoubtfulBatch(header, saved, doubted=sorted(self.doubtful.intersection(slots)))
@@ -167,6 +167,7 @@ class _Reader:
         opening = batches.read(self._data, 0)
         if opening is None or opening.header.segment != self._index:
             raise RotError(damage)
+        # Its predecessor is gone, so the state takes that batch's number and hash from this header.
         self._state.number = opening.header.number - 1
         self._state.chain = opening.header.previous
         self._read_segment()

@@ -23,7 +23,7 @@ def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, Segme
     assert state.rot is None
     segment = state.segments[-1]
     file = disk.open(segment.name)
-    if state.last_batch is not None:
+    if state.last_batch is not None:  # written again, since its sync may never have completed
         file.write_durable(state.last_batch.position, state.last_batch.sectors)
     doubtful = state.doubtful_batch
     if doubtful is not None:
@@ -38,10 +38,10 @@ def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, Segme
 def _zero_from(file: File, position: int) -> None:
     """Zeroes whatever was written from `position` on."""
     data = file.read(position, file.size() - position)
-    sectors = batches.written_sectors(data)
-    for at in sectors:
+    offsets = batches.written_sectors(data)
+    for at in offsets:
         file.write(position + at, bytes(SECTOR))
-    if sectors:
+    if offsets:
         file.sync()
 
 
