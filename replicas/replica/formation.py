@@ -104,11 +104,11 @@ class Formation:
         self._incarnation = incarnation
         self._cluster = cluster
         self._settings = settings
-        self._heard: dict[int, FormationStatus] = {}
+        self._heard: dict[int, FormationStatus] = {}  # the latest status of each other replica
         self._output = FormationOutput()
         self._last_notice: str | None = None
         self._refused = False  # then it sends nothing more
-        self._status_ms = now_ms
+        self._next_status_ms = now_ms
         if formation is not None:
             self._recover(formation)
         self._advance()
@@ -136,9 +136,9 @@ class Formation:
 
     def tick(self, now_ms: int) -> None:
         """Resends this replica's status if that is due. To be called no later than `wake_ms`."""
-        if self._refused or self.phase is Phase.FORMED or now_ms < self._status_ms:
+        if self._refused or self.phase is Phase.FORMED or now_ms < self._next_status_ms:
             return
-        self._status_ms = now_ms + STATUS_MS
+        self._next_status_ms = now_ms + STATUS_MS
         self._send_status_to_all()
 
     @property
@@ -146,7 +146,7 @@ class Formation:
         """When tick() is due; None when it is not needed any more."""
         if self._refused or self.phase is Phase.FORMED:
             return None
-        return self._status_ms
+        return self._next_status_ms
 
     def take(self) -> FormationOutput:
         """Everything that has become due since the last take."""
@@ -156,12 +156,13 @@ class Formation:
     # --- from phase to phase ------------------------------------------------------------------------------------------
 
     def _advance(self) -> None:
+        """Advances as far as the known statuses allow, which may be through both transitions at once."""
         if self.phase is Phase.EMPTY:
-            self._from_empty()
+            self._advance_from_empty()
         if self.phase is Phase.PREPARED:
-            self._from_prepared()
+            self._advance_from_prepared()
 
-    def _from_empty(self) -> None:
+    def _advance_from_empty(self) -> None:
         """Adopts another replica's configuration. If all have reported and none has one, the first makes it."""
         for status in self._heard.values():
             if status.phase > Phase.EMPTY:
@@ -212,7 +213,7 @@ class Formation:
         else:
             self._enter_phase(Phase.PREPARED, configuration)
 
-    def _from_prepared(self) -> None:
+    def _advance_from_prepared(self) -> None:
         """Becomes FORMED once all members are known to have our configuration. Otherwise reports what prevents that."""
         same = {
             other: status.phase

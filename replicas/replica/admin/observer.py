@@ -54,8 +54,8 @@ class Observer(NamedTuple):
         except (KeyError, TypeError):
             # The query is the client's, unchecked. An unknown name raises KeyError, and a wrong argument raises
             # TypeError wherever the report first uses it. Reports only read, so nothing is left half done.
-            arguments = len(query.arguments)
-            raise ProtocolError(f"no question {query.name!r} with {arguments} arguments is known") from None
+            count = len(query.arguments)
+            raise ProtocolError(f"no question {query.name!r} with {count} arguments is known") from None
         if query.name == "locks":
             self._complete_objects(machine, value)
         elif query.name in {"sessions", _JEOPARDY_QUERY}:
@@ -87,6 +87,7 @@ class Observer(NamedTuple):
 
     def _list_blocks(self, machine: Machine, queue: SimpleQueue, shown: ShownObject) -> None:
         """Lists each open `task()` block among the holders in the place of its session, the oldest first."""
+        # Stopping at the last block saves a search through the remaining deliveries.
         count = min(queue.contents.deliveries.in_blocks, WAITERS_MAX)
         holders = list(islice(self._open_blocks(machine, queue), count))
         holders.sort(key=lambda holder: -holder["for_s"])

@@ -67,7 +67,10 @@ def needs_leader(query: Query) -> bool:
 
 
 class _DelayedQuery(NamedTuple):
-    """A query that waits until an early release is applied. Before that, its answer would show the lock as held."""
+    """A query that waits until an early release, which was answered before it was chosen, is applied.
+
+    Before that, the query's answer would show the lock as held.
+    """
 
     release: bytes
     """The encoded release, by which it is found among the pending commands."""

@@ -87,7 +87,7 @@ class _Comparison:
 
     def __init__(self) -> None:
         self.accounts: dict[int, bytes | None] = {}
-        """By replica; None for an account of another `FORM`."""
+        """The packed digests, by replica. None if they have another format (`FORM`), and so cannot be compared."""
         self.digester: AuditDigester | None = None
         """This replica's own digester, once it has finished. It knows the names of the parts."""
         self.due_ms: int | None = None
@@ -134,13 +134,14 @@ class Auditor:
             self.busy = True
 
     def work(self, output: ReplicaOutput, others: Iterable[int]) -> None:
-        """Digests a slice, if an audit is open. A finished account is sent to all others."""
-        output.exit_reason = self._exit_reason  # our account was sent earlier, so the others see the divergence too
+        """Digests a slice of the oldest open audit, and puts any account, notices and exit reason into `output`."""
+        # A diverged replica may exit: it has sent its account earlier, so the others see the divergence too.
+        output.exit_reason = self._exit_reason
         if self._open and self._open[0].step(SLICE_BYTES):
             digester = self._open.popleft()
             self.schedule.note_weight(digester.weight, self._now_ms)
             account = AuditDigests(digester.slot, FORM, digester.parts)
-            comparison = self._comparison_at(digester.slot)
+            comparison = self._ensure_comparison(digester.slot)
             comparison.digester = digester
             comparison.due_ms = self._now_ms + ACCOUNT_TIMEOUT_MS
             self.on_account(self._paxos.replica, account)
@@ -154,7 +155,7 @@ class Auditor:
         """Records the account of a replica, which may be this one."""
         is_too_old = len(self._comparisons) >= AUDITS_KEPT and account.slot < min(self._comparisons)
         if not is_too_old:
-            comparison = self._comparison_at(account.slot)
+            comparison = self._ensure_comparison(account.slot)
             comparison.accounts[source] = account.parts if account.form == FORM else None
             self._judge(comparison, final=False)
 
@@ -173,7 +174,8 @@ class Auditor:
         """Abandons the open audits, since a snapshot has replaced the state."""
         self._open.clear()
 
-    def _comparison_at(self, slot: int) -> _Comparison:
+    def _ensure_comparison(self, slot: int) -> _Comparison:
+        """Returns the comparison for the audit at `slot`. A new one displaces the oldest beyond `AUDITS_KEPT`."""
         comparison = self._comparisons.setdefault(slot, _Comparison())
         while len(self._comparisons) > AUDITS_KEPT:
             del self._comparisons[min(self._comparisons)]
@@ -253,10 +255,10 @@ def _peer_divergence_text(replica: int, names: str, slot: int) -> str:
     )
 
 
-def _undecided_text(replicas: list[int], members: int, parts: list[int], digester: AuditDigester) -> str:
+def _undecided_text(replicas: list[int], member_count: int, parts: list[int], digester: AuditDigester) -> str:
     names = _names_of(parts, digester)
     return (
         f"the states of {_replicas_text(replicas)} differ in {names}, as it was in slot {digester.slot},"
-        f" and no majority of the {members} members says which one is right: they go on; start the members that are"
-        " down, or restart these one after the other, so that each makes its state anew from its disk"
+        f" and no majority of the {member_count} members says which one is right: they go on; start the members that"
+        " are down, or restart these one after the other, so that each makes its state anew from its disk"
     )

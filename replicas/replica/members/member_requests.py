@@ -39,7 +39,7 @@ BEGUN: Final[RequestAnswer] = {**wait("this replica is being admitted"), "begun"
 """The answer to a learner whose admission needs no operator."""
 
 
-def _longest(arguments: tuple[object, ...]) -> int:
+def _longest_length(arguments: tuple[object, ...]) -> int:
     """The length of the longest string argument. It is limited because every replica keeps these in its roster."""
     return max((len(argument) for argument in arguments if isinstance(argument, str | bytes)), default=0)
 
@@ -80,8 +80,8 @@ class MemberRequests:
                     "a database keeps this group's log, and its members are the servers that run: start one with the"
                     " same --database, or stop one"
                 )
-            case "add" | "replace" | "join", _ if _longest(arguments) > NAME_BYTES_MAX:
-                longest = _longest(arguments)
+            case "add" | "replace" | "join", _ if _longest_length(arguments) > NAME_BYTES_MAX:
+                longest = _longest_length(arguments)
                 answer = refuse(f"an argument of {longest} characters exceeds NAME_BYTES_MAX = {NAME_BYTES_MAX}")
             case "list", ():
                 answer = self._list(now_ms)
@@ -93,8 +93,8 @@ class MemberRequests:
                 answer = self._remove(target, now_ms)
             case "transfer", (str(target), int(former)):
                 answer = self._transfer(target, former, now_ms)
-            case "join", (str(address), bytes(incarnation), str(replaces), int(replica)) if incarnation:
-                answer = self._join(address, incarnation, replaces, replica)
+            case "join", (str(address), bytes(incarnation), str(old), int(replica)) if incarnation:
+                answer = self._join(address, incarnation, old, replica)
             case _:
                 raise unknown_query(query_name, arguments)
         return {**answer, "servers": list(self._paxos.configuration.addresses.values()), "leader": self._paxos.replica}
@@ -173,12 +173,14 @@ class MemberRequests:
             return refuse(why)
         if why := self._why_not_replaceable(replaces, new_id):
             return refuse(why)
-        if learner is not None and learner.asked and replaces in {NO_REPLICA, learner.replaces}:
-            return self._progress(learner.id, address, now_ms)  # the log has this request already
+        is_logged = learner is not None and learner.asked and replaces in {NO_REPLICA, learner.replaces}
+        if is_logged:
+            return self._progress(new_id, address, now_ms)
         self._submit(log_commands.Admit(address, incarnation, replaces, asked=True))
         return wait(f"{address} is being admitted")
 
     def _progress(self, replica: int, address: str, now_ms: int) -> RequestAnswer:
+        """The answer that says why an admitted learner is not a member yet."""
         if self._reconfiguration.is_near(replica, now_ms) and self._reconfiguration.hindrance:
             return wait(f"replica {replica} at {address} waits: {self._reconfiguration.hindrance}")
         if not self._reconfiguration.is_reachable(replica, now_ms):
@@ -218,8 +220,11 @@ class MemberRequests:
                 )
         return None
 
-    def _join(self, address: str, incarnation: bytes, replaces: str, replica: int) -> RequestAnswer:
-        """Answers a starting replica, which asks to be admitted or, if it has an id, where the members are."""
+    def _join(self, address: str, incarnation: bytes, old: str, replica: int) -> RequestAnswer:
+        """Answers a starting replica, which asks to be admitted or, if it has an id, where the members are.
+
+        `old` is the id or address of the member that it is to replace, or empty.
+        """
         if self._roster.has_left(replica):
             return {**refuse(removed(replica, self._paxos.configuration.cluster)), "removed": True}
         new_id = self._roster.find(incarnation)
@@ -230,16 +235,16 @@ class MemberRequests:
                 f" {address}: to move it, let a learner on an empty data directory take its place"
             )
         if new_id == NO_REPLICA:
-            return self._admit_joiner(address, incarnation, replaces)
+            return self._admit_joiner(address, incarnation, old)
         seeds = tuple(self._paxos.configuration.addresses.items())
         admission = Admission(new_id, self._genesis, seeds).encode()
         return {**done(f"this is replica {new_id}"), "admission": admission, "epoch": self._paxos.configuration.epoch}
 
-    def _admit_joiner(self, address: str, incarnation: bytes, replaces: str) -> RequestAnswer:
+    def _admit_joiner(self, address: str, incarnation: bytes, old: str) -> RequestAnswer:
         """Admits a replica at its own request. If that is not possible, it waits for an operator to clear the way."""
-        old_id = self._find(replaces) if replaces else NO_REPLICA
+        old_id = self._find(old) if old else NO_REPLICA
         if old_id is None:
-            return wait(self._no_such_replica(replaces) + " (--replace)")
+            return wait(self._no_such_replica(old) + " (--replace)")
         why = self._why_no_room(address, old_id)
         if why is not None:
             return wait(why)
@@ -266,7 +271,7 @@ class MemberRequests:
         new = self._reconfiguration.without(replica)
         refusal = self._reconfiguration.refusal_reason(new, now_ms)
         if refusal:
-            if self._reconfiguration.is_new_leader(now_ms) and new:
+            if self._reconfiguration.is_new_leader(now_ms) and new:  # waiting cannot help the only member's removal
                 return wait("a new leader is checking which members are up")
             return refuse(f"replica {replica} is not removed: {refusal}")
         if replica == self._paxos.replica:
@@ -285,7 +290,7 @@ class MemberRequests:
             return refuse(f"replica {old_id} is not a member yet: run `dthreading members remove {old_id}`")
         if old_id not in self._paxos.configuration.ids:
             if new_id in self._roster.members or new_id in self._roster.learners:
-                return self._add(address, incarnation, now_ms)
+                return self._add(address, incarnation, now_ms)  # the old one is gone, so only the addition is left
             return refuse(
                 f"replica {old_id} is no member any more, so nobody can take its place:"
                 f" run `dthreading members add {address}`"

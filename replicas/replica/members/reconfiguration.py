@@ -46,6 +46,7 @@ class Reconfiguration:
         self._machine = machine
         self._since_ms = now_ms
         self.learners: dict[int, LearnerProgress] = {}
+        """The progress of the learners that have reported to this leader, by id. The roster lists all learners."""
         self._awaited_since_ms: dict[int, int] = {}
         """For each learner that has never reported, when this leader began to wait for it."""
         self.hindrance = ""
@@ -53,17 +54,17 @@ class Reconfiguration:
 
     def heard(self, source: int, learning: Learning, now_ms: int) -> None:
         """Records a learner's report."""
-        learner = self.learners.get(source)
-        if learner is None:
-            learner = LearnerProgress(learning, now_ms)
-            self.learners[source] = learner
+        progress = self.learners.get(source)
+        if progress is None:
+            progress = LearnerProgress(learning, now_ms)
+            self.learners[source] = progress
         else:
-            learner.heard(learning, now_ms)
+            progress.heard(learning, now_ms)
         is_near = not learning.snapshot_bytes and learning.applied + NEAR_ENTRIES >= self._paxos.chosen
         if not is_near:
-            learner.near_since_ms = None
-        elif learner.near_since_ms is None:
-            learner.near_since_ms = now_ms
+            progress.near_since_ms = None
+        elif progress.near_since_ms is None:
+            progress.near_since_ms = now_ms
 
     def is_new_leader(self, now_ms: int) -> bool:
         """Whether this leader may not have heard every live replica yet."""
@@ -71,8 +72,8 @@ class Reconfiguration:
 
     def is_reachable(self, replica: int, now_ms: int) -> bool:
         """Whether the learner has reported within the last `SILENT_MS`."""
-        learner = self.learners.get(replica)
-        return learner is not None and now_ms - learner.heard_ms < SILENT_MS
+        progress = self.learners.get(replica)
+        return progress is not None and now_ms - progress.heard_ms < SILENT_MS
 
     # --- what comes next
 
@@ -86,7 +87,7 @@ class Reconfiguration:
             self.hindrance = ""
             return
         new = self._members_with(near)
-        if new.keys() == set(self._paxos.configuration.ids):
+        if new.keys() == set(self._paxos.configuration.ids):  # there is no room for any of them
             self.hindrance = f"{MEMBERS_MAX} members are the most: remove one first"
             return
         self.hindrance = self._reason_to_wait(near, now_ms)

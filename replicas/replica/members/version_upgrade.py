@@ -137,7 +137,8 @@ class VersionUpgrade:
         """Proposes an upgrade to the newest version that all replicas know, if this replica leads and can do so now."""
         paxos = self._paxos
         current = paxos.configuration
-        version = next((version for version in self._candidates(machine) if not self.missing(machine, version)), None)
+        known_to_all = (version for version in self._candidates(machine) if not self.missing(machine, version))
+        version = next(known_to_all, None)
         alone = len(current.members) == 1 and not machine.roster.learners
         if not alone or version is None:
             self.holds_back = False  # calls must not wait for other replicas, or for an upgrade that will not come
@@ -145,7 +146,8 @@ class VersionUpgrade:
             return
         if paxos.changing or current.epoch != machine.configuration_epoch:
             return  # another change of the configuration has to be applied first
-        if machine.limits.machine_version == CLASSES_SINCE and not alone and not self._is_adopted(machine):
+        states_may_differ = machine.limits.machine_version == CLASSES_SINCE and not alone
+        if states_may_differ and not self._is_adopted(machine):
             self._propose_adopt(machine, output)
             return
         settings = replace(machine.limits, machine_version=version).to_settings()
