@@ -66,7 +66,7 @@ class LocalCondition(GroupedCondition, shared=Condition):
                 raise
             except BaseException as error:  # noqa: BLE001 - it is raised once the lock is held again
                 waiter.interrupts += (error,)
-                if waiter.has_reacquired or not waiter.begun:
+                if waiter.has_reacquired or not waiter.begun:  # there is no lock to reacquire
                     break
         if waiter.notified and waiter.has_reacquired:
             self.notify()  # this thread will not act on its notification, so pass it on
@@ -105,6 +105,7 @@ def _wait(condition: LocalCondition, waiter: ConditionWaiter) -> bool:
         return bool(follow_lock(condition).wait(waiter.time_left()))
     if waiter.answer is None:
         _sleep(condition, waiter)
+    # `_sleep` leaves `notified` unset only after a move. An answer means that `_finish_in_group` has run before.
     has_moved = waiter.answer is not None or waiter.notified is None
     if has_moved:
         _finish_in_group(condition, waiter)
@@ -142,7 +143,7 @@ def _sleep(condition: LocalCondition, waiter: ConditionWaiter) -> None:
                 return
             if waiter in line and waiter.time_left() == 0:
                 waiter.withdraw(line)
-            if waiter not in line:
+            if waiter not in line:  # a notifier has removed it, or it has just withdrawn
                 waiter.notified = not waiter.withdrawn
 
 
@@ -157,4 +158,4 @@ def _finish_in_group(condition: LocalCondition, waiter: ConditionWaiter) -> None
     (notified, fence), session = waiter.answer
     condition._lock._proxy_holds.note(runtime.thread_token(), Hold(fence, session, waiter.depth))
     waiter.notified = notified
-    waiter.reacquired = [True] * waiter.depth
+    waiter.reacquired = [True] * waiter.depth  # the group has granted all levels at once

@@ -47,7 +47,7 @@ class DescendantMutex:
             countdown.count_step()
             turn = self._next_turn[:]
             with claim(turn) as is_claimed:
-                if is_claimed and not self._is_over(turn):
+                if is_claimed and not self._is_over(turn):  # another process may have used that turn meanwhile
                     try:
                         self._is_held = True
                         yield

@@ -68,7 +68,7 @@ class GroupedCondition(Condition, Local):
 
     def _local_join(self, lock: Ownable) -> None:
         """Adds this condition to those that move with the lock."""
-        if not isinstance(getattr(lock, "_local", None), LockGroup):
+        if not isinstance(getattr(lock, "_local", None), LockGroup):  # this is the lock's first condition
             lock._local = LockGroup(lock)
             lock.__class__ = _GROUPED[lock._local_shared]
         members = lock._local.members
@@ -161,17 +161,18 @@ class LockGroup:
         self.counterpart = counterpart
         lock._local_become(counterpart)
         client = runtime.client()
-        for condition in dict.fromkeys(condition for condition, _ in waiting):
+        conditions_with_waiters = dict.fromkeys(condition for condition, _ in waiting)  # each once, in order
+        for condition in conditions_with_waiters:
             condition._local_attach()
         for condition, waiter in waiting:
             self._begin_wait(client, counterpart._proxy_target, condition, waiter)
         acquires = self.calls[::2]
         waits = self.calls[1::2]
-        for (_, waiter), acquire, call in zip(waiting, acquires, waits, strict=True):
+        for (_, waiter), acquire, wait in zip(waiting, acquires, waits, strict=True):
             client.end(acquire)
-            if not client.is_parked(call):
-                client.end(call)  # raises the error with which the group has refused the wait
-            waiter.call = client, call
+            if not client.is_parked(wait):
+                client.end(wait)  # raises the error with which the group has refused the wait
+            waiter.call = client, wait
         # Wake them now, so that nothing is left to do after the move. Until then they block on the mutex.
         wake_all([waiter for _, waiter in waiting])
 
@@ -185,7 +186,7 @@ class LockGroup:
         wait = functools.partial(
             client.begin, condition._proxy_target, "wait", (lock, token, None), WAIT_CONDITION, (lock,)
         )
-        run_uninterrupted((acquire, wait), self.calls)
+        run_uninterrupted((acquire, wait), self.calls)  # records each call as it is begun, so `end_move` can abandon it
 
     def end_move(self, lock: GroupedOwnable) -> None:
         """Ends a move: the conditions follow their lock or, if it failed to move, the waiters stay local."""

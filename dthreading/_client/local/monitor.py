@@ -22,7 +22,7 @@ import operator
 import threading as _threading
 import time
 import weakref
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import Forwarded
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from dthreading._client.proxies.proxy import Proxy
     from dthreading._client.session.calls import CallPolicy, PendingCall
 
-__all__ = ["BUSY_S", "Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
+__all__ = ["BUSY_S", "ErrorFactory", "Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
 
 
 BUSY_S: Final = 5.0
@@ -58,6 +58,10 @@ BUSY_S: Final = 5.0
 
 POLL_S: Final = 1e-4
 """How often a move checks whether that mutex is free."""
+
+
+ErrorFactory: TypeAlias = "Callable[[], Exception]"
+"""Makes the exception that each caller and waiter of a closed object raises, such as `Moved`."""
 
 
 class Sleeper:
@@ -122,9 +126,9 @@ class Monitor(_threading.Condition):
         self._exit_lock = self.lock.__exit__
         self._notify_suffices = notify_suffices
         self._sleepers: dict[_thread.LockType, Sleeper] = {}
-        self._make_error: Callable[[], Exception] = Moved
-        """Makes the exception for the callers and waiters of a closed monitor."""
-        self._make_final_error: Callable[[], Exception] | None = None
+        """The threads in `wait`, by the locks on which they sleep. Unlike in `_waiters`, they stay when notified."""
+        self._make_error: ErrorFactory = Moved
+        self._make_final_error: ErrorFactory | None = None
         """The `_make_error` of a close that `reopen` does not undo, as for a queue that has stayed with the parent."""
         self.evicted: list[Sleeper] = []
         """The threads that were waiting when it closed, in order."""
@@ -145,7 +149,7 @@ class Monitor(_threading.Condition):
         """Whether a thread is waiting and has not been notified."""
         return bool(self._waiters)
 
-    def close(self, make_error: Callable[[], Exception]) -> None:
+    def close(self, make_error: ErrorFactory) -> None:
         """Wakes all waiters, which raise `make_error()`, as do all later callers. The lock must be held."""
         if make_error is not Moved:
             self._make_final_error = make_error
@@ -164,7 +168,7 @@ class Monitor(_threading.Condition):
         self.notify_all()
 
     def reopen(self) -> None:
-        """Reopens after a failed move. The evicted waiters retry here."""
+        """Undoes a close with `Moved`, so that the evicted waiters retry here. A close with another error is final."""
         if self._make_final_error is None:
             self.is_closed = False
         else:
@@ -231,9 +235,10 @@ class Monitor(_threading.Condition):
             raise
         needs_recheck = self.is_closed and not self._notify_suffices
         if sleeper.is_evicted or needs_recheck:
+            remaining = None
             if timeout is not None:
-                timeout = max(0.0, timeout - (monotonic() - started_at))
-            raise self._closed_error(sleeper, timeout)
+                remaining = max(0.0, timeout - (monotonic() - started_at))
+            raise self._closed_error(sleeper, remaining)
         return notified
 
     def _closed_error(self, sleeper: Sleeper | None = None, remaining: float | None = None) -> Exception:
@@ -338,7 +343,7 @@ class Monitored(Local):
             self._local_fill()
             self.__class__ = self._local_shared
         except BaseException:
-            if isinstance(self, Local):
+            if isinstance(self, Local):  # otherwise an interrupt came after the move was complete
                 self._local_reopen()
                 self._local_abort_move()
             raise

@@ -16,13 +16,12 @@ A process that cannot lend moves its queues at the fork, like other objects.
 
 import contextlib
 import weakref
-from collections.abc import Callable
 from typing import Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.local import lending
 from dthreading._client.local.lending import MovedQueue, MoveFailure, Offer, OfferState
-from dthreading._client.local.monitor import Monitored, Moved, attach
+from dthreading._client.local.monitor import ErrorFactory, Monitored, Moved, attach
 from dthreading._client.naming.names import Name, mint
 from dthreading._client.primitives.locks import Lock
 from dthreading._client.process.logger import logger
@@ -59,7 +58,7 @@ class SharedOnDemand(Monitored):
 
     __slots__ = ()
 
-    def _local_replace(self, closed: Callable[[], Exception]) -> None:
+    def _local_replace(self, closed: ErrorFactory) -> None:
         """Gives a forked child's copy of the state new locks. Calls raise `closed()` from now on."""
         raise NotImplementedError
 
@@ -105,9 +104,9 @@ class SharedOnDemand(Monitored):
                 self._local_join_descendants(offer)
             return
         super()._local_move()
-        offer = lending.own_offer(self)
-        if offer is not None:
-            offer.note(OfferState.MOVED)
+        own_offer = lending.own_offer(self)
+        if own_offer is not None:
+            own_offer.note(OfferState.MOVED)
 
     def _local_ask_parent(self, offer: Offer) -> None:
         """Has the parent move the queue, and takes its name in the group. Changes nothing if the parent has ended."""
@@ -137,10 +136,11 @@ class SharedOnDemand(Monitored):
             exists = self._local_try_attach()
             if exists:
                 offer.note(OfferState.USED)
-        if offer.state is OfferState.USED:
+        if offer.state is OfferState.USED:  # not `elif`: the state may just have changed
             self._proxy_target.flags |= EXISTS  # if it has ended since, calls raise and do not create it again
             self._local_use_existing()
             return
+        # The parent's queue is gone, so a descendant's copy takes its place.
         named = self._local_name()
         self._local_rename(named._replace(text=named.text.removesuffix(COPY_SUFFIX) + COPY_SUFFIX))
         self._local_make_target()
@@ -174,7 +174,7 @@ class SharedOnDemand(Monitored):
         offer.note(OfferState.COPIED)  # first, so that no item is put twice if this process is killed
         del _inherited[self]
         self._local_resume()
-        if self._local_close(if_new=True):
+        if self._local_close(if_new=True):  # there is nothing to send
             self.__class__ = self._local_shared
             return
         try:

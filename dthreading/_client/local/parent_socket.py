@@ -83,15 +83,15 @@ class Parent(NamedTuple):
 
     def _connect_to_path(self, connection: socket.socket) -> bool:
         """As `_connect`, outside Linux. Raises ConnectionRefusedError if the caller should try again."""
-        failure = connection.connect_ex(self.address)
+        error_number = connection.connect_ex(self.address)
         try:
             # Checked afterwards: if the folder is still the parent's, it was so when the connection was made.
             if not socket_folder.is_listening(self.address, self.user):
                 return False
         except PermissionError:
             raise GroupUnreachable("a child that has become another user cannot use its parent's queue") from None
-        if failure:
-            raise ConnectionRefusedError(failure, os.strerror(failure))  # its backlog is full, or it is exiting
+        if error_number:  # the parent's backlog is full, or it is exiting
+            raise ConnectionRefusedError(error_number, os.strerror(error_number))
         return True
 
 
@@ -141,7 +141,7 @@ class ParentSocket:
         """The connections that have not sent a key, by descriptor, oldest first."""
         self._users: tuple[int, ...] = ()
         """On Linux, the real, effective and saved user ids, any of which a child may adopt."""
-        with contextlib.ExitStack() as stack:
+        with contextlib.ExitStack() as stack:  # closes what was opened if a later step fails
             self.poller = getattr(select, "epoll", PortableEpoll)()
             stack.callback(self.poller.close)
             if IS_LINUX:
@@ -162,19 +162,19 @@ class ParentSocket:
         """Waits for events and handles them. Returns the ready descriptors that the caller has added to `poller`."""
         timeout_s = REQUEST_S if self._idle else None
         ready = {descriptor for descriptor, _ in self.poller.poll(timeout_s)}
-        if not ready:
+        if not ready:  # REQUEST_S has passed
             for descriptor in list(self._idle):
-                self._finish(descriptor)
+                self._answer_and_close(descriptor)
             return []
-        others = list(ready - {self._listener.fileno(), *self._idle})
+        callers_descriptors = list(ready - {self._listener.fileno(), *self._idle})
         for descriptor in ready & self._idle.keys():
-            self._finish(descriptor)
+            self._answer_and_close(descriptor)
         if self._listener.fileno() in ready:
             try:
                 self._accept()
             except OSError:  # no descriptor is left
                 time.sleep(POLL_S)
-        return others
+        return callers_descriptors
 
     def close(self) -> None:
         """Closes this process's descriptors."""
@@ -185,7 +185,7 @@ class ParentSocket:
 
     def _accept(self) -> None:
         accepted, _ = self._listener.accept()
-        connection = _Socket(fileno=accepted.detach())
+        connection = _Socket(fileno=accepted.detach())  # `accept` returns a plain socket, even for a subclass
         if not self._admits(connection):
             connection.close()
             return
@@ -194,7 +194,7 @@ class ParentSocket:
         self._idle[connection.fileno()] = connection
         if len(self._idle) > IDLE_MAX:
             oldest = next(iter(self._idle))
-            self._finish(oldest)
+            self._answer_and_close(oldest)
 
     def _admits(self, connection: socket.socket) -> bool:
         """Whether the other end runs as a user that a descendant can be."""
@@ -207,7 +207,7 @@ class ParentSocket:
             return True  # root's children may become anybody
         return peer.user in {_ROOT, *self._users}
 
-    def _finish(self, descriptor: int) -> None:
+    def _answer_and_close(self, descriptor: int) -> None:
         """Answers the connection if its key has come, and closes it."""
         self.poller.unregister(descriptor)
         with contextlib.suppress(OSError), self._idle.pop(descriptor) as connection:

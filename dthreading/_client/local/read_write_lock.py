@@ -59,7 +59,7 @@ class MonitoredReadWriteLock:
                     self._leave_line(me)
                 self.line[me] = writes
                 granted = self._take_turn(me, writes, seconds)
-                self._leave_line(me)
+                self._leave_line(me)  # inside the `try`, so that it is repeated if it is interrupted
             except BaseException:
                 self._leave_line(me)
                 raise
@@ -78,7 +78,7 @@ class MonitoredReadWriteLock:
             refuse_upgrade(levels, writes)
             if levels or self._is_turn(me, writes):
                 levels = (*levels, Level(writes))
-                self._cond.raise_if_closed()
+                self._cond.raise_if_closed()  # a handler may have moved the lock
                 # If a handler has acquired meanwhile, the checks above are repeated. None can run between this test and
                 # the assignment, since no call lies between them.
                 if count_before == self._acquire_count:
@@ -98,13 +98,13 @@ class MonitoredReadWriteLock:
         could release the lock.
         """
         mutex = self._cond.lock
-        interrupted = range(holder_of(mutex).depth - 1)
-        for _ in interrupted:
+        interrupted_calls = range(holder_of(mutex).depth - 1)
+        for _ in interrupted_calls:
             mutex.release()
         try:
             self._cond.wait(seconds, unless=lambda: count_before != self._acquire_count or self._cond.is_closed)
         finally:
-            for _ in interrupted:
+            for _ in interrupted_calls:
                 mutex.acquire()
 
     def _is_turn(self, me: int, writes: bool) -> bool:

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from dthreading._client.connection.unused_objects import is_collecting
-from dthreading._client.local.monitor import Monitor, Moved, moved_to
+from dthreading._client.local.monitor import ErrorFactory, Monitor, Moved, moved_to
 from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.durations import Duration
@@ -139,19 +139,19 @@ class MonitoredQueue(SharedOnDemand):
         moved_to(self).task_done(n)
 
     def join(self) -> None:
-        _call(self, "join", self._local.join)
+        _call_or_follow(self, "join", self._local.join)
 
     def shutdown(self, immediate: bool = False) -> None:
-        _call(self, "shutdown", self._local.shutdown, immediate)
+        _call_or_follow(self, "shutdown", self._local.shutdown, immediate)
 
     def _proxy_first_items(self, max_items: int) -> list[Any]:
-        return _call(self, "_proxy_first_items", self._local.peek, max_items)
+        return _call_or_follow(self, "_proxy_first_items", self._local.peek, max_items)
 
     def _proxy_clear(self) -> int:
-        return _call(self, "_proxy_clear", self._local.clear)
+        return _call_or_follow(self, "_proxy_clear", self._local.clear)
 
     def _proxy_status(self) -> QueueState:
-        return _call(self, "_proxy_status", self._local.state)
+        return _call_or_follow(self, "_proxy_status", self._local.state)
 
     def _qsize(self) -> int:
         try:
@@ -200,9 +200,9 @@ class MonitoredQueue(SharedOnDemand):
         session, tasks = queue_move.fill(Calls(self), state, [*local.queue], local, partial(_encode, self))
         if tasks:
             self._proxy_taken.note(session, tasks)
-            self._proxy_taken.disown()
+            self._proxy_taken.disown()  # it is unknown which threads have taken these items
 
-    def _local_replace(self, closed: Callable[[], Exception]) -> None:
+    def _local_replace(self, closed: ErrorFactory) -> None:
         self._local = copy.copy(self._local)  # a call that the fork has interrupted keeps its locks
         self._local.make_locks()
         for monitor in self._local_monitors():
@@ -230,7 +230,7 @@ class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQue
 # --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.
 
 
-def _call(queue: MonitoredQueue, name: str, method: Callable[..., T], *arguments: object) -> T:
+def _call_or_follow(queue: MonitoredQueue, name: str, method: Callable[..., T], *arguments: object) -> T:
     """Calls `method` of the local contents or, after a move, the queue's method `name`. Hot paths do this inline."""
     try:
         return method(*arguments)
@@ -241,6 +241,7 @@ def _call(queue: MonitoredQueue, name: str, method: Callable[..., T], *arguments
 
 
 def _sorted_entry(queue: MonitoredQueue, item: object) -> tuple[Priority, int, object]:
+    """The entry of a PriorityQueue. Its serial keeps ties in order, so that items are never compared."""
     return queue._proxy_priority(item), next(serials), item
 
 

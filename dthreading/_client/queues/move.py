@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dthreading._client.queues import batches as queue_batches
 from dthreading._client.queues import gets as queue_gets
@@ -47,6 +47,8 @@ _UNLIMITED: Final = 0
 _NO_BLOCK: Final = 0
 _NO_SESSION: Final = 0
 
+_Encoder: TypeAlias = "Callable[[list[LocalEntry]], EncodedItems]"
+
 
 class TakenTasks(NamedTuple):
     """The unfinished tasks of items that were taken outside any block, and the session that now has them."""
@@ -56,7 +58,7 @@ class TakenTasks(NamedTuple):
 
 
 class _Contents(NamedTuple):
-    """The items of a private queue, encoded, and each group in the order in which it is to be put."""
+    """The items of a private queue, encoded, and in the order in which they are to be put."""
 
     queued: EncodedItems
     in_blocks: dict[Block, EncodedItems]
@@ -69,7 +71,7 @@ def fill(
     state: QueueState,
     stored: list[LocalEntry],
     backlog: LocalBacklog,
-    encode: Callable[[list[LocalEntry]], EncodedItems],
+    encode: _Encoder,
 ) -> TakenTasks:
     """Fills the new, empty queue in the group, and returns the tasks that the caller has to record for `task_done`.
 
@@ -100,7 +102,7 @@ def fill(
     if state.maxsize > 0:
         _change(calls, "set_maxsize", state.maxsize)
     if state.is_shutdown:
-        _change(calls, "shutdown", backlog.discards)
+        _change(calls, "shutdown", backlog.discards)  # the argument is `immediate`
     return TakenTasks(session, taken_count)
 
 
@@ -108,13 +110,13 @@ def _encode_all(
     entries: list[LocalEntry],
     blocks: dict[Block, list[LocalEntry]],
     delayed: list[DelayedEntry],
-    encode: Callable[[list[LocalEntry]], EncodedItems],
+    encode: _Encoder,
     *,
     is_stack: bool,
 ) -> _Contents:
-    step = -1 if is_stack else 1  # a stack is filled from the bottom
-    queued = encode(entries[::step])
-    in_blocks = {block: encode(taken[::step]) for block, taken in blocks.items() if taken}
+    direction = -1 if is_stack else 1  # a stack is filled from the bottom
+    queued = encode(entries[::direction])
+    in_blocks = {block: encode(taken[::direction]) for block, taken in blocks.items() if taken}
     by_due_time = {}
     for due_us, rows in groupby(delayed, _rounded_time_us):
         by_due_time[due_us] = encode([row.entry for row in rows])
@@ -163,7 +165,7 @@ def _put_and_take(calls: Calls, encoded: EncodedItems, block_token: int) -> int:
     session = _NO_SESSION
     waits = False
     arguments = (waits, calls.token, BATCH_ITEMS_MAX, block_token)
-    while left:
+    while left:  # one answer may not have room for all
         value, session = calls.queue._proxy_call("get_many", arguments, GET_NOWAIT)
         bodies = queue_gets.bodies_in(value)
         if is_item_ref(bodies[0]):

@@ -48,7 +48,7 @@ F = TypeVar("F", bound="Callable[..., object]")
 _RECENT_MAX: Final = 16
 """More than the number of queues that a worker usually takes turns on."""
 
-_recent: Final[deque[Record]] = deque(maxlen=_RECENT_MAX)
+_recent_records: Final[deque[Record]] = deque(maxlen=_RECENT_MAX)
 """Keeps the records of the latest blocks alive, or a loop would make a new record for each block."""
 
 _entered: Final[ContextVar[tuple[Block, ...]]] = ContextVar("dthreading.blocks", default=())
@@ -76,6 +76,7 @@ class Block:
     def __init__(self, owner: int) -> None:
         self.owner = owner
         self.token = new_token()
+        """The number by which the group knows the block."""
         self.session = 0
         """The session that has its items; 0 while it has none from the group."""
         self.count = 0
@@ -108,7 +109,7 @@ class Block:
         That task may make changes again. Tasks that it started inside the block still work on the lost items, so their
         changes go on failing.
         """
-        _entered.set(tuple(entered_blocks()))
+        _entered.set(tuple(entered_blocks()))  # drops this block, which has ended, from the caller's context only
         self.stays_lost = True
 
     def record_delivery(self, queue: Proxy, session: int, count: int) -> None:
@@ -117,7 +118,7 @@ class Block:
         self.count += count
         self.record = record_of(_OpenBlocks, queue._proxy_target)
         self.record.add(self)
-        _recent.append(self.record)
+        _recent_records.append(self.record)
 
     def forget(self) -> None:
         """Takes the block off the process's record."""
@@ -174,7 +175,7 @@ def _describe(error: BaseException) -> str:
         message = str(error)[:REASON_CHARS_MAX]
         if message:
             text += f": {message}"
-    text = text.encode(errors="backslashreplace").decode()
+    text = text.encode(errors="backslashreplace").decode()  # escapes surrogates, which msgpack refuses
     if len(text) <= REASON_CHARS_MAX:
         return text
     return text[: REASON_CHARS_MAX - len("...")] + "..."
@@ -236,7 +237,7 @@ class BaseTaskBlock:
         block.guard = weakref.ref(watched, functools.partial(_end_abandoned, self._queue, block))
         return block
 
-    def _end(self, kind: type[BaseException] | None, error: BaseException | None) -> Any:
+    def _end(self, error_type: type[BaseException] | None, error: BaseException | None) -> Any:
         """Ends the block, given the exception of its body, if any. Ending a block twice does no harm.
 
         Only after an ordinary exception does the caller wait for the group's answer, so that its handler finds the
@@ -244,14 +245,14 @@ class BaseTaskBlock:
         """
         queue = self._queue
         block = self._block
-        is_done = kind is None
+        is_done = error_type is None
         block.is_open = False
         try:
             if pending_writes.sources:  # write them now, while the block still fences changes
                 pending_writes.write()
             if error is not None and block.session:
                 block.reason = _describe(error)
-            needs_answer = kind is not None and issubclass(kind, Exception)
+            needs_answer = error_type is not None and issubclass(error_type, Exception)
             return queue._proxy_end_block(block, is_done=is_done, needs_answer=needs_answer)
         except DThreadingError:  # the session has ended, which has returned the items
             if is_done:
@@ -339,7 +340,7 @@ class _OpenBlocks(Record):
 
     def takers(self, session: int) -> dict[int, int]:
         counts: Counter[int] = Counter()
-        for block in list(self.blocks):
+        for block in list(self.blocks):  # a copy, since other threads may change the set
             if block.session == session:
                 counts[block.owner] += block.count
         return counts

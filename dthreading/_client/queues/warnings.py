@@ -89,6 +89,7 @@ class _UnfinishedItems:
         self.process = os.getpid()
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        # `is_finalizing` is a default argument, since the module's globals may be gone by now.
         # At interpreter shutdown the items are redelivered anyway, and in a forked child they are the parent's.
         if self.count <= 0 or is_finalizing() or self.process != os.getpid():
             return
