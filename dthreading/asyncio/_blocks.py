@@ -65,7 +65,7 @@ class _Block(CancelledByLoss):
         """Releases the hold on behalf of the task that has acquired it. Without that hold, makes a plain release."""
         if not self.has_hold():
             return self.owner.release()
-        if self.cancellations:
+        if self.cancellations:  # only a lost hold causes these
             return release_lost(self.record, self.holder, self.owner.release)
         return acting_as(self.record, self.holder, self.owner.release)
 
@@ -136,6 +136,7 @@ class AsyncWithBlock(AsyncProxy, Acquirable):
         self._proxy_entered()
 
     def _proxy_entered(self) -> None:
+        """Registers a block that has just acquired. Its statement is found by searching from the caller's frame."""
         block = _Block(self, statement_frame(sys._getframe(1)))
         _open_blocks.setdefault(block.statement, []).append(block)
         block.watch()
@@ -171,3 +172,4 @@ class AsyncWithBlock(AsyncProxy, Acquirable):
             raise LockLost(f"{self._shared_target}: the session is lost, and what this block had acquired with it")
 
     _proxy_exit = __aexit__
+    """The end of a `within` block. As an alias, it is not affected by a subclass's `__aexit__`."""

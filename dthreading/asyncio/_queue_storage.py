@@ -47,7 +47,7 @@ class QueueStorage:
         """
         cls = type(self._owner)
         items = self._owner._queue
-        for layout in _LAYOUTS.values():
+        for layout in _LAYOUTS.values():  # by container and hook, which a subclass may take from another kind
             if type(items) is layout.container:
                 if is_new and cls._put is layout.put_hook:
                     return partial(layout.add, items)
