@@ -107,6 +107,7 @@ class Executor(concurrent.futures.Executor):
         deadline = None
         if timeout is not None:
             deadline = time.monotonic() + timeout
+        # This is lazy: a call is submitted only when its future is drawn, here or in `_results`.
         futures = (self.submit(fn, *args) for args in zip(*iterables, strict=False))
         submitted = deque(itertools.islice(futures, buffersize))
         return _results(submitted, futures, deadline)
@@ -142,7 +143,7 @@ class Executor(concurrent.futures.Executor):
                 if self._is_shut_down:
                     raise RuntimeError("cannot schedule new futures after shutdown")
                 self._submitter = self._make_submitter()
-                weakref.finalize(self, self._submitter.close)
+                weakref.finalize(self, self._submitter.close)  # for an executor that is dropped without a shutdown
             return self._submitter
 
 
@@ -181,6 +182,7 @@ def _check_count(parameter: str, value: object) -> None:
 
 
 def _check_named(name: str, options: RunnerOptions) -> None:
+    """Checks a pool's name, and refuses the options that cannot be combined with one."""
     from dthreading.futures._named_pool import open_queue  # noqa: PLC0415 - it imports asyncio and the client
 
     open_queue(name)  # raises if the name is not valid

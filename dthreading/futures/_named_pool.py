@@ -61,7 +61,15 @@ def open_queue(name: str) -> Queue[object]:
 
 
 class NamedPool:
-    """A submitter's end of a pool. Its own threads call the group, so the submitter never waits for that."""
+    """A submitter's end of a pool. Its own threads call the group, so the submitter never waits for that.
+
+    Args:
+        name: the pool's name.
+        on_report: is called with each report, in one of these threads.
+        on_error: is called with the exception that has ended one of them.
+        has_calls: returns whether the submitter has unfinished calls, and so has to keep looking for lost batches.
+
+    """
 
     def __init__(
         self, name: str, on_report: SendReport, on_error: Callable[[BaseException], None], has_calls: Callable[[], bool]
@@ -83,8 +91,8 @@ class NamedPool:
         """For each untaken batch, how many checks have found the queue empty."""
         self._is_closed = False
         self._threads = [
-            threading.Thread(target=self._run_thread, args=(loop,), name="dthreading-pool", daemon=True)
-            for loop in (self._send_batches, self._receive_reports)
+            threading.Thread(target=self._run_thread, args=(work,), name="dthreading-pool", daemon=True)
+            for work in (self._send_batches, self._receive_reports)
         ]
 
     def start(self) -> None:
@@ -106,10 +114,10 @@ class NamedPool:
             if thread.is_alive():
                 thread.join(max(0, deadline - time.monotonic()))
 
-    def _run_thread(self, loop: Callable[[], None]) -> None:
+    def _run_thread(self, work: Callable[[], None]) -> None:
         try:
             # A thread may inherit its starter's context. A `task()` block in there must not fence the pool's calls.
-            contextvars.Context().run(loop)
+            contextvars.Context().run(work)
         except Exception as error:  # noqa: BLE001 - it is passed on
             self._on_error(error)
 
@@ -180,9 +188,10 @@ class NamedPool:
 
     def _resend_purged(self) -> None:
         """Sends batches again that have left the queue without reaching a worker, as when an operator purges it."""
-        untaken = self._untaken.copy()
+        untaken = self._untaken.copy()  # the receiving thread removes entries
         if not untaken or not self._batches.empty():
             return
+        # A new counter, so that the batches which were taken meanwhile drop out.
         self._empty_checks = Counter({number: self._empty_checks[number] + 1 for number in untaken})
         for number, batch in untaken.items():
             if self._empty_checks[number] % EMPTY_CHECKS_MAX == 0:
@@ -207,28 +216,32 @@ class NamedSource:
     """A worker's end of a pool. It waits in an event loop of its own, since a thread's `task()` cannot be cancelled."""
 
     def __init__(self, name: str) -> None:
-        self._open = functools.partial(AsyncQueue, name=open_queue(name).name, max_deliveries=1, redeliver=False)
-        self._batches: AsyncQueue[object] = self._open()
-        self._proxies: dict[bytes, Queue[object]] = {}
+        self._open_queue = functools.partial(AsyncQueue, name=open_queue(name).name, max_deliveries=1, redeliver=False)
+        self._batches: AsyncQueue[object] = self._open_queue()
+        self._report_queues: dict[bytes, Queue[object]] = {}
+        """The proxies of submitters' queues, by address. Each is dropped after PROXY_REUSE_S."""
         self._loop = asyncio.SelectorEventLoop()  # Windows' default loop would take over the wake-up of signals
 
     def take(self, run: RunBatch) -> None:
+        """Waits for one batch and runs it. Returns early after `interrupt`, or after an error that may pass."""
         try:
             with suppress(asyncio.CancelledError):
+                # The context is empty for the same reason as in `NamedPool._run_thread`.
                 self._loop.run_until_complete(self._loop.create_task(self._take(run), context=contextvars.Context()))
         except ObjectGone:  # an operator has deleted the queue
-            self._batches = self._open()
+            self._batches = self._open_queue()
         except (ItemUnreadable, LimitExceeded, *_OUTAGE) as error:
             logging.getLogger("dthreading").warning("a worker has given up a batch: %s", error)
             time.sleep(RETRY_S)
 
     def interrupt(self) -> None:
+        """Ends the wait of `take`. Any thread may call this."""
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._cancel)
 
     def close(self) -> None:
         self._loop.close()
-        self._proxies.clear()
+        self._report_queues.clear()
 
     async def _take(self, run: RunBatch) -> None:
         async with self._batches.task() as item:
@@ -236,14 +249,14 @@ class NamedSource:
             if addressed is None:
                 return
             with suppress(*_SUBMITTER_GONE):
-                send = functools.partial(_put_report, self._proxy_of(addressed.address))
+                send = functools.partial(_put_report, self._report_queue_at(addressed.address))
                 run(addressed.batch, send)  # this blocks the loop, so only the wait can be cancelled
 
-    def _proxy_of(self, address: bytes) -> Queue[object]:
-        if address not in self._proxies:
-            self._proxies[address] = decode_item(address)
-            self._loop.call_later(PROXY_REUSE_S, self._proxies.pop, address)
-        return self._proxies[address]
+    def _report_queue_at(self, address: bytes) -> Queue[object]:
+        if address not in self._report_queues:
+            self._report_queues[address] = decode_item(address)
+            self._loop.call_later(PROXY_REUSE_S, self._report_queues.pop, address)
+        return self._report_queues[address]
 
     def _cancel(self) -> None:
         for task in asyncio.all_tasks(self._loop):
