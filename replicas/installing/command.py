@@ -195,7 +195,8 @@ def _make_request(namespace: argparse.Namespace, installed_values: dict[str, Any
     # The service reads its secret only from SECRET. Any other secret file is the source of a copy.
     if secret_source is None and values.get("secret_file", SECRET) != SECRET:
         secret_source = values["secret_file"]
-    if secret_source is not None or "tls_cert" not in values:
+    needs_secret = "tls_cert" not in values
+    if secret_source is not None or needs_secret:
         values["secret_file"] = SECRET
     if "database" in values:
         _check_database(values["database"], backup)
@@ -247,7 +248,7 @@ def _merge_options(from_file: dict[str, Any], arguments: dict[str, Any]) -> dict
 def _check_options(parsed: options.Options, values: dict[str, Any], root: str) -> None:
     """Refuses options that would keep the service from starting, or do harm."""
     for key in options.PATHS:
-        if key in values and not _is_usable(values[key]):
+        if key in values and not _service_can_use(values[key]):
             raise BadOptions(f"{options.flag(key)} {values[key]!r} is a place that the service cannot have")
     if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
         raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")
@@ -256,10 +257,16 @@ def _check_options(parsed: options.Options, values: dict[str, Any], root: str) -
     if parsed.metrics and importlib.util.find_spec("prometheus_client") is None:
         raise BadOptions("--metrics needs one more package: pip install prometheus_client")
     data = Path(root + values.get("data_dir", DATA))
-    if data != Path(root + DATA) and data.exists():
-        names = {path.name for path in data.iterdir()} - {"lost+found"}
-        if names and IDENTITY_NAME not in names:
-            raise BadOptions(f"{data} holds other files, which the service's user would be given: name an empty folder")
+    if data != Path(root + DATA) and _has_foreign_files(data):
+        raise BadOptions(f"{data} holds other files, which the service's user would be given: name an empty folder")
+
+
+def _has_foreign_files(folder: Path) -> bool:
+    """Whether the folder exists, and is neither empty nor a replica's data directory."""
+    if not folder.exists():
+        return False
+    names = {path.name for path in folder.iterdir()} - {"lost+found"}
+    return bool(names) and IDENTITY_NAME not in names
 
 
 def _secret_to_write(secret_source: str | None, parsed: options.Options, path: Path) -> bytes | None:
@@ -278,7 +285,7 @@ def _secret_to_write(secret_source: str | None, parsed: options.Options, path: P
 def _copy_of_secret(secret_source: str, path: Path) -> bytes | None:
     """Returns the checked text of `secret_source`; None if the file at `path` has the same secret."""
     with Path(secret_source).open("rb") as file:
-        text = file.read(FILE_BYTES_MAX + 1)
+        text = file.read(FILE_BYTES_MAX + 1)  # one more, so that `read_keys` notices a file that is too long
     try:
         keys = read_keys(text, secret_source)
         installed = read_keys(path.read_bytes(), str(path)) if path.exists() else None
@@ -326,7 +333,7 @@ def _program() -> str:
     return str(Path(sysconfig.get_path("scripts"), "dthreading-server"))
 
 
-def _is_usable(path: str) -> bool:
+def _service_can_use(path: str) -> bool:
     return path.isprintable() and UNSAFE_CHARACTERS.isdisjoint(path) and not _is_hidden(path)
 
 

@@ -42,7 +42,10 @@ def check_existing(plan: Plan, hosts: list[RemoteHost]) -> None:
 def check_secret_of(plan: Plan, host: RemoteHost) -> None:
     """Refuses to overwrite another secret: it may be the last copy of another group's."""
     path = plan.secret_file
-    if "secret" in host.facts.files and not (path.exists() and host.has_file("secret", path.read_bytes())):
+    if "secret" not in host.facts.files:
+        return
+    is_same_secret = path.exists() and host.has_file("secret", path.read_bytes())
+    if not is_same_secret:
         raise BadOptions(
             f"{path} is not the secret that {host.name} has in {host.facts.folder}/secret: copy that one to"
             " this machine, and name it with `secret-file`"

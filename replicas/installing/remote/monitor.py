@@ -53,6 +53,7 @@ class GroupStatus(NamedTuple):
         serving = set()
         for address, answer in self.answers.items():
             is_current = answer["leader"] and answer["behind"] <= BEHIND_MAX
+            # The ids are compared, since a member's successor may have the same address.
             if is_current and answer["replica"] == members.get(address):
                 serving.add(address)
         return serving
@@ -69,7 +70,8 @@ class GroupStatus(NamedTuple):
             if answer["cluster"] and answer["replica"] == members.get(address)
         ]
         unanswered = (running & members.keys()) - self.answers.keys()
-        if len(voters) + len(unanswered) <= len(members) // 2:
+        majority_runs = len(voters) + len(unanswered) > len(members) // 2
+        if not majority_runs:
             return False
         if unanswered:
             return True
@@ -84,7 +86,8 @@ class GroupStatus(NamedTuple):
             answer = self.answers[member]
             if set(answer["servers"]) != self.members.keys():
                 return False
-            if any(address in members for _, address in answer.get("silent", ())):
+            unreachable = [address for _, address in answer.get("silent", ())]
+            if any(address in members for address in unreachable):
                 return False
         return True
 
@@ -129,7 +132,7 @@ class GroupMonitor:
         for status in self._poll_status(addresses, TIMEOUT_S):
             if condition(status):
                 return status
-            in_parallel(RemoteHost.refresh, self.silent(status))
+            in_parallel(RemoteHost.refresh, self.silent(status))  # finds out whether they have exited
             for host in needed:
                 if host.error:
                     raise StepFailed(f"{host.name}: {host.error}")

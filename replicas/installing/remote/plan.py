@@ -89,6 +89,7 @@ def read_plan(file: str) -> Plan:
         for name, host_table in host_tables.items()
     ]
     _check_conflicts(hosts, file)
+    _check_loopback(hosts, file)
     replicas = _replica_count(common.get("replicas"), len(hosts), file)
     secret_file = _resolve_path(common.get("secret_file") or default_secret_path(), Path(file).absolute().parent)
     modules = common.get("modules", "").replace(",", " ").split()
@@ -107,9 +108,9 @@ def _read_host(
         raise BadOptions(f"{where} {error}") from None
 
 
-def _replica_count(asked: int | None, hosts: int, file: str) -> int:
+def _replica_count(asked: int | None, host_count: int, file: str) -> int:
     """Returns the number that the file asks for, or by default the largest group that so many hosts allow."""
-    most = min(hosts, max(GROUP_SIZES))
+    most = min(host_count, max(GROUP_SIZES))
     if asked is None:
         return max(size for size in GROUP_SIZES if size <= most)
     if not 1 <= asked <= most:
@@ -141,11 +142,16 @@ def _parse_table(table: dict[str, object], types: dict[str, OptionType], where: 
         if key in {"secret_file", "tls_key"} and is_secret(str(value)):
             raise BadOptions(f"{where} {spelling} {NOT_A_PATH}")
         values[key] = types[key].check(f"{where} {spelling}", value)
-        if isinstance(value, str) and not (value and value.isprintable() and value == value.strip()):
+        if isinstance(value, str) and not _is_clean_text(value):
             raise BadOptions(
                 f"{where} {spelling} = {value!a} is empty, or has blanks around it or invisible characters"
             )
     return values
+
+
+def _is_clean_text(text: str) -> bool:
+    """Whether the text is printable and not empty, and has no blanks around it."""
+    return bool(text) and text.isprintable() and text == text.strip()
 
 
 def _check_key(key: str, spelling: str, types: dict[str, OptionType], where: str) -> None:
@@ -241,7 +247,7 @@ def _resolve_path(text: str, base: Path) -> Path:
 
 
 def _check_conflicts(hosts: list[HostEntry], file: str) -> None:
-    """Refuses hosts that share an address or a folder, or that could not reach each other."""
+    """Refuses hosts that share an address or a folder."""
     for index, host in enumerate(hosts):
         earlier = hosts[:index]
         for other in earlier:
@@ -250,7 +256,10 @@ def _check_conflicts(hosts: list[HostEntry], file: str) -> None:
         for other in earlier:
             if other.ssh == host.ssh and other.folder == host.folder:
                 raise BadOptions(f"{file}: [{other.name}] and [{host.name}] have the same folder")
-    # A loopback address works only if all replicas have one, and are on the same machine.
+
+
+def _check_loopback(hosts: list[HostEntry], file: str) -> None:
+    """Refuses a loopback address, unless all replicas have one and are on the same machine."""
     local = [host for host in hosts if Address.parse(host.address).is_local]
     if not local:
         return

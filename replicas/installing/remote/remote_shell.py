@@ -24,6 +24,8 @@ PYTHONS: Final = (f"python{sysconfig.get_python_version()}", "python3", *(f"pyth
 """The interpreters to try. Our own version comes first, since our libraries fit it."""
 
 _NO_PYTHON: Final = 99
+"""The exit code of `_RUN_PYTHON` if it finds no interpreter."""
+
 # Runs standard input with the first of its arguments that is Python 3.11 or later.
 _RUN_PYTHON: Final = f'for p; do "$p" -c "import tomllib" 2>/dev/null && exec "$p" -I -; done; exit {_NO_PYTHON}'
 

@@ -64,6 +64,7 @@ class Facts(NamedTuple):
     """The contents of the replica's options file."""
     has_data: bool
     has_systemd: bool
+    """Whether `systemd --user` is to be used: it is available, and the replica was not started without it."""
     lingers: bool
     """Whether `systemd --user` keeps running after the user logs out."""
     is_started: bool
@@ -105,7 +106,8 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
     if not (root / "pid").exists():  # a replica that was started without systemd is also stopped without it
         properties = _properties("systemctl", "--user", "show", unit)
     is_loaded = properties.get("LoadState") == "loaded"
-    is_running = _is_locked(root / "pid") or (is_loaded and _is_active(properties))
+    runs_without_systemd = _is_locked(root / "pid")
+    is_running = runs_without_systemd or (is_loaded and _is_active(properties))
     has_systemd = bool(properties)
     # A unit is named after its port alone, so it may be that of a replica in another folder.
     is_own_unit = "version" in files or f"={root}/bin/" in properties.get("ExecStart", "")
@@ -191,7 +193,7 @@ def _is_locked(path: Path) -> bool:
     return False
 
 
-def _mount_of(folder: Path) -> set[str]:
+def _mount_type_and_options(folder: Path) -> set[str]:
     """The type and the options of the file system that has this folder."""
     mounts = {}
     for line in Path("/proc/self/mounts").read_bytes().splitlines():  # names may be in any encoding
@@ -210,7 +212,7 @@ def _disk_problems(folder: Path) -> Iterator[str]:
     has_files = any(path.name != "lost+found" for path in folder.glob("*"))
     if has_files and not any(folder.glob(BUNDLES)):
         yield f"{folder} holds other files: name an empty `folder`"
-    mount = _mount_of(existing)
+    mount = _mount_type_and_options(existing)
     if not_durable := mount & NOT_DURABLE:
         yield f"{existing} does not keep what was synced ({min(not_durable)}): name a `folder` on a disk"
     if "noexec" in mount:

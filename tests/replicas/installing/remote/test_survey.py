@@ -124,5 +124,5 @@ def test_mount_is_found_whatever_its_name(
     mounts = tmp_path / "mounts"
     mounts.write_bytes(b"/dev/sda1 / ext4 rw 0 0\nnone " + listed + b" tmpfs rw,noexec 0 0\n")
     monkeypatch.setattr(survey, "Path", lambda path: mounts if path == "/proc/self/mounts" else Path(path))
-    assert survey._mount_of(Path(point, "replica")) == {"tmpfs", "rw", "noexec"}
-    assert survey._mount_of(Path("/home")) == {"ext4", "rw"}
+    assert survey._mount_type_and_options(Path(point, "replica")) == {"tmpfs", "rw", "noexec"}
+    assert survey._mount_type_and_options(Path("/home")) == {"ext4", "rw"}
