@@ -92,8 +92,10 @@ def _evidence_of_overtaking(earlier: Call, later: Call, puts: dict[object, Call]
     if earlier.fence is not None and later.fence is not None and later.fence < earlier.fence:
         return "a later acquire has a smaller fence than an acquire that was already waiting"
     if earlier.operation == "get":
-        first = puts.get(freeze(later.value))
-        second = puts.get(freeze(earlier.value))
-        if first is not None and second is not None and first.end < second.called:
+        put_for_later = puts.get(freeze(later.value))
+        put_for_earlier = puts.get(freeze(earlier.value))
+        if put_for_later is None or put_for_earlier is None:
+            return None
+        if put_for_later.end < put_for_earlier.called:
             return "a later get received an older item than a get that was already waiting"
     return None

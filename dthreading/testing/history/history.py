@@ -65,7 +65,7 @@ class History(Recording):
 
     def __init__(self, process: str = "this process", journal: str | os.PathLike[str] | None = None) -> None:
         super().__init__(process, journal)
-        self._watcher: Watcher | None = None
+        self._watcher: Watcher | None = None  # created by the first `watch`
 
     def watch(self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
         """Returns a wrapper of `proxy` that records every call made through it.
@@ -134,8 +134,8 @@ class History(Recording):
 
     def calls_of(self, name: str) -> list[Call]:
         """Returns the calls to the object `name`, and the ends of the sessions that made any."""
-        together = {name} | {other for other in self.objects if self.lock_of(other) == name}
-        calls = [call for call in self.calls if call.object in together]
+        with_conditions = {name} | {other for other in self.objects if self.lock_of(other) == name}
+        calls = [call for call in self.calls if call.object in with_conditions]
         sessions = {call.session for call in calls}
         endings = [call for call in self.calls if call.operation == SESSION_ENDED and call.session in sessions]
         return sorted([*calls, *endings], key=lambda call: call.called)
@@ -143,7 +143,7 @@ class History(Recording):
     def _searched_objects(self) -> list[str]:
         """Returns the names of all objects except conditions, which are searched with their locks."""
         searched = dict.fromkeys(map(self.lock_of, self.objects))
-        called = {call.object for call in self.calls if call.object}
+        called = {call.object for call in self.calls if call.object}  # the end of a session has no object
         undeclared = sorted(called.union(searched) - self.objects.keys())
         if undeclared:
             raise ValueError(f"the objects {undeclared} are not declared: call declare() for each")
@@ -245,7 +245,8 @@ def _last_position(call: Call) -> int:
 
 def _renumber(call: Call, offset: int) -> Call:
     """Returns a copy of the call for a merged history. `parked` is dropped, since no time is recorded for it."""
-    if call.at is None or (call.is_settled and call.returned_at is None):
+    lacks_end_time = call.is_settled and call.returned_at is None
+    if call.at is None or lacks_end_time:
         raise ValueError(f"a call without a time cannot be merged: {call}")
     copy = replace(call, number=call.number + offset, parked=None)
     if copy.after is not None:

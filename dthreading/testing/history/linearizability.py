@@ -99,6 +99,8 @@ is the state of the model.
 def _split_into_moments(model: Model, calls: Sequence[Call]) -> list[Moment]:
     """Returns the moments of all calls. The ends of sessions come first, so that the others can refer to them."""
     moments: list[Moment] = []
+    # Indexes of moments: by the number of a call, by session, and by equivalence key. None is looked up but never
+    # stored, so a call without an `after` or a key gets no such constraint.
     last_of_call: dict[int | None, int] = {}
     end_of_session: dict[str, int] = {}
     last_with_key: dict[object, int] = {}
@@ -113,10 +115,20 @@ def _split_into_moments(model: Model, calls: Sequence[Call]) -> list[Moment]:
             if key is not None:
                 last_with_key[key] = index
             previous = index
+        last_part = len(moments) - 1
         if call.operation == SESSION_ENDED:
-            end_of_session[call.session] = index
-        last_of_call[call.number] = index
+            end_of_session[call.session] = last_part
+        last_of_call[call.number] = last_part
     return moments
+
+
+def _unsettled_by_session_end(moments: Sequence[Moment]) -> dict[int, int]:
+    """Maps the end of each session to the bit set of its unsettled moments, which cannot take effect any later."""
+    unsettled: dict[int, int] = {}
+    for moment in moments:
+        if moment.session_end is not None and not moment.call.is_settled:
+            unsettled[moment.session_end] = unsettled.get(moment.session_end, 0) | (1 << moment.index)
+    return unsettled
 
 
 class _LimitReached(Exception):
@@ -152,21 +164,16 @@ class _Search:
         self.model = model
         model.prepare(calls)
         self.moments = _split_into_moments(model, calls)
-        self.unsettled_by_session_end: dict[int, int] = {}
-        """For the end of each session, the set of its unsettled moments, which cannot take effect any later."""
-        for moment in self.moments:
-            if moment.session_end is not None and not moment.call.is_settled:
-                others = self.unsettled_by_session_end.get(moment.session_end, 0)
-                self.unsettled_by_session_end[moment.session_end] = others | 1 << moment.index
+        self.unsettled_by_session_end = _unsettled_by_session_end(self.moments)
         self.seen: set[Configuration] = set()
         settled = [moment for moment in self.moments if moment.call.is_settled]
         self.ends = [moment.index for moment in sorted(settled, key=lambda moment: moment.call.end)]
         """The moments of the settled calls, in the order in which those calls ended."""
         self.ranks = {index: rank for rank, index in enumerate(self.ends)}
         """The place of each of those moments in `ends`."""
-        self.candidates = self._candidates()
+        self.candidates = self._list_candidates()
 
-    def _candidates(self) -> list[list[Moment]]:
+    def _list_candidates(self) -> list[list[Moment]]:
         """Returns, for each end, the moments that may take effect before it, with the most likely first.
 
         One more list follows, with the moments that remain when all ends are passed.
@@ -174,6 +181,7 @@ class _Search:
         estimates = self.model.estimates([moment.call for moment in self.moments if moment.predecessor is None])
 
         def expected_position(moment: Moment) -> tuple[float, float, int]:
+            """The sort key: the model's estimate, or else the end of the call. Other unsettled calls come last."""
             call = moment.call
             if moment.predecessor is None and call.number in estimates:
                 position, rank = estimates[call.number]
@@ -222,7 +230,8 @@ class _Search:
             return False
         if moment.predecessor is None or done >> moment.predecessor & 1:
             return True
-        return self.ranks.get(moment.predecessor, passed) < passed  # it leaves `done` once its end is passed
+        # The predecessor leaves `done` once its end is passed. An unsettled one has no rank, and is never passed.
+        return self.ranks.get(moment.predecessor, passed) < passed
 
     def _pass_ends(self, passed: int, done: int, state: State) -> Configuration:
         """Skips the ends whose moments have taken effect, and clears their bits: `passed` implies them."""
@@ -240,7 +249,7 @@ class _Search:
 
     def _find_order(self, configurations_max: int, *, ends_idle: bool) -> Finding:
         furthest = _Furthest()
-        forgotten: tuple[Call, ...] = ()
+        forgotten: tuple[Call, ...] = ()  # the lost wake-ups of the latest order that explains all answers
         for configuration, path in self._explore(configurations_max):
             if self._is_complete(configuration, ends_idle=ends_idle):
                 if ends_idle:
@@ -262,7 +271,7 @@ class _Search:
         self.seen.add(start)
         path: list[Moment] = []
         yield start, path
-        stack = [self.successors(start)]
+        stack = [self.successors(start)]  # for the start and each moment of `path`, the steps that are yet to be tried
         tries = 0
         while stack:
             step = next(stack[-1], None)
@@ -349,7 +358,11 @@ def _shorten(model: Model, calls: Sequence[Call], finding: Finding, configuratio
     def judge(end: int) -> Finding:
         return _Search(model, beginning(calls, end)).run(configurations_max, ends_idle=False)
 
-    first = bisect_left(ends, True, hi=len(ends) - 1, key=lambda end: judge(end).verdict is Verdict.VIOLATION)
+    def is_violation(end: int) -> bool:
+        return judge(end).verdict is Verdict.VIOLATION
+
+    # False sorts before True, so this finds the first violating end. `hi` makes it the last end if no other violates.
+    first = bisect_left(ends, True, hi=len(ends) - 1, key=is_violation)
     shortest = judge(ends[first])
     if shortest.culprit is None:
         return finding  # the search of that prefix gave up

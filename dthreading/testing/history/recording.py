@@ -91,6 +91,7 @@ class Recording:
             self._journal.forget(call)
 
     def _write_call(self, call: Call) -> None:
+        """Writes the call's present state to the journal, where it supersedes any earlier entry for that call."""
         if self._journal is not None:
             self._journal.write(call)
 
@@ -192,8 +193,8 @@ class Recording:
         The loss is dated from the beginning of the last answered call. The end of that call would be too late, since a
         stopped process may read an answer long after it was sent.
         """
-        label = self.session_of(self.process)
-        own = [call for call in self.calls if call.session == label and call.operation != SESSION_ENDED]
+        session = self.session_of(self.process)
+        own = [call for call in self.calls if call.session == session and call.operation != SESSION_ENDED]
         if not own:
             return  # a session without calls holds nothing
         answered = [call for call in own if call.is_settled]

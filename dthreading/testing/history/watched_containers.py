@@ -20,7 +20,8 @@ __all__ = ["WRAPPERS", "content_of"]
 
 T = TypeVar("T")
 
-_Function: TypeAlias = Callable[[object], object]
+_ValueFunction: TypeAlias = Callable[[object], object]
+"""A caller's function of a stored value: the argument of `change`, or the predicate of `wait_for`."""
 
 _FORWARDED: Final = frozenset({
     "append", "clear", "copy", "count", "get", "index", "insert", "pop", "popitem", "remove", "reverse", "setdefault",
@@ -66,7 +67,9 @@ class _Wrapper:
         self._watcher.returned(call, copy.deepcopy(value))
         return value
 
-    def _record_change(self, key: object, change: Callable[[_Function], T], function: _Function, *default: object) -> T:
+    def _record_change(
+        self, key: object, change: Callable[[_ValueFunction], T], function: _ValueFunction, *default: object
+    ) -> T:
         """Calls `change(function)`, and records it as one call: `replace(key, old, new)`.
 
         The container runs `function` again after each conflict. Only the last attempt has an effect, so earlier
@@ -145,7 +148,7 @@ class _Collection(_Wrapper):
     def _record_copy(self) -> Any:
         return self._record("copy", (), lambda: copy.deepcopy(self.watched))
 
-    def change(self, key: object, function: _Function, *default: object) -> object:
+    def change(self, key: object, function: _ValueFunction, *default: object) -> object:
         """Recorded as a `replace`."""
         return self._record_change(key, lambda attempt: self.watched.change(key, attempt, *default), function, *default)
 
@@ -178,7 +181,7 @@ class _Dict(_Collection):
         pairs = dict(other, **more)
         self._record("update", (pairs,), lambda: self.watched.update(pairs))
 
-    def wait_for(self, key: object, predicate: _Function | None = None, timeout: float | None = None) -> object:
+    def wait_for(self, key: object, predicate: _ValueFunction | None = None, timeout: float | None = None) -> object:
         return self._record("wait_for", (key,), lambda: self.watched.wait_for(key, predicate, timeout))
 
 
@@ -189,7 +192,7 @@ class _List(_Collection):
         values = list(values)
         self._record("extend", (values,), lambda: self.watched.extend(values))
 
-    def wait_for(self, predicate: _Function, timeout: float | None = None) -> object:
+    def wait_for(self, predicate: _ValueFunction, timeout: float | None = None) -> object:
         return self._record("wait_for", (), lambda: self.watched.wait_for(predicate, timeout))
 
 
@@ -261,10 +264,10 @@ class _Value(_Wrapper):
     def get_lock(self) -> object:
         return self.watched.get_lock()
 
-    def change(self, function: _Function) -> object:
+    def change(self, function: _ValueFunction) -> object:
         return self._record_change("value", self.watched.change, function)
 
-    def wait_for(self, predicate: _Function | None = None, timeout: float | None = None) -> object:
+    def wait_for(self, predicate: _ValueFunction | None = None, timeout: float | None = None) -> object:
         return self._record("wait_for", ("value",), lambda: self.watched.wait_for(predicate, timeout))
 
 

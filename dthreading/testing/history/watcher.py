@@ -53,7 +53,7 @@ class Watcher:
         self._latest_session = NO_SESSION
         """The id of the latest session that was noticed, even if it is lost."""
         self._session_lock = threading.RLock()  # a finalizer may make a call in the middle of it
-        self._labels: dict[int, str] = {}
+        self._session_names: dict[int, str] = {}
         """By session id, the session's name in the history."""
 
     def add(self, name: str, proxy: object) -> None:
@@ -66,7 +66,7 @@ class Watcher:
 
     def begin(self, target: str, operation: str, arguments: tuple[object, ...]) -> Call:
         """Records the beginning of a call."""
-        self._notice_new_session()
+        self._record_session_change()
         thread = str(runtime.thread_token())
         return self.history.invoke(self.history.process, target, operation, arguments, time.monotonic(), thread=thread)
 
@@ -83,14 +83,14 @@ class Watcher:
 
     def returned(self, call: Call, value: object, hold: Hold | None = None) -> None:
         """Records the result; `hold` is that of a successful acquire."""
-        self._notice_new_session()
+        self._record_session_change()
         if _is_refusal(call, value) and self._may_be_unanswered(call):
             self._record_unanswered(call, time.monotonic())
         elif hold is None:
-            session = call.session if call.operation in NEVER_RETRIED else None
-            self.history.returned(call, value, time.monotonic(), session=session)
+            session_name = call.session if call.operation in NEVER_RETRIED else None  # None: the current session
+            self.history.returned(call, value, time.monotonic(), session=session_name)
         else:
-            self.history.returned(call, hold.fence, time.monotonic(), session=self._labels.get(hold.session))
+            self.history.returned(call, hold.fence, time.monotonic(), session=self._session_names.get(hold.session))
 
     def failed(self, call: Call, error: BaseException) -> None:
         """Records an exception."""
@@ -110,7 +110,7 @@ class Watcher:
 
     def _record_raised(self, call: Call, error: Exception, now: float) -> None:
         """Records an exception that is the object's answer, unless it may be a timeout of the client's own."""
-        self._notice_new_session()
+        self._record_session_change()
         with self._session_lock:  # another thread may be about to notice that the session is lost
             if type(error).__name__ in TIMEOUT_ERRORS and self._may_be_unanswered(call):
                 self._record_unanswered(call, now)
@@ -155,17 +155,17 @@ class Watcher:
         """Whether any watched object has a group behind it; those of the standard library have none."""
         return any(isinstance(proxy, Proxy) for _, proxy in self._proxies)
 
-    def _notice_new_session(self) -> None:
+    def _record_session_change(self) -> None:
         """If the process has a new session, records the loss of the former one."""
         if not self._has_group():
             return
         current = runtime.client().session
-        if current <= self._latest_session:
+        if current <= self._latest_session:  # a new session has a higher id
             return
         with self._session_lock:
             if current > self._latest_session:  # else another thread was faster
                 self._record_lost_session()
-                self._labels[current] = self.history.session_of(self.history.process)
+                self._session_names[current] = self.history.session_of(self.history.process)
                 self._session = current
                 self._latest_session = current
 

@@ -6,21 +6,27 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimate, Estimates, Model, has_timeout
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Barrier"]
 
+_Waiter: TypeAlias = tuple[int, str]
+"""The number of a call to `wait`, and its session."""
+
+_Released: TypeAlias = tuple[int, int]
+"""The number of a call to `wait`, and the index that it will return."""
+
 
 class BarrierState(NamedTuple):
     """A barrier's state."""
 
-    arrived: tuple[tuple[int, str], ...]
-    """(call number, session) of the waiters, in order of arrival."""
-    released: frozenset[tuple[int, int]]
-    """(call number, index) of the waits that were released and have not returned."""
+    arrived: tuple[_Waiter, ...]
+    """The waiters, in order of arrival."""
+    released: frozenset[_Released]
+    """The waits that were released and have not returned."""
     failed: frozenset[int]
     """The waits that will raise BrokenBarrierError."""
     broken: bool
@@ -39,7 +45,7 @@ class Barrier(Model):
     # Set by `prepare`:
     _succeeded: frozenset[int]
     """The numbers of the calls that returned without an error."""
-    _awaited: frozenset[int]
+    _must_depart: frozenset[int]
     """The numbers of the calls whose callers have received an answer, or still wait for one."""
 
     def __init__(self, parties: int, has_action: bool = False, timeout: float | None = None, *_: object) -> None:
@@ -54,7 +60,7 @@ class Barrier(Model):
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
         self._succeeded = frozenset(call.number for call in calls if call.outcome is Outcome.RETURNED)
-        self._awaited = frozenset(call.number for call in calls if call.outcome is not Outcome.UNKNOWN)
+        self._must_depart = frozenset(call.number for call in calls if call.outcome is not Outcome.UNKNOWN)
 
     def parts(self, call: Call) -> tuple[str, ...]:
         if call.operation == "wait":
@@ -143,8 +149,8 @@ class Barrier(Model):
 
     def ended(self, state: BarrierState, session: str) -> Iterator[BarrierState]:
         """A waiter of that session breaks the barrier. Waits that were already released do not matter."""
-        waits = any(waiting == session for _, waiting in state.arrived)
-        if not waits:
+        has_waiter = any(waiter_session == session for _, waiter_session in state.arrived)
+        if not has_waiter:
             yield state
         elif self._is_full(state):
             yield from self._after_action(state)
@@ -153,7 +159,7 @@ class Barrier(Model):
 
     def _release_all(self, state: BarrierState) -> BarrierState:
         """Releases all waiters with their indices. Waits with an unknown outcome are dropped: they need not depart."""
-        released = {(number, index) for index, (number, _) in enumerate(state.arrived) if number in self._awaited}
+        released = {(number, index) for index, (number, _) in enumerate(state.arrived) if number in self._must_depart}
         return state._replace(arrived=(), released=state.released | released)
 
     def _break(self, state: BarrierState, breaker: int | None = None) -> BarrierState:
@@ -161,7 +167,7 @@ class Barrier(Model):
 
         `breaker` is the number of the wait that breaks it, if any. That wait raises in this very step.
         """
-        failing = [number for number, _ in state.arrived if number != breaker and number in self._awaited]
+        failing = [number for number, _ in state.arrived if number != breaker and number in self._must_depart]
         return state._replace(arrived=(), failed=state.failed | frozenset(failing), broken=True)
 
     def estimates(self, calls: Calls) -> Estimates:
@@ -171,11 +177,7 @@ class Barrier(Model):
 
     def _estimate_failures(self, by_end: Calls) -> Estimates:
         """A wait that raised probably arrived before the end of the next call that may have broken the barrier."""
-        breaks = [
-            call.end
-            for call in by_end
-            if call.operation in {"abort", "reset"} or (self._may_break(call) and call.outcome is not Outcome.RETURNED)
-        ]
+        breaks = [call.end for call in by_end if self._is_possible_breaker(call)]
         estimates: Estimates = {}
         for call in by_end:
             if call.outcome is Outcome.RAISED:
@@ -185,6 +187,12 @@ class Barrier(Model):
                     end = min(end, breaks[next_break])
                 estimates[call.number] = Estimate(end, rank=-1)  # before every index
         return estimates
+
+    def _is_possible_breaker(self, call: Call) -> bool:
+        """Whether the call is an abort, a reset, or a failed wait that may have broken the barrier itself."""
+        if call.operation in {"abort", "reset"}:
+            return True
+        return self._may_break(call) and call.outcome is not Outcome.RETURNED
 
 
 def _estimate_rounds(by_end: Calls) -> Estimates:

@@ -19,8 +19,10 @@ from dthreading.testing.history.recorded import Call, Error, freeze
 __all__ = ["Array", "Dict", "List", "Namespace", "Set", "Value"]
 
 _SPECIAL_METHODS: Final = frozenset({"getitem", "setitem", "delitem", "contains", "len"})
+"""The operations whose methods have double underscores around their names."""
 _WITH_TTL: Final = frozenset({"set", "add", "touch", "increment"})
 _DEPENDING_ON_ALL_KEYS: Final = frozenset({"len", "copy", "popitem", "update"})
+"""The operations before which the expiry of any entry must be tried, and not only that of the key they name."""
 
 
 class Content:
@@ -65,9 +67,9 @@ class _Container(Model):
 
     def answers(self, state: Content, call: Call, part: str) -> Answers:
         for remaining in _after_expiry(state, call, part):
-            yield from self._answers(remaining, call, part)
+            yield from self._answers_without_expiry(remaining, call, part)
 
-    def _answers(self, state: Content, call: Call, part: str) -> Answers:
+    def _answers_without_expiry(self, state: Content, call: Call, part: str) -> Answers:
         """Returns the possible results of the call if no further entry expires."""
         data = state.data.copy()
         try:
@@ -98,7 +100,10 @@ class _Container(Model):
     def _replace(
         self, data: Any, expiring: frozenset[object], key: object, old: object, new: object, *default: object
     ) -> Answers:
-        """A compare-and-set, which can take effect only while the entry, or else the default, equals `old`."""
+        """A compare-and-set, which can take effect only while the entry, or else the default, equals `old`.
+
+        `data` is a copy of the content, and is changed in place.
+        """
         current = data.get(key, *default) if default else data[key]
         if current != old:
             return []
@@ -130,7 +135,7 @@ def _after_expiry(state: Content, call: Call, part: str) -> Iterator[Content]:
 def _apply_with_ttl(
     data: dict[object, Any], expiring: frozenset[object], part: str, key: object, value: object, ttl: float | None
 ) -> tuple[object, Content]:
-    """Applies one of the operations that take a time to live. Returns its answer and the next state."""
+    """Applies one of the operations with a time to live to `data`, in place. Returns its answer and the next state."""
     exists = key in data
     answer: object = None
     match part:
@@ -162,14 +167,14 @@ class Set(_Container):
 
     _type = set
 
-    def _answers(self, state: Content, call: Call, part: str) -> Answers:
+    def _answers_without_expiry(self, state: Content, call: Call, part: str) -> Answers:
         if part == "add":
             (element,) = call.arguments
             is_new = element not in state.data
             return [(is_new, Content(state.data | {element}))]
         if part == "pop" and state.data:  # it may remove any element
             return [(element, Content(state.data - {element})) for element in state.data]
-        return super()._answers(state, call, part)
+        return super()._answers_without_expiry(state, call, part)
 
 
 class Namespace(Dict):

@@ -44,6 +44,7 @@ class Waiting(NamedTuple):
     """The number of the call to `wait`."""
     session: str
     depth: int
+    """The recursion depth that it restores when it acquires the lock again."""
     notified: bool
 
 
@@ -88,7 +89,7 @@ class Lock(Model):
             yield Error("RuntimeError"), state
             return
         fence = call.argument(0, default=None)
-        if _fences_agree(fence, hold.fence):
+        if _fences_agree(fence, hold.fence):  # a release that names another hold cannot take effect in this state
             yield None, state._replace(hold=None)
 
     def do_locked(self, state: LockState, call: Call) -> Answers:
@@ -164,9 +165,9 @@ class Lock(Model):
         hold = state.hold
         if hold is not None and hold.session == session:
             hold = None
-        lost = [waiting for waiting in state.reacquiring if waiting.session == session and waiting.notified]
+        notified = [waiting for waiting in state.reacquiring if waiting.session == session and waiting.notified]
         woken = [waiting for waiting in state.woken if waiting.session == session]
-        lost += [waiting for waiting in woken if waiting.number in self._unanswered]
+        lost = notified + [waiting for waiting in woken if waiting.number in self._unanswered]
         delivered = [waiting for waiting in woken if waiting.number not in self._unanswered]
         rest = state._replace(
             hold=hold,

@@ -48,7 +48,8 @@ def priority(item: object) -> object:
 
     """
     prefix, is_whole = _prefix(item)
-    if prefix is NO_PREFIX or (prefix == () and not is_whole):
+    begins_unordered = prefix == () and not is_whole  # a sequence whose first element has no order
+    if prefix is NO_PREFIX or begins_unordered:
         raise TypeError("no part of it has an order")
     return prefix
 

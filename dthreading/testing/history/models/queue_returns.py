@@ -86,16 +86,17 @@ class ReturnRules:
     def after_session(self, state: QueueState, session: str, gets: Gets) -> Iterator[QueueState]:
         """Yields a state for each choice of which of the session's items return. Its other tasks are lost."""
         own, rest = state.split_taken(lambda taken: taken.session == session)
-        in_progress = max(0, state.unfinished - state.occupied - state.in_blocks)
+        in_progress = max(0, state.unfinished - state.occupied - state.in_blocks)  # taken outside blocks, by anyone
         for returning in self._choices(own, gets):
             # Another session may have called task_done() for some of these items. So no more than `in_progress` of
             # the items outside blocks are redelivered or lost, and the oldest count as done.
             outside_blocks = [taken for taken in returning if taken.block is None]
             surplus = max(0, len(outside_blocks) - in_progress)
             done = outside_blocks[:surplus] if self.redelivers else []
-            kept = without(returning, done)
-            lost = min(len(own) - len(returning), max(0, in_progress - len(outside_blocks)))
-            for following in self.give_back(rest, [self.count_return(taken, is_certain=False) for taken in kept]):
+            entries = [self.count_return(taken, is_certain=False) for taken in without(returning, done)]
+            still_in_progress = max(0, in_progress - len(outside_blocks))
+            lost = min(len(own) - len(returning), still_in_progress)
+            for following in self.give_back(rest, entries):
                 yield _lose_tasks(following, lost)
 
     def count_return(self, taken: TakenItem, *, is_certain: bool) -> object:
@@ -113,15 +114,17 @@ class ReturnRules:
         a run of adjacent such items only its prefixes are tried.
         """
         runs: list[_Alternatives] = []
-        interchangeable: _Alternatives = []  # the latest run of interchangeable items
+        interchangeable: _Alternatives = []  # the latest run of interchangeable items, which grows inside `runs`
         for taken in own:
-            if self.redelivers or taken.block is not None or taken.number in gets.unanswered:
-                runs.append([[taken]])  # it certainly returns
+            certainly_returns = self.redelivers or taken.block is not None or taken.number in gets.unanswered
+            follows_that_run = interchangeable and runs[-1] is interchangeable
+            if certainly_returns:
+                runs.append([[taken]])
             elif taken.arrived:
                 runs.append([[]])  # it certainly does not
             elif self.order.item_of(taken.entry) in gets.received_again:
                 runs.append([[taken], []])  # it probably does
-            elif self.order.returned_items_stay_adjacent and interchangeable and runs[-1] is interchangeable:
+            elif self.order.returned_items_stay_adjacent and follows_that_run:
                 longest_prefix = interchangeable[-1]
                 interchangeable.append([*longest_prefix, taken])
             else:

@@ -12,6 +12,9 @@ The last argument of put and put_many may be a delay. A delayed item, or a retry
 and any get may receive it. Clocks of different processes are not compared, so a get is rejected as too early only if
 its own process has started the delay.
 
+States hold frozen items, which need not equal the originals. So a get that has returned is compared with its frozen
+result, and then answers `call.value`, which always matches.
+
 `queue_state` has the states, `queue_order` the order in which items leave, and `queue_returns` the rules for items that
 come back.
 """
@@ -80,9 +83,8 @@ class SimpleQueue(Model):
         if call.operation != "put_many":
             return super().parts(call)
         if call.is_settled:
-            attempts, error = call.value
-            if error is not None:
-                attempts += 1
+            put_count, error = call.value
+            attempts = put_count if error is None else put_count + 1
         else:
             items, *_ = call.arguments
             attempts = len(items)
@@ -136,7 +138,8 @@ class SimpleQueue(Model):
         if not state.size:
             yield from self._errors_when_empty(state, may_give_up=may_fail(call))
         for item, following in self._possible_takes(state, call):
-            if call.number not in self._gets.items:
+            has_returned = call.number in self._gets.items
+            if not has_returned:
                 yield item, following
             elif self._gets.items[call.number] == item:
                 yield call.value, following
@@ -184,25 +187,27 @@ class SimpleQueue(Model):
 
     def _take(self, entry: object, state: QueueState, call: Call) -> tuple[object, QueueState]:
         """Returns the item of a removed entry and the next state, which remembers the entry if it may come back."""
-        block = None
+        block_id = None
         if call.operation == "tasks":
-            _max_items, _block, _timeout, number, *_ = call.arguments
-            block = (call.process, number)
+            _max_items, _blocking, _timeout, number, *_ = call.arguments
+            block_id = (call.process, number)
         item = with_return_count(self.order.item_of(entry)).item
-        if block is None and not self._returns.redelivers:
-            entry = self.order.with_item(entry, item)  # its returns are forgotten
-        may_come_back = block is not None or call.session in self.ending or call.number in self._gets.abandoned
+        if block_id is None and not self._returns.redelivers:
+            entry = self.order.with_item(entry, item)  # drops the count of its returns
+        may_come_back = block_id is not None or call.session in self.ending or call.number in self._gets.abandoned
         if may_come_back:
-            taken = TakenItem(call.session, call.thread, call.number, entry, block=block)
+            taken = TakenItem(call.session, call.thread, call.number, entry, block=block_id)
             state = state._replace(taken=(*state.taken, taken))
         return item, state
 
     # --- reads
 
     def do_qsize(self, state: QueueState, call: Call) -> Answers:
+        """Any number of the delayed items may have become available."""
         return ((size, state) for size in range(state.size, state.occupied + 1))
 
     def do_empty(self, state: QueueState, call: Call) -> Answers:
+        """Both answers are possible if all items are delayed."""
         return ((is_empty, state) for is_empty in {not state.size, not state.occupied})
 
     # --- sessions
@@ -231,7 +236,8 @@ class Queue(SimpleQueue):
     def do_task_done(self, state: QueueState, call: Call) -> Answers:
         """Finishes `n` tasks that are outside blocks, beginning with those that the calling thread has taken."""
         n = call.argument(0, default=1)
-        if n and state.unfinished - state.in_blocks < n:
+        outside_blocks = state.unfinished - state.in_blocks
+        if n and outside_blocks < n:
             yield Error("ValueError"), state
             return
         for session in self.releasable_sessions(call, [taken.session for taken in state.taken]):
@@ -261,6 +267,7 @@ class Queue(SimpleQueue):
         return super().parts(call)
 
     def do_begin_join(self, state: QueueState, call: Call) -> Answers:
+        """The join may fail because of an earlier loss, or wait for a later one. Both are tried if both apply."""
         if state.has_lost:
             yield Error("TasksLost"), state._replace(has_lost=False, failed_joins=state.failed_joins | {call.number})
         if state.unfinished:
@@ -316,7 +323,7 @@ class PriorityQueue(Queue):
     def _put(self, state: QueueState, call: Call, item: object) -> Answers:
         try:
             priority(item)  # an invalid item is refused even if the queue is full or shut down
-            return tuple(super()._put(state, call, item))
+            return tuple(super()._put(state, call, item))  # eager, so that its errors are raised in this `try`
         except (TypeError, ValueError) as error:  # raised by the put of an incomparable item, never by a get
             return ((Error(type(error).__name__), state),)
 
@@ -326,7 +333,7 @@ def _without_done(items: tuple[TakenItem, ...], session: str, thread: str, n: in
     # The call shows that the thread has received the items of its earlier gets.
     updated = [_mark_arrived(taken, session, thread) for taken in items]
     own = [taken for taken in updated if taken.session == session and taken.block is None]
-    done = sorted(own, key=lambda taken: taken.thread != thread)[:n]
+    done = sorted(own, key=lambda taken: taken.thread != thread)[:n]  # the thread's own items first
     return tuple(without(updated, done))
 
 

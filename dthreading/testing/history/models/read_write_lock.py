@@ -57,7 +57,8 @@ class ReadWriteLock(Model):
         if writes and own_sides == {READER}:  # a reader cannot become the writer
             yield Error("RuntimeError"), state
             return
-        if state.holds and not own_sides and acquire_may_fail(call):
+        is_contended = state.holds and not own_sides
+        if is_contended and acquire_may_fail(call):
             yield False, state  # even a reader among readers may fail, since a writer may be waiting ahead of it
         if any(writes or hold.writes for hold in others):
             return  # it conflicts with the hold of another thread, so it waits

@@ -21,6 +21,7 @@ class Permits(NamedTuple):
     """A semaphore's state."""
 
     free: int
+    """Negative if `resize` has lowered the limit below the number of permits that are taken."""
     taken: tuple[tuple[str, int], ...]
     """Sorted pairs of a session and its acquires minus its releases. Kept only if some session will end."""
     is_counter: bool
@@ -70,19 +71,20 @@ class Semaphore(Model):
         if state.is_counter or not self.ending:
             return state
         taken = dict(state.taken)
-        left = taken.pop(session, 0) + n
-        if left < 0:
+        held = taken.pop(session, 0) + n
+        if held < 0:
             return state._replace(taken=(), is_counter=True)
-        if left:
-            taken[session] = left
+        if held:
+            taken[session] = held
         return state._replace(taken=tuple(sorted(taken.items())))
 
     def ended(self, state: Permits, session: str) -> Iterable[Permits]:
         taken = dict(state.taken)
         returning = taken.pop(session, 0)
         yield state._replace(free=state.free + returning, taken=tuple(sorted(taken.items())))
-        if state.is_counter and state.free == self.value and not state.added:
-            # It is in its initial state, so the group may drop it and the next caller create it anew.
+        has_initial_value = state.free == self.value and not state.added
+        if state.is_counter and has_initial_value:
+            # The group may drop such a semaphore. The next caller then creates it anew, no longer as a counter.
             yield self.initial()
 
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:
