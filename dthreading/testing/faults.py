@@ -142,7 +142,7 @@ def _ring(group: Group, rng: random.Random) -> AbstractContextManager[str]:
     # that are further apart in both directions around the ring are cut.
     reach = (size // 2 + 1) // 2
     pairs = [(order[one], order[two]) for one, two in combinations(range(size), 2) if reach < two - one < size - reach]
-    if not pairs:
+    if not pairs:  # the ring is so small that all are neighbours, so it is opened into a chain
         pairs = [(order[0], order[-1])]
     names = ", ".join(replica.name for replica in order)
     return _disconnected(group, pairs, f"the ring is {names}")

@@ -64,7 +64,9 @@ class Striker:
         self._is_over = False
         """Whether the thread has undone its last strike, or has failed."""
         self._changed = threading.Condition()
+        """Notified when `strikes`, `_undone_count` or `_is_over` changes."""
         self._ending = threading.Event()
+        """Set when the `with` block ends, which asks the thread to undo its strike and exit."""
         self._thread = threading.Thread(target=self._run, name="nemesis", daemon=True)
 
     def __enter__(self) -> Self:
@@ -98,7 +100,7 @@ class Striker:
             RuntimeError: the `with` block has ended before that many strikes.
 
         """
-        for _ in range(strikes):
+        for _ in range(strikes):  # one at a time, since the timeout applies to each strike
             self._awaited_count += 1
             self._wait_until(lambda: self._undone_count >= self._awaited_count)
 

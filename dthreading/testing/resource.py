@@ -38,7 +38,7 @@ from dthreading.testing.story import Event
 __all__ = ["Outdated", "Resource", "in_use"]
 
 _instance_numbers: Final = itertools.count(1)
-_alive: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDictionary()
+_instances: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDictionary()
 
 LOST_MAX: Final = 10
 """How many lost writes are reported."""
@@ -60,6 +60,7 @@ class _Line(NamedTuple):
     """PID.OBJECT.NUMBER, unique in the file."""
     who: str
     fence: int | None
+    """The fence that the caller passed, which is the one that is checked."""
     written: list[object]
     """A list of the one new value, which may be None; empty for a read."""
     held: int | None = None
@@ -102,8 +103,10 @@ class _State:
     """How many writes were accepted."""
     writer: str = ""
     """Who wrote the present value."""
-    writers_fence: int | None = None
+    writer_held: int | None = None
+    """The fence that `writer` held."""
     last_seen: dict[str, _Seen] = field(default_factory=dict)
+    """By the name of the client."""
     lost: list[str] = field(default_factory=list)
     """A description of each lost write."""
     refused: int = 0
@@ -132,17 +135,23 @@ class _State:
         # What the client saw under another fence belongs to an earlier hold, and is not the basis of this write.
         return seen.fence in {line.fence, None}
 
+    def _is_from_earlier_hold(self, line: _Line) -> bool:
+        """Whether the caller is known to have held a smaller fence than the writer of the present value."""
+        if line.held is None or self.writer_held is None:
+            return False
+        return line.held < self.writer_held
+
     def _write(self, line: _Line) -> None:
         (value,) = map(from_plain, line.written)
         if self._overwrites_unseen(line):
             lost = f"{line.who} wrote {value!r} over {self.value!r} of {self.writer}, which it had never seen"
-            if line.held is not None and self.writers_fence is not None and line.held < self.writers_fence:
-                lost += f": the fence went back from {self.writers_fence} to {line.held}"
+            if self._is_from_earlier_hold(line):
+                lost += f": the fence went back from {self.writer_held} to {line.held}"
             self.lost.append(lost)
         self.version += 1
         self.value = value
         self.writer = line.who
-        self.writers_fence = line.held
+        self.writer_held = line.held
 
 
 class Resource:
@@ -163,12 +172,13 @@ class Resource:
         self._initial = initial
         self._state = _State(initial)
         self._offset = 0
+        """How many bytes of the file have been applied to `_state`."""
         self._numbers = itertools.count(1)
         self._instance = next(_instance_numbers)
         self._answers: dict[str, _Answer] = {}
         """The answers to this object's lines, by their ids, until their callers take them."""
         self._state_lock = threading.Lock()
-        _alive[self._instance] = self
+        _instances[self._instance] = self
 
     def __reduce__(self) -> tuple[object, ...]:
         return Resource, (self.path.absolute(), self._initial)
@@ -241,7 +251,7 @@ class Resource:
 
     @property
     def _prefix(self) -> str:
-        """How this object's lines begin. A forked child inherits the object, so the process id is not kept."""
+        """How the ids of this object's lines begin. Not cached, since a forked child inherits the object."""
         return f"{os.getpid()}.{self._instance}"
 
     def _append_line(self, fence: int | None, who: str, written: list[object]) -> object:
@@ -280,7 +290,7 @@ class Resource:
 
 def in_use() -> list[Resource]:
     """The resources of this process, one for each file."""
-    by_path = {resource.path: resource for resource in list(_alive.values())}
+    by_path = {resource.path: resource for resource in list(_instances.values())}
     return list(by_path.values())
 
 

@@ -84,7 +84,7 @@ class Group:
         # Replicas are typed `Any` in the public methods, since a subclass may have its own class of them.
         self.replicas: list[Any] = []
         self._vacant: list[Site] = []
-        """The sites of replicas that were replaced or removed."""
+        """The sites of replicas that were replaced or removed. The last one is reused first."""
         self._numbers = itertools.count(1)
         """A replica's number names its data directory, so none is given twice."""
         for _ in range(size):
@@ -124,7 +124,7 @@ class Group:
         """Where data, logs and the secret are."""
         return self.terms.directory
 
-    # --- queries
+    # --- queries and waits
 
     @property
     def address(self) -> str:
@@ -181,6 +181,8 @@ class Group:
             if candidate.name == replica:
                 return candidate
         raise ValueError(f"there is no replica {replica!r}: there are {', '.join(one.name for one in self.replicas)}")
+
+    # --- sharing the group between tests
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
@@ -255,8 +257,8 @@ class Group:
 
     def grow(self, n: int = 1) -> list[Any]:
         """Adds `n` replicas, and returns them once they are members."""
-        running = _addresses_of(self.replicas)
-        added = [self._add(running) for _ in range(n)]
+        contacts = _addresses_of(self.replicas)
+        added = [self._add(contacts) for _ in range(n)]
         self._record_action("add", added)
         for replica in added:
             replica.start()  # members change one at a time
@@ -287,7 +289,7 @@ class Group:
             learner.start()
             learner.options = ()  # by its next start, another replica may have that address
             if was_running:
-                former.signal(SIGCONT)
+                former.signal(SIGCONT)  # a paused replica could not exit
                 former.wait()
         finally:
             if was_running:
@@ -333,11 +335,13 @@ class Group:
     def _restore_members(self) -> None:
         """Moves replicas back to the vacant sites of the baseline, and removes all replicas outside it."""
         baseline = self._baselines[-1]
-        for site in [site for site in baseline if site in self._vacant]:
+        missing = [site for site in baseline if site in self._vacant]
+        for site in missing:
             self._vacant.remove(site)
             self._vacant.append(site)  # `replace` takes the last one
             self.replace(next(replica for replica in self.replicas if replica.site not in baseline))
-        for extra in [replica for replica in self.replicas if replica.site not in baseline]:
+        extras = [replica for replica in self.replicas if replica.site not in baseline]
+        for extra in extras:
             self.until(functools.partial(self._request_removal, extra))
             self.replicas.remove(extra)
             self._retire(extra)
@@ -362,7 +366,8 @@ class Group:
         if any(set(status["servers"]) != members for status in statuses):
             return False
         leaders = {status["leader"] for status in statuses}
-        return len(leaders) == 1 and all(leaders)
+        all_know_a_leader = all(leaders)
+        return all_know_a_leader and len(leaders) == 1
 
     def _start_new_group(self) -> None:
         """Kills all replicas, and forms a group with empty disks at the sites of the baseline."""
@@ -401,12 +406,13 @@ class Group:
         return Replica(self.terms, number, site, joins)
 
     def _add(self, joins: str = "") -> Replica:
+        """Adds a replica without starting it. `joins` has the addresses to join through; "" for a founding member."""
         replica = self._make_replica(next(self._numbers), self._take_site(), joins)
         self.replicas.append(replica)
         return replica
 
     def _take_site(self) -> Site:
-        """Returns the last vacant site, or else a new one."""
+        """Removes and returns the last vacant site. Creates a site if none is vacant."""
         if self._vacant:
             return self._vacant.pop()
         return self._make_site(f"r{len(self.replicas) + 1}")

@@ -130,12 +130,12 @@ class Replica:
             command += ["--listen", self.address]
         else:
             command += ["--listen-fd", str(listening.fileno())]
-        command += self._storage_options()
+        command += self._group_and_storage_options()
         if self.terms.has_secret:
             command += ["--secret-file", str(self.terms.secret_file)]
         return [*command, *self.terms.options, *self.options]
 
-    def _storage_options(self) -> list[str]:
+    def _group_and_storage_options(self) -> list[str]:
         """The options for its group and its storage."""
         terms = self.terms
         if terms.database:

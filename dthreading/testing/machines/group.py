@@ -52,7 +52,7 @@ class MachineGroup(Group):
 
     def __init__(self, size: int = 3, **options: Any) -> None:
         self.network = Network()
-        self._asker: subprocess.Popen[str] | None = None
+        self._asker: subprocess.Popen[str] | None = None  # the helper process of `_ask_each`, started on first use
         super().__init__(size, keeper=self.network.keeper, **options)
 
     def machine(self, name: str) -> Host:
@@ -75,12 +75,12 @@ class MachineGroup(Group):
             self.network.set_links(side, others, cut=True)
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:
-        source = self._name_of(source)
-        target = self._name_of(target)
-        if source == target:
-            raise ValueError(f"there is no link from {source} to itself")
-        self.deeds.append(f"cut {source} to {target}")
-        self.network.set_links([source], [target], cut=True)
+        source_name = self._name_of(source)
+        target_name = self._name_of(target)
+        if source_name == target_name:
+            raise ValueError(f"there is no link from {source_name} to itself")
+        self.deeds.append(f"cut {source_name} to {target_name}")
+        self.network.set_links([source_name], [target_name], cut=True)
 
     def delay(
         self, seconds: float, jitter: float = 0.0, loss: float = 0.0, *, reorder: float = 0.0, rate: float = 0.0

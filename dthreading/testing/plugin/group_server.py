@@ -50,7 +50,7 @@ class GroupServer:
         """The number of workers that have control of the group for `_test`."""
         self._ended_by: dict[str, str] = {}
         """The replicas that were killed or stopped in this test, each with the worker that did it."""
-        serve = self._serve
+        serve = self._serve  # inside the handler, `self` is the handler
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
@@ -130,6 +130,7 @@ class GroupServer:
             return self._call(method, replicas, keywords={})
 
     def _from_json(self, value: dict[str, object]) -> object:
+        """The inverse of `replica_to_json`. Other JSON objects are returned unchanged."""
         if "replica" in value:
             return self._group.find(value["replica"])
         return value

@@ -58,7 +58,8 @@ class Imports:
             self.can_repeat = False
         # The calls of other threads have no fixed order.
         is_main = threading.current_thread() is threading.main_thread()
-        if _needs_other_party(kind, policy) or len(self._calls) == CALLS_MAX or not is_main:
+        is_full = len(self._calls) == CALLS_MAX
+        if _needs_other_party(kind, policy) or is_full or not is_main:
             self.can_repeat = False
             return
         if kind.endswith("Semaphore") and operation == "release":

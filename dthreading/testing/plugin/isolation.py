@@ -57,7 +57,8 @@ class Isolation:
         self.waits = Waits()
         self.environment = Environment()
         self._imports = Imports()
-        self._importing = True
+        self._records_calls = True
+        """Whether calls are recorded for replay, as they are until the end of collection."""
         self._replayed: set[str] = set()
         """The namespaces in which the imports' calls were replayed."""
         self._used_proxies: dict[int, weakref.ref[Proxy]] = {}
@@ -67,7 +68,7 @@ class Isolation:
         """The clients of earlier tests."""
         self._original_resolve = Proxy._proxy_resolve
         self._original_call = Client.call
-        self._excepthook = threading.excepthook
+        self._original_excepthook = threading.excepthook
         self._patch_resolve()
         self._patch_call()
 
@@ -78,8 +79,8 @@ class Isolation:
 
     def end_imports(self) -> None:
         """Stops recording calls for replay. Called after collection."""
-        self._importing = False
-        self._excepthook = threading.excepthook  # pytest has set its own by now
+        self._records_calls = False
+        self._original_excepthook = threading.excepthook  # pytest has set its own by now
         threading.excepthook = self._thread_failed
         self.environment.save_project_settings()
         if self._leftovers.call_sites:
@@ -97,13 +98,13 @@ class Isolation:
         elif namespace not in self._replayed:
             self._replayed.add(namespace)
             self._replay_imports()
-        self.call_count = 0
+        self.call_count = 0  # the replayed calls do not count
 
     def _replay_imports(self) -> None:
-        was_importing = self._importing
-        self._importing = False  # the replayed calls are not recorded again
+        was_recording = self._records_calls
+        self._records_calls = False  # the replayed calls are not recorded again
         self._imports.repeat()
-        self._importing = was_importing
+        self._records_calls = was_recording
         if self._leftovers.call_sites:
             self.ignore_present_leftovers()
 
@@ -120,7 +121,8 @@ class Isolation:
         """Releases all that this process holds, and unbinds it from the group."""
         self._end_session()
         config.unbind()
-        for reference in [*self._used_proxies.values(), *private_proxies.values()]:  # those may have been shared
+        # Private proxies are reset too, since the test may have shared them.
+        for reference in [*self._used_proxies.values(), *private_proxies.values()]:
             proxy = reference()
             if proxy is not None:
                 _unresolve(proxy)
@@ -136,6 +138,7 @@ class Isolation:
         self.environment.restore()
 
     def _end_session(self) -> None:
+        """Closes the client of this process. The next call creates a new one."""
         former = runtime._clients.pop(runtime._CLIENT, None)
         if former is not None:
             self._closed_clients.add(former)
@@ -144,7 +147,7 @@ class Isolation:
 
     def _thread_failed(self, failure: threading.ExceptHookArgs) -> None:
         if not issubclass(failure.exc_type, _Abandoned):
-            self._excepthook(failure)
+            self._original_excepthook(failure)
 
     # --- leftovers
 
@@ -221,7 +224,7 @@ class Isolation:
                     self.waits.end()
             if policy.hands_out and answer.value is not False:  # False is a failed acquire
                 self._leftovers.note_grant(subject, line)
-            if self._importing:
+            if self._records_calls:
                 self._imports.note(self._proxy_of(target), operation, arguments, policy)
             return answer
 

@@ -70,6 +70,7 @@ class Leftovers:
         self.reported: set[Leftover] = set()
         """The leftovers that were already reported or ignored."""
         self._last_report: set[Leftover] = set()
+        """The leftovers of the latest `report`, on which `release` acts."""
         self._grant_lines: dict[str, str] = {}
         """By subject, the line of the latest call that was granted something."""
         self._redelivering: set[str] = set()
@@ -98,7 +99,7 @@ class Leftovers:
         """Returns a message for each new leftover. `has_called` is whether this process used the namespace."""
         deadline = time.monotonic() + CLEAN_UP_S
         while True:
-            messages = self._find(namespace, has_called=has_called)
+            messages = self._collect_unreported(namespace, has_called=has_called)
             if not messages or time.monotonic() >= deadline:
                 break
             time.sleep(POLL_S)
@@ -108,7 +109,7 @@ class Leftovers:
 
     def ignore(self, namespace: str, *, has_called: bool) -> None:
         """Excludes all present holds and waits from later reports."""
-        self.reported.update(self._find(namespace, has_called=has_called))
+        self.reported.update(self._collect_unreported(namespace, has_called=has_called))
 
     def release(self) -> bool:
         """Releases the locks and permits of the last report, and ends the sessions of descendants in it.
@@ -120,7 +121,7 @@ class Leftovers:
         own = {leftover for leftover in self._last_report if leftover.session == client.session}
         _end_sessions({leftover.session for leftover in self._last_report - own})
         released = self._release_holds(client, own)
-        self.reported -= released
+        self.reported -= released  # they are reported again if a later test leaves them behind
         must_keep = any(leftover.session == client.session for leftover in self.reported - own)
         return bool(own - released) and not must_keep
 
@@ -133,8 +134,8 @@ class Leftovers:
                 release_all(client, targets[hold.subject])
         return holds
 
-    def _find(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
-        """Returns the leftovers that are not reported yet, each with its message."""
+    def _collect_unreported(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
+        """Returns the leftovers that are not reported yet, each with its message. Gives back kept locks first."""
         if not has_called and not _has_children():
             return {}
         process_records.stop_keeping()  # the group would show a kept lock as held
@@ -144,7 +145,7 @@ class Leftovers:
         for row in _list_sessions(client):
             if session is not None and row["session"] == session.id:
                 for leftover, description in self._leftovers_of(row):
-                    messages[leftover] = f"this test still {description}{self._since(leftover)}"
+                    messages[leftover] = f"this test still {description}{self._source_line_suffix(leftover)}"
             elif row["namespace"] == namespace and _is_descendant(row["label"]):
                 for leftover, description in self._leftovers_of(row):
                     if not leftover.subject.endswith(KEPT_SUFFIX):
@@ -163,7 +164,7 @@ class Leftovers:
         for subject in row["waits"]:
             yield Leftover(row["session"], subject, is_hold=False), f"waits for {subject}"
 
-    def _since(self, leftover: Leftover) -> str:
+    def _source_line_suffix(self, leftover: Leftover) -> str:
         """The end of a message, which names the responsible source line if that is known."""
         line = ""
         if leftover.is_hold and leftover.subject in self._grant_lines:
@@ -195,7 +196,7 @@ def _has_children() -> bool:
     if not IS_LINUX:  # `waitid` may be missing, so the group is asked
         return True
     try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # neither blocks nor reaps a child
     except ChildProcessError:
         return False
     return True

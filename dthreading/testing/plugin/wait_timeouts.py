@@ -15,7 +15,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from dthreading._system.platforms import IS_POSIX
 
@@ -40,6 +40,11 @@ class Wait(NamedTuple):
     """Which of the test's waits for that object this is, from 1."""
     timeout: float | None
     since: float
+    """When it began, by `time.monotonic`."""
+
+
+_Check: TypeAlias = Callable[[Wait], Exception | None]
+"""Returns the error with which to interrupt a wait, or None to let it continue."""
 
 
 class _Interruption(NamedTuple):
@@ -66,7 +71,7 @@ class Waits:
         """The wait that the main thread is in, if any."""
         self.counts: Counter[str] = Counter()
         """How often the current test has waited for each object. The plugin clears it before each test."""
-        self._checks: list[Callable[[Wait], Exception | None]] = []
+        self._checks: list[_Check] = []
         self._interruption: _Interruption | None = None
         """What the polling thread leaves for the signal handler."""
         self._polling_pid = 0
@@ -82,7 +87,7 @@ class Waits:
         self.present = None
 
     @contextlib.contextmanager
-    def checked_by(self, check: Callable[[Wait], Exception | None]) -> Iterator[None]:
+    def checked_by(self, check: _Check) -> Iterator[None]:
         """Polls `check` with the main thread's wait while the body runs. If it returns an error, the wait raises it.
 
         Outside the main thread this does nothing, since no signal handler can be installed there.
