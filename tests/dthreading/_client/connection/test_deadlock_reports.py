@@ -49,7 +49,7 @@ def test_answer_omits_call_that_was_just_answered(script, block):
 
 def test_answer_lists_only_takers_that_wait(script, block, monkeypatch):
     block()
-    monkeypatch.setattr(deadlock_reports, "takers", [lambda *_: {thread_token(): 2, -1: 1}])
+    monkeypatch.setattr(deadlock_reports, "taken_counters", [lambda *_: {thread_token(): 2, -1: 1}])
     answer = deadlock_reports.answer(Probe((), ((5, "test", "permits"),)), script.session)
     assert answer.takers == ((5, thread_token(), 2),)
 

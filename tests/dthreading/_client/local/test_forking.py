@@ -19,8 +19,8 @@ pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
 def test_fork_creates_unused_private_container_in_group(late_group, monkeypatch):
     """Otherwise the child would create it, and it would end with the child."""
     results = dthreading.List(private=True)
-    of_this_test = {key: proxy for key, proxy in list(forking.private.items()) if proxy() is results}
-    monkeypatch.setattr(forking, "private", of_this_test)
+    of_this_test = {key: proxy for key, proxy in list(forking.private_proxies.items()) if proxy() is results}
+    monkeypatch.setattr(forking, "private_proxies", of_this_test)
     forking._before_fork()
     target = results._proxy_target
     assert late_group.machine.find(target.namespace, target.name) is not None
