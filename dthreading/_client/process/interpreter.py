@@ -13,7 +13,7 @@ Other modules also rely on the following:
 - The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
 - The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
 - `dict.update` and `deque.extend` consume an iterator atomically, also without the GIL (`note_once`).
-- `os.environ._data`, which constructors read for speed (`config.is_naming_silent`).
+- `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
 """
 
 import operator

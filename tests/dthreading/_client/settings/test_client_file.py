@@ -34,7 +34,7 @@ def test_each_setting_comes_from_the_first_source_that_has_it(host):
 
 def test_constructors_follow_the_file(host):
     write(host.system, 'servers = "a:1"\nredeliver = true')
-    assert (config.is_configured(), config.is_naming_silent()) == (True, False)
+    assert (config.is_configured(), config.is_naming_unconfigured()) == (True, False)
     assert (config.naming_mode(), config.redelivers()) == ("warn", True)
     write(host.user, 'naming = "Strict"')
     config.unbind()
