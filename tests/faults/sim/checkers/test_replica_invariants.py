@@ -66,7 +66,7 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     "lives for ever": lambda core, session: core._leadership._sessions.drop(session),  # type: ignore[union-attr]
     "of a lease of": lambda core, _: core._leadership._sessions.extend_all(60_000),  # type: ignore[union-attr]
     "is opened for connection": lambda core, _: core.clients._connection_of_nonce.update({b"n": 77}),
-    "to its clients it is a learner": lambda core, _: setattr(core, "_learns", True),
+    "to its clients it is a learner": lambda core, _: setattr(core, "_is_learner", True),
     "it serves under another ballot": lambda core, _: setattr(core.machine, "ballot_in_force", (0, 0)),
 }
 

@@ -72,7 +72,7 @@ class TableChecker:
         core, paxos, roster = self._core, self._core.paxos, self._core.machine.roster
         learns = paxos.role is Role.LEARNER
         if core._epoch == paxos.configuration.epoch:  # otherwise it notices in its next iteration
-            assert core._learns == learns, f"to its clients it is a {'member' if learns else 'learner'}"
+            assert core._is_learner == learns, f"to its clients it is a {'member' if learns else 'learner'}"
         self._met = self._met | core.known_peers._met.keys() if learns else set()
         if not core.known_peers.is_outdated(core.machine) and not core._postponed:
             own = paxos.replica
