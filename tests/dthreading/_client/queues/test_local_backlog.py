@@ -29,7 +29,7 @@ def test_entry_that_has_left_is_not_kept(remove):
     jobs.put(object())
     fail(jobs.task())
     remove(jobs)
-    assert not jobs._local.returns
+    assert not jobs._local.returned_by_id
 
 
 WORKERS = 20
