@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The leader's records of its workers, and of the objects of users' classes that have work to do.
 
+A *run* is one object's stay in a worker. It is unrelated to the run of a module, which owns unnamed objects.
 An object's *own work* is code that no client has called: its constructor, and its `@at` and `@left` methods.
 """
 
@@ -14,7 +15,7 @@ from replicas.objects.kinds.user_object import UserObject
 if TYPE_CHECKING:
     from replicas.replica.leases.leader_tasks import Reading
 
-__all__ = ["RunCall", "RunRecord", "SlowCall", "StateName", "WorkerRecord"]
+__all__ = ["CallRefusal", "RunCall", "RunRecord", "SlowCall", "StateName", "WorkerRecord"]
 
 StateName: TypeAlias = tuple[int, ...]
 """Identifies a `Ran` entry and the state that it leaves: the leader's ballot, and a serial number."""
@@ -29,6 +30,14 @@ class RunCall(NamedTuple):
     """Set if it is a confirmed read."""
 
 
+class CallRefusal(NamedTuple):
+    """The error with which a call is to be refused."""
+
+    code: str
+    """An error code from `dthreading.errors`."""
+    message: str
+
+
 class SlowCall(NamedTuple):
     """A call that has kept its worker busy for long."""
 
@@ -37,10 +46,10 @@ class SlowCall(NamedTuple):
 
 
 class WorkerRecord:
-    """One worker process, and the runs that are loaded in it, by their numbers."""
+    """One worker process, and the runs that are loaded in it, by their ids."""
 
-    def __init__(self, number: int, environment: tuple[str, ...]) -> None:
-        self.number = number
+    def __init__(self, worker_id: int, environment: tuple[str, ...]) -> None:
+        self.worker_id = worker_id
         self.environment = environment
         self.runs: dict[int, RunRecord] = {}
 
@@ -52,15 +61,15 @@ class RunRecord:
         self.obj = obj
         self.worker: WorkerRecord | None = None
         """The worker in which the object is loaded, if any."""
-        self.number = 0
-        """Identifies the run to its worker. Each load draws a new number, so that outdated results are ignored."""
+        self.run_id = 0
+        """Identifies the run to its worker. Each load draws a new id, so that outdated results are ignored."""
         self.state: StateName = ()
         """The name of the last state that was proposed."""
         self.calls: dict[Key, RunCall] = {}
         self.in_flight: dict[StateName, list[tuple[Key, object]]] = {}
         """For each entry that is not applied yet, the (key, answer) of the reads that have seen its state."""
-        self.refusals: dict[Key, tuple[str, str]] = {}
-        """The (error code, message) of each call to refuse, because it has killed a worker or cannot be run."""
+        self.refusals: dict[Key, CallRefusal] = {}
+        """The error for each call to refuse, because it has killed a worker or cannot be run."""
         self.due_ms = obj.due_ms
         """When an `@at` method is due."""
         self.recheck_ms: int | None = None
