@@ -153,7 +153,7 @@ MUTANTS: Final = (
     _mutant(
         "a doubtful slot counts as chosen",
         "rot",
-        ("durable", "replaces", "min: chosen = min(state.chosen, entries[-1].slot if entries else floor)"),
+        ("durable_state", "replaces", "min: chosen = min(state.chosen, entries[-1].slot if entries else floor)"),
     ),
     _mutant("a slot that was written again stays doubtful", "rot", ("LogState.apply", "skips", "discard")),
     _mutant("a snapshot that is gone is not missed", "rot", ("find_gap", "false", "FIRST_INDEX")),
@@ -177,7 +177,7 @@ MUTANTS: Final = (
         ),
         ("LogState.apply", "replaces", "promised: self.promised = batch.header.promised"),
     ),
-    _mutant("the promise of a snapshot is forgotten", "crashes", ("durable", "false", "header")),
+    _mutant("the promise of a snapshot is forgotten", "crashes", ("durable_state", "false", "header")),
     _mutant(
         "a snapshot that was damaged on its way is taken",
         "crashes",
