@@ -264,6 +264,31 @@ def test_stopped_keeper_gets_lock_lost(start: Programs) -> None:
     keeper.ends(says=("lost False",), complains=None)
 
 
+def test_ctrl_c_in_release_of_lost_kept_permit_adds_no_permit(start: Programs) -> None:
+    keeper = start(
+        keeping("""
+        semaphore = threading.Semaphore(name="x")
+        def stop_and_interrupt(waiter):
+            say("kept")
+            os.kill(os.getpid(), signal.SIGSTOP)
+            raise KeyboardInterrupt
+        try:
+            while True:
+                with semaphore:
+                    if local := local_of(semaphore):
+                        local.leave = stop_and_interrupt
+        except KeyboardInterrupt:
+            say("interrupted", semaphore.acquire(False))
+        """),
+        DTHREADING_LEASE=3,
+    )
+    keeper.hears("kept")
+    other = start('threading.Semaphore(name="x").acquire(); say("mine"); told()')
+    other.hears("mine")
+    keeper.go_on()
+    keeper.ends(says=("interrupted False",), complains=None)
+
+
 def test_kept_lock_is_listed_and_freed_when_keeper_is_killed(group: Group, start: Programs) -> None:
     """A forced release does not take it, since the keeper's threads would keep using it."""
     keeper = start(SPINNING, DTHREADING_LEASE=60)
