@@ -10,7 +10,7 @@ import pytest
 
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.credentials import load_credentials
+from replicas.daemon.startup.initial_credentials import load_credentials
 from tests.replicas.daemon.settings.example_groups import FAR, THREE
 
 

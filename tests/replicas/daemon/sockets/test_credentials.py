@@ -12,7 +12,8 @@ from dthreading.wire.auth.grants import Grant
 from dthreading.wire.auth.keys import Key, Keys
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
-from replicas.daemon.sockets.credentials import Credentials, Unencrypted, load_credentials
+from replicas.daemon.sockets.credentials import Credentials, Unencrypted
+from replicas.daemon.startup.initial_credentials import load_credentials
 from tests.replicas.daemon.certificate_authority import Authority
 
 OLD, NEW = b"o" * 32, b"n" * 32

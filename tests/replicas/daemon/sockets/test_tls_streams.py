@@ -27,8 +27,8 @@ from dthreading.wire.auth import tls_channel
 from dthreading.wire.messages import Lifetime
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.connections import Connection, Outgoing, shared_buffer
-from replicas.daemon.sockets.credentials import load_credentials
 from replicas.daemon.sockets.tls_streams import Incoming
+from replicas.daemon.startup.initial_credentials import load_credentials
 from tests.cluster import Cluster
 from tests.replicas.daemon.certificate_authority import Authority
 
