@@ -17,7 +17,7 @@ from tests.replicas.daemon.settings.example_groups import FAR, THREE
 
 def test_join_option_overrides_cluster_from_config_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a lost disk, the file's `cluster` still gives this replica's own address."""
-    monkeypatch.setattr(placement, "_is_on_this_machine", lambda member: member.host == "198.51.100.3")
+    monkeypatch.setattr(placement, "is_on_this_machine", lambda member: member.host == "198.51.100.3")
     file = tmp_path / "server.toml"
     file.write_text(f"cluster = {FAR.split(',')}")
     options = parse(["--config", str(file), "--join", "198.51.100.2:7450", "--replace", "3"], {})
@@ -40,21 +40,21 @@ def test_replica_id_is_inferred_from_local_address(monkeypatch: pytest.MonkeyPat
     """An operator runs the same command on all three hosts."""
     for number in (1, 2, 3):
         here = f"198.51.100.{number}"
-        monkeypatch.setattr(placement, "_is_on_this_machine", lambda member, here=here: member.host == here)
+        monkeypatch.setattr(placement, "is_on_this_machine", lambda member, here=here: member.host == here)
         for more in ([], ["--listen", "0.0.0.0:7450"]):
             options = parse(["--cluster", FAR, *more], {})
             assert (options.replica, str(options.address)) == (number, f"{here}:7450")
 
 
 def test_join_defaults_to_source_address_towards_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(placement, "_source_address_for", lambda server: "198.51.100.7")
+    monkeypatch.setattr(placement, "source_address_for", lambda server: "198.51.100.7")
     options = parse(["--join", "198.51.100.1:7450"], {})
     assert (str(options.listen), str(options.address)) == ("198.51.100.7:7450", "198.51.100.7:7450")
 
 
 def test_host_name_resolving_to_loopback_listens_on_all_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
     """Debian resolves a machine's own name to 127.0.1.1, which other machines cannot reach."""
-    monkeypatch.setattr(placement, "_resolve", lambda address: [(socket.AF_INET, "127.0.1.1")])
+    monkeypatch.setattr(placement, "resolve", lambda address: [(socket.AF_INET, "127.0.1.1")])
     options = parse(["--listen", "one:7450"], {})
     assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "one:7450")
 
