@@ -10,7 +10,7 @@ import argparse
 import contextlib
 import functools
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, auto
 from typing import Any, Final, NoReturn
 
 from dthreading._system.completion import add_completion
@@ -47,19 +47,19 @@ HEARTBEAT_MS: Final = 200
 ELECTION_MS: Final = 600
 """The default of `--election-ms`: three heartbeats, so that one late heartbeat causes no election."""
 
-_PATH_METAVARS: Final = frozenset({"FILE", "DIR"})
-_ADDRESS_METAVARS: Final = frozenset({"ADDRESS", "HOST:PORT", "MEMBER"})
-
 
 class OptionType(Enum):
-    """The type of an option's value. Each member's value describes the type in error messages."""
+    """The type of an option's value."""
 
-    TEXT = "a string"
-    WHOLE = "a whole number"
-    NUMBER = "a number of seconds"
-    FLAG = "true or false"
-    LIST = "a string or a list of strings"
-    MILLISECONDS = "a whole number of milliseconds"
+    TEXT = auto()
+    FILE = auto()
+    DIRECTORY = auto()
+    ADDRESS = auto()
+    WHOLE = auto()
+    SECONDS = auto()
+    MILLISECONDS = auto()
+    FLAG = auto()
+    LIST = auto()
 
     def check(self, where: str, value: object) -> object:
         """Converts a value from the command line or a TOML file to this type. Lists become comma-separated text.
@@ -71,19 +71,35 @@ class OptionType(Enum):
         # A conversion that fails falls through to the same error as a value that matches no case.
         with contextlib.suppress(ValueError, OverflowError):
             match self, value:
-                case OptionType.TEXT | OptionType.LIST, str():
+                case OptionType.TEXT | OptionType.FILE | OptionType.DIRECTORY | OptionType.ADDRESS, str():
+                    return value
+                case OptionType.LIST, str():
                     return value
                 case OptionType.LIST, list() if all(type(item) is str for item in value):
                     return ",".join(value)
                 case OptionType.FLAG, str() | int():
                     return flag_of(str(value))
-                case OptionType.NUMBER, str() | int() | float():
+                case OptionType.SECONDS, str() | int() | float():
                     return seconds_of(str(value))
                 case OptionType.MILLISECONDS, str() if unquoted(value)[-1:].isalpha():  # it has a unit, as in "2s"
                     return round(1000 * seconds_of(value))
                 case OptionType.WHOLE | OptionType.MILLISECONDS, str() | int():
                     return int(unquoted(str(value)))
-        raise BadOptions(f"{where} must be {self.value}")
+        raise BadOptions(f"{where} must be {_EXPECTED[self]}")
+
+
+_EXPECTED: Final = {
+    OptionType.TEXT: "a string",
+    OptionType.FILE: "a string",
+    OptionType.DIRECTORY: "a string",
+    OptionType.ADDRESS: "a string",
+    OptionType.WHOLE: "a whole number",
+    OptionType.SECONDS: "a number of seconds",
+    OptionType.MILLISECONDS: "a whole number of milliseconds",
+    OptionType.FLAG: "true or false",
+    OptionType.LIST: "a string or a list of strings",
+}
+"""Describes each type in error messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +109,7 @@ class Option:
     name: str
     kind: OptionType
     metavar: str
-    """The value's name in the help; "" for a flag. It also decides whether `parse` expects a path or an address."""
+    """The value's name in the help; "" for a flag."""
     help: str
     in_file: bool = True
     """Whether the option may also be set in the TOML file, under the same name."""
@@ -120,41 +136,46 @@ class Option:
         value = self.kind.check(where, raw)
         if not isinstance(value, str):
             return value
-        if self.metavar == "FILE" and is_secret(value):
-            raise BadOptions(f"{where} {NOT_A_PATH}")
-        if self.metavar in _PATH_METAVARS:
-            return resolve_path(where, value, folder)
-        if self.kind is OptionType.LIST:
-            return ",".join(addresses_of(value))
-        if self.metavar in _ADDRESS_METAVARS:
-            return address_of(value)
-        return unquoted(value)
+        match self.kind:
+            case OptionType.FILE if is_secret(value):
+                raise BadOptions(f"{where} {NOT_A_PATH}")
+            case OptionType.FILE | OptionType.DIRECTORY:
+                return resolve_path(where, value, folder)
+            case OptionType.LIST:
+                return ",".join(addresses_of(value))
+            case OptionType.ADDRESS:
+                return address_of(value)
+            case _:
+                return unquoted(value)
 
 
 # Abbreviations for the table.
 _TEXT: Final = OptionType.TEXT
+_FILE: Final = OptionType.FILE
+_DIR: Final = OptionType.DIRECTORY
+_ADDR: Final = OptionType.ADDRESS
 _INT: Final = OptionType.WHOLE
-_SECONDS: Final = OptionType.NUMBER
+_SECONDS: Final = OptionType.SECONDS
 _FLAG: Final = OptionType.FLAG
 _LIST: Final = OptionType.LIST
 _MS: Final = OptionType.MILLISECONDS
 
 OPTIONS: Final = (
     Option(
-        "listen", _TEXT, "ADDRESS",
+        "listen", _ADDR, "ADDRESS",
         f"where to listen: HOST:PORT or unix:/PATH (default {DEFAULT_LISTEN}, or this machine's address in --cluster)",
     ),
-    Option("advertise", _TEXT, "ADDRESS", "the HOST:PORT that others connect to, if it differs from --listen"),
+    Option("advertise", _ADDR, "ADDRESS", "the HOST:PORT that others connect to, if it differs from --listen"),
     Option("listen-fd", _INT, "N", "listen on the inherited socket with this file descriptor", in_file=False),
     Option("cluster", _LIST, "A,B,C", "form a group of these 1, 3, 5 or 7 replicas; give all of them the same list"),
     Option("join", _LIST, "A,B", "join a running group, given the address of at least one member"),
-    Option("replace", _TEXT, "MEMBER", "with --join: replace this member (id or address)"),
-    Option("data-dir", _TEXT, "DIR", "the directory for the replica's log and snapshots"),
+    Option("replace", _ADDR, "MEMBER", "with --join: replace this member (id or address)"),
+    Option("data-dir", _DIR, "DIR", "the directory for the replica's log and snapshots"),
     Option("memory", _FLAG, "", "keep nothing on disk, so a replica that stops loses its data"),
     Option("database", _TEXT, "URL", "keep the log and snapshots in this PostgreSQL database instead of on disk"),
-    Option("config", _TEXT, "FILE", "read options from this TOML file", in_file=False),
+    Option("config", _FILE, "FILE", "read options from this TOML file", in_file=False),
     Option("refuse-old-clients", _FLAG, "", "has no effect: the handshake of version 0.1.0 is always refused"),
-    Option("secret-file", _TEXT, "FILE", "the file with the group's secret, which is created if it is missing"),
+    Option("secret-file", _FILE, "FILE", "the file with the group's secret, which is created if it is missing"),
     Option(
         "linger", _SECONDS, "SECONDS",
         f"how long unnamed objects outlast their last process (default {LINGER_S:g})",
@@ -164,10 +185,10 @@ OPTIONS: Final = (
         f"how often the leader tells the others that it is alive (default {HEARTBEAT_MS})",
     ),
     Option("election-ms", _MS, "MS", f"how long a leader may be silent before it is replaced (default {ELECTION_MS})"),
-    Option("tls-cert", _TEXT, "FILE", "this replica's certificate (PEM), in place of the secret"),
-    Option("tls-key", _TEXT, "FILE", "the key of --tls-cert (PEM), if it is in a separate file"),
-    Option("tls-ca", _TEXT, "FILE", "the certificate (PEM) of the authority that signs all the others"),
-    Option("tls-names", _TEXT, "FILE", "with --tls-ca: the file that assigns rights to certificates"),
+    Option("tls-cert", _FILE, "FILE", "this replica's certificate (PEM), in place of the secret"),
+    Option("tls-key", _FILE, "FILE", "the key of --tls-cert (PEM), if it is in a separate file"),
+    Option("tls-ca", _FILE, "FILE", "the certificate (PEM) of the authority that signs all the others"),
+    Option("tls-names", _FILE, "FILE", "with --tls-ca: the file that assigns rights to certificates"),
     Option("connections-max", _INT, "N", f"the most connections at a time (default {CONNECTIONS_MAX})"),
     Option(
         "calls-per-second-max", _INT, "N",
@@ -179,24 +200,24 @@ OPTIONS: Final = (
     ),
     Option("zone", _TEXT, "NAME", "this replica's rack or data centre; status warns if one zone has a majority"),
     Option("domain", _TEXT, "NAME", "answer DNS queries for this name with the members' addresses"),
-    Option("dns-listen", _TEXT, "ADDRESS", "with --domain: where to answer DNS queries (default port 53 of --listen)"),
+    Option("dns-listen", _ADDR, "ADDRESS", "with --domain: where to answer DNS queries (default port 53 of --listen)"),
     Option("route53", _TEXT, "ZONE", "with --domain: publish the records in this Route 53 zone instead"),
-    Option("metrics", _TEXT, "HOST:PORT", "serve /metrics, /healthz and /readyz here, without authentication"),
+    Option("metrics", _ADDR, "HOST:PORT", "serve /metrics, /healthz and /readyz here, without authentication"),
     Option("metrics-names", _FLAG, "", "with --metrics: name the busiest objects and their holders"),
-    Option("page", _TEXT, "HOST:PORT", "serve the live page, which `dthreading page` opens"),
+    Option("page", _ADDR, "HOST:PORT", "serve the live page, which `dthreading page` opens"),
     Option("log-level", _TEXT, "LEVEL", "debug, info, warning or error (default info)"),
     Option("log-json", _FLAG, "", "write each log message as a line of JSON"),
-    Option("check", _TEXT, "DIR", "check this data directory for damage, and exit", in_file=False),
+    Option("check", _DIR, "DIR", "check this data directory for damage, and exit", in_file=False),
     Option(
-        "recover-unsafe", _TEXT, "DIR",
+        "recover-unsafe", _DIR, "DIR",
         "make a new group in --data-dir from the data directory of a surviving replica, and exit",
         in_file=False,
     ),
-    Option("restore", _TEXT, "FILE", "make a new group from this backup, and exit", in_file=False),
+    Option("restore", _FILE, "FILE", "make a new group from this backup, and exit", in_file=False),
     Option("print-schema", _FLAG, "", "print the SQL that creates the tables of --database, and exit", in_file=False),
     Option("yes", _FLAG, "", "with --recover-unsafe: do not ask for confirmation", in_file=False),
     Option("lease", _SECONDS, "SECONDS", argparse.SUPPRESS, alias_of="linger"),
-    Option("embedded", _TEXT, "DIR", argparse.SUPPRESS, in_file=False),
+    Option("embedded", _DIR, "DIR", argparse.SUPPRESS, in_file=False),
     Option("idle-exit", _SECONDS, "SECONDS", argparse.SUPPRESS, in_file=False),
 )  # fmt: skip
 """All options, in the order in which `--help` lists them."""
