@@ -9,6 +9,7 @@ import pytest
 
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, OptionType, parser
+from replicas.daemon.settings.option_values import OptionValues
 from replicas.daemon.settings.options import parse
 
 
@@ -64,6 +65,10 @@ def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str,
 def test_value_is_converted_to_its_kind(kind: OptionType, given: object, expected: object) -> None:
     value = kind.check("--option", given)
     assert (value, type(value)) == (expected, type(expected))
+
+
+def test_option_values_declares_every_option() -> None:
+    assert set(OptionValues.__annotations__) == {option.key for option in OPTIONS} - {"config"}
 
 
 def test_option_that_is_not_given_is_none_so_that_file_applies() -> None:
