@@ -99,8 +99,7 @@ class JoinRequest:
         loop: Loop,
         handler: JoinRequestHandler,
     ) -> None:
-        self._servers = list(options.join)
-        """The addresses to ask. The list grows as we learn of further members."""
+        self._servers = _Servers(options.join, own_address=str(options.address))
         self._cluster = cluster
         self._was_admitted = replica != 0
         self._directory = str(options.data_dir)
@@ -115,10 +114,6 @@ class JoinRequest:
         self._outgoing = outgoing
         self._loop = loop
         self._handler = handler
-        self._hindrances: dict[Address, str] = {}
-        """Why the last request to each address failed."""
-        self._incompatible: set[Address] = set()
-        """Addresses that will never admit us: they have another secret or group."""
         self._has_reached_group = False
         """Whether a server of the right group has ever welcomed us."""
         self.former_id = ""
@@ -128,7 +123,7 @@ class JoinRequest:
     @property
     def hindrance(self) -> str:
         """What keeps this replica out, for the operator; "" if nothing is known."""
-        return "; ".join(dict.fromkeys(self._hindrances.values()))
+        return self._servers.describe_hindrances()
 
     def on_dialed_by(self, member: str) -> None:
         """Notes that the member at this address has dialed us, expecting one of its peers.
@@ -136,15 +131,9 @@ class JoinRequest:
         If all addresses of `--join` have failed, that member is asked too. Otherwise a replica that has lost its disk
         could not be replaced in place.
         """
-        all_have_failed = all(server in self._hindrances for server in self._servers)
-        if all_have_failed and not self._has_reached_group:
+        if self._servers.all_have_failed and not self._has_reached_group:
             with contextlib.suppress(BadOptions):  # the member has sent an invalid address
-                self._add_server(member)
-
-    def _add_server(self, server: str) -> None:
-        address = Address.parse(server)
-        if address not in self._servers and server != self._address:
-            self._servers.append(address)
+                self._servers.add(member)
 
     def start(self) -> None:
         self._task = self._loop.spawn(self._run(), "ask to be admitted")
@@ -155,11 +144,12 @@ class JoinRequest:
 
     async def _run(self) -> None:
         """Asks the servers in turn, and stays with the first that can answer for the group."""
+        addresses = self._servers.addresses  # may grow during the loop
         index = 0
         # Every server gets one request. After that, a replica that hears a leader needs no answer any more.
-        while index < len(self._servers) or not self._handler.has_leader():
-            server = self._servers[index % len(self._servers)]
-            next_server_pause_s = PAUSE_S / len(self._servers)
+        while index < len(addresses) or not self._handler.has_leader():
+            server = addresses[index % len(addresses)]
+            next_server_pause_s = PAUSE_S / len(addresses)
             match await self._ask_and_decide(server):
                 case _Step.FINISH:
                     return
@@ -176,8 +166,7 @@ class JoinRequest:
         answer = await self._ask_or_note_hindrance(server)
         if answer is not None:
             return self._take_answer(answer, server)
-        all_are_incompatible = self._incompatible.issuperset(self._servers)
-        if not all_are_incompatible:
+        if not self._servers.all_are_incompatible:
             return _Step.NEXT_SERVER
         if not self._was_admitted:  # an admitted replica can run without an answer
             self._handler.fail(ExitCode.REFUSED, self.hindrance)
@@ -185,18 +174,24 @@ class JoinRequest:
 
     async def _ask_or_note_hindrance(self, server: Address) -> RequestAnswer | None:
         """Returns the server's answer, or None after noting why there is none."""
-        self._incompatible.discard(server)
+        self._servers.incompatible.discard(server)
         try:
             return await self._ask(server)
         except (NotAuthenticated, _UnsuitableGroup) as error:
-            self._incompatible.add(server)
-            self._note_hindrance(server, f"--join {server}: {error}")
+            self._note_incompatible(server, f"--join {server}: {error}")
         except OSError as error:
             advice = "is the address right, and does that replica run?"
-            self._note_hindrance(server, f"cannot join by way of {server} ({failure_text(error)}): {advice}")
+            self._servers.hindrances[server] = f"cannot join by way of {server} ({failure_text(error)}): {advice}"
         except _NotAdmitted as failure:
-            self._note_hindrance(server, str(failure))
+            self._servers.hindrances[server] = str(failure)
         return None
+
+    def _note_incompatible(self, server: Address, hindrance: str) -> None:
+        """Records that the server will never admit us. An admitted replica survives that, so it logs a warning."""
+        if self._was_admitted and hindrance != self._servers.hindrances.get(server):
+            log.warning("%s. This replica goes on as its directory says", hindrance)
+        self._servers.incompatible.add(server)
+        self._servers.hindrances[server] = hindrance
 
     def _take_answer(self, answer: RequestAnswer, server: Address) -> _Step:
         """Acts on an answer, whose keys `RequestAnswer` explains."""
@@ -205,10 +200,10 @@ class JoinRequest:
             self._handler.fail(code, str(answer["say"]))
             return _Step.FINISH
         for text in answer.get("servers", ()):
-            self._add_server(text)
+            self._servers.add(text)
         is_from_leader = not answer.get("elsewhere")
         if is_from_leader:
-            self._hindrances.clear()
+            self._servers.hindrances.clear()
         if answer.get("done"):
             admission = Admission.decode(answer["admission"])
             if admission is None:
@@ -217,7 +212,7 @@ class JoinRequest:
             return _Step.FINISH
         is_under_way = answer.get("begun")
         if not is_under_way:
-            self._note_hindrance(server, f"the group answers: {answer.get('say')}")
+            self._servers.hindrances[server] = f"the group answers: {answer.get('say')}"
         if not is_from_leader:
             return _Step.NEXT_SERVER
         return _Step.POLL if is_under_way else _Step.WAIT
@@ -248,15 +243,14 @@ class JoinRequest:
         return answer
 
     async def _check_and_join(self, connection: AdminConnection, server: Address) -> RequestAnswer | None:
-        """Checks that the server's group suits this replica, and then asks to join it."""
+        """Checks that the server's group suits this replica, sets `former_id`, and then asks to join."""
         self._check_group(await connection.welcome(), server)
         self._has_reached_group = True
         status: ReplicaStatus | None = await connection.ask("status")
         if not isinstance(status, dict):
             status = {}
         if not self._was_admitted:
-            id_by_address = dict(zip(status.get("servers", ()), status.get("ids", ()), strict=False))
-            self.former_id = str(id_by_address.get(self._address, ""))
+            self.former_id = _member_at(self._address, status)
         self._check_durability(server, is_durable=status.get("durable", True))
         answer: RequestAnswer | None = await connection.ask("members.join", *self._join_arguments)
         return answer
@@ -287,9 +281,38 @@ class JoinRequest:
                 " --memory, or join a group that is durable"
             )
 
-    def _note_hindrance(self, server: Address, message: str) -> None:
-        """Records why a request failed. An admitted replica survives an incompatible server, so it logs a warning."""
-        is_new_incompatibility = server in self._incompatible and message != self._hindrances.get(server)
-        if self._was_admitted and is_new_incompatibility:
-            log.warning("%s. This replica goes on as its directory says", message)
-        self._hindrances[server] = message
+
+class _Servers:
+    """The addresses to ask: those of `--join`, and then the members that we learn of."""
+
+    def __init__(self, given: tuple[Address, ...], own_address: str) -> None:
+        self._own_address = own_address
+        self.addresses = list(given)
+        self.hindrances: dict[Address, str] = {}
+        """Why the last request to each address failed. An answer from the leader supersedes them all."""
+        self.incompatible: set[Address] = set()
+        """The addresses that had another secret, or an unsuitable group, when they were last asked."""
+
+    def add(self, text: str) -> None:
+        """Adds an address, unless it is known or our own. Raises BadOptions if it is invalid."""
+        address = Address.parse(text)
+        if address not in self.addresses and text != self._own_address:
+            self.addresses.append(address)
+
+    @property
+    def all_have_failed(self) -> bool:
+        return all(address in self.hindrances for address in self.addresses)
+
+    @property
+    def all_are_incompatible(self) -> bool:
+        return self.incompatible.issuperset(self.addresses)
+
+    def describe_hindrances(self) -> str:
+        distinct = dict.fromkeys(self.hindrances.values())
+        return "; ".join(distinct)
+
+
+def _member_at(address: str, status: ReplicaStatus) -> str:
+    """The id of the member that the status lists at this address; "" if there is none."""
+    id_by_address = dict(zip(status.get("servers", ()), status.get("ids", ()), strict=False))
+    return str(id_by_address.get(address, ""))
