@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The options of a queue, and how they change while it exists.
+
+`maxsize` and `redeliver` follow the rules of `Resizable`. The *retry options*, which are `max_deliveries` and the retry
+delays, may also change while other processes use them: see `retry_options.py`. An option is identified by its
+*position* in `QueueOptions`.
+"""
+
+from __future__ import annotations
+
+from dthreading.wire.handles import EDITS, flags_of
+from dthreading.wire.kinds.queue_options import (
+    REDELIVER,
+    RETRY_OPTIONS,
+    QueueOptions,
+    has_retry_options,
+)
+from dthreading.wire.messages import Attach
+from dthreading.wire.versions import RETRY_OPTIONS_SINCE
+from replicas.objects.base import Caller, Services
+from replicas.objects.clock import SOON
+from replicas.objects.kinds.queues.deliveries import COUNT, KEEP
+from replicas.objects.kinds.queues.retry_options import FormerOptions
+from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.objects.operations import operation
+from replicas.objects.resizable import Changes, Resizable, is_unnamed
+
+__all__ = ["ConfigurableQueue"]
+
+
+class ConfigurableQueue(SimpleQueue, Resizable):
+    """The part of `Queue` that validates, applies and changes its arguments."""
+
+    parameters = (int, bool)
+    parameter_names = QueueOptions._fields
+    parameters_text = "its maxsize and whether it redelivers"
+
+    def __init__(self, machine: Services, *arguments: object) -> None:
+        # The base class checks the types of the required arguments, and refuses any others. So retry options are
+        # withheld from it if they are valid.
+        base_arguments = arguments
+        if has_retry_options(arguments, machine.limits.machine_version):
+            base_arguments = arguments[: len(self.parameters)]
+        super().__init__(machine, *base_arguments)
+        self.arguments = arguments  # including the retry options
+        self._use_arguments()
+        self.contents.maxsize = self.contents.options.maxsize
+        self.former_options = FormerOptions()
+
+    @operation
+    def set_maxsize(self, call: Caller, n: int) -> None:  # noqa: ARG002 - operations have fixed signatures
+        """Assigns `maxsize` of a queue in use."""
+        self.contents.maxsize = n
+        self.putters.admit()
+
+    def is_rolling_edit(self, wanted: Attach) -> bool:
+        """Whether that attachment would change a retry option that a running process has given."""
+        if not wanted.arguments or wanted.kind != self.kind:
+            return False
+        return any(position in RETRY_OPTIONS and self._is_in_use(position) for position in self._changes_in(wanted))
+
+    def _change_or_refuse(self, wanted: Attach, changes: Changes) -> None:
+        """As in `Resizable`, but retry options may change while they are in use, as a rolling deployment needs.
+
+        An older process that attaches with a replaced value is accepted, and does not change the option back.
+        """
+        if self.fault is not None or self.machine.limits.machine_version < RETRY_OPTIONS_SINCE:
+            super()._change_or_refuse(wanted, changes)
+            return
+        is_deliberate = self._has_deliberate_arguments(wanted)
+        retry_changes: Changes = {}
+        other_changes: Changes = {}
+        for position, change in changes.items():
+            if self.former_options.is_outdated(position, change.given, wanted.session, self.machine):
+                continue
+            if position in RETRY_OPTIONS and is_deliberate:
+                retry_changes[position] = change
+            else:
+                other_changes[position] = change
+        super()._change_or_refuse(wanted, other_changes)
+        if retry_changes:
+            self._replace_retry_options(retry_changes, wanted.session)
+
+    def _has_deliberate_arguments(self, wanted: Attach) -> bool:
+        """Whether the program has chosen its arguments. A client of release 0.3.0 sends defaults as if it had."""
+        if flags_of(wanted.handle) & EDITS:
+            return True
+        # No release sets flags for an unnamed queue, so there the session has to show that the client is newer.
+        return is_unnamed(wanted) and not self.machine.is_legacy(wanted.session)
+
+    def _replace_retry_options(self, changes: Changes, session: int) -> None:  # noqa: ARG002 - operations have fixed signatures
+        """Applies and logs the changes, and remembers the replaced values in `former_options`."""
+        self._apply_changes(changes)
+        texts = []
+        for position, (former, new) in changes.items():
+            self.former_options.add(position, former, session, self.machine.applied)
+            self.former_options.were_in_use |= self._is_in_use(position)
+            texts.append(f"{self.parameter_names[position]}={new} (was {former})")
+        self.machine.clock.set_alarm(self.number, SOON)  # `Queue.on_time` records when the options were replaced
+        what = f"{self.kind} {self.name!r} of {self.namespace!r}"
+        self.machine.log(f"{what} now has {' and '.join(texts)}, as given by {self.machine.label_of(session)!r}")
+
+    def _is_in_use(self, position: int) -> bool:
+        if position == REDELIVER and self.contents.deliveries.takers:
+            return True  # the mode of `Deliveries` cannot change while it has unfinished tasks
+        return super()._is_in_use(position)
+
+    def _use_arguments(self) -> None:
+        contents = self.contents
+        contents.options = QueueOptions(*self.arguments)
+        contents.deliveries.mode = KEEP if contents.options.redeliver else COUNT
+
+    def _set_limit(self, limit: int) -> None:
+        self.contents.maxsize = limit
+
+    def _serve_waiters(self) -> None:
+        self.putters.admit()
