@@ -8,8 +8,8 @@ index. Mappings keep their entries in the order of insertion; sequences make up 
 A *batch* is a packed list of values, or of alternating keys and values. A value or batch that is too large for one call
 is *staged* in parts first.
 
-This file has the operations. The base classes are in `entries.py` (storage), `turns.py` (competing writers) and
-`batches.py` (changes of many entries).
+This file has the operations. The base classes are in `entries.py` (storage), `turns.py` (competing writers),
+`batches.py` (changes of many entries) and `deferrals.py` (calls that have to wait).
 """
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
@@ -30,7 +30,8 @@ from dthreading.wire.versions import (
     SETS_SINCE,
 )
 from replicas.objects.base import Caller, Refused, Services, Waiter
-from replicas.objects.kinds.containers.batches import ContainerBatches, check_key, lengths_in
+from replicas.objects.kinds.containers.batches import check_key, lengths_in
+from replicas.objects.kinds.containers.deferrals import ContainerDeferrals
 from replicas.objects.kinds.containers.entries import ContainerEntry, Row
 from replicas.objects.kinds.containers.pages import PAGE_BYTES_MAX, read_page
 from replicas.objects.kinds.containers.sums import ZERO, encoded_sum
@@ -50,7 +51,7 @@ _WAITING_METHODS: Final = {"changed": "wait_for", "key_turn": "change"}
 """The method that a program has called when it waits in each of these operations."""
 
 
-class Container(ContainerBatches):
+class Container(ContainerDeferrals):
     """The operations of all containers.
 
     Their argument `expected` is a version, or _MISSING if the entry must not exist, or None for no condition.

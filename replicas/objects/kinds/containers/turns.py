@@ -59,7 +59,7 @@ class ContainerTurns(ContainerEntries):
 
     @operation(since=CONTAINER_TURNS_SINCE)
     def whole_turn(self, call: Caller, for_ms: int, thread: int) -> bool:
-        """Takes the turn for the whole container. While another caller has it, `ContainerBatches` defers this call."""
+        """Takes the turn for the whole container. The call is deferred while another caller has that turn."""
         ticks = min(for_ms, TURN_MS_MAX) // TICK_MS + 2  # rounded up, and the first tick may come at once
         self._begin_turn(WHOLE_CONTAINER, ticks)
         self.rewriter = call.session
@@ -75,7 +75,7 @@ class ContainerTurns(ContainerEntries):
             self._end_turn(WHOLE_CONTAINER)
 
     def _begin_turn(self, identity: bytes | None, ticks: int) -> None:
-        """Starts a turn. If no tick is scheduled, the alarm has `ContainerBatches.on_time` call `_tick`."""
+        """Starts a turn. If no tick is scheduled, the alarm has `ContainerDeferrals.on_time` call `_tick`."""
         self.turns[identity] = ticks
         if not self.tick_us:
             self._set_alarm()

@@ -14,7 +14,7 @@ from dthreading.wire.messages import Status
 from replicas.machine import alarms, log_commands, reads
 from replicas.machine.core import Machine
 from replicas.objects.kinds.containers import batches as container_batches
-from replicas.objects.kinds.containers import pages
+from replicas.objects.kinds.containers import deferrals, pages
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
 from tests.replicas.machine.random_log import check
 from tests.replicas.objects.kinds.containers.test_entries import at, pairs
@@ -26,6 +26,7 @@ def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(container_batches, "AT_ONCE", 4)
     monkeypatch.setattr(alarms, "WORK_AT_ONCE", 4)
     monkeypatch.setattr(container_batches, "ENTRY_WEIGHT", 1)
+    monkeypatch.setattr(deferrals, "ENTRY_WEIGHT", 1)
 
 
 def finish(bench: Bench) -> int:
