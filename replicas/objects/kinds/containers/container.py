@@ -29,8 +29,8 @@ from dthreading.wire.versions import (
     MANY_KEYS_SINCE,
     SETS_SINCE,
 )
-from replicas.objects.base import Caller, Refused, Services, Waiter
-from replicas.objects.kinds.containers.batches import check_key, lengths_in
+from replicas.objects.base import Caller, Parked, Refused, Services, Waiter
+from replicas.objects.kinds.containers.batches import check_key, lengths_in, mapping_change
 from replicas.objects.kinds.containers.deferrals import ContainerDeferrals
 from replicas.objects.kinds.containers.entries import ContainerEntry, Row
 from replicas.objects.kinds.containers.pages import PAGE_BYTES_MAX, read_page
@@ -65,7 +65,7 @@ class Container(ContainerDeferrals):
 
     def __init__(self, machine: Services, *arguments: object) -> None:
         super().__init__(machine)
-        self._initial = arguments
+        self._first_arguments = arguments
         """The arguments of the first attachment, until `created` writes them."""
         self.had_initial = False
         """Whether initial content was written. If so, the container is not dropped when it becomes empty, since the
@@ -120,7 +120,7 @@ class Container(ContainerDeferrals):
         return tuple(read_page(self, slice(start, stop), after, with_values=with_values))
 
     @operation(takes=True)
-    def changed(self, call: Caller, key: bytes | None, expected: int, thread: int) -> object:
+    def changed(self, call: Caller, key: bytes | None, expected: int, thread: int) -> bool | Parked:
         """Answers True once that entry, or the container, has another version; False if the caller times out first."""
         if key is None:
             if self.version != expected:
@@ -131,6 +131,13 @@ class Container(ContainerDeferrals):
             return True
         return call.park(self.waiting, identity_of(key), thread)
 
+    def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[ContainerEntry]:
+        """For operators: its first entries, or those at these places. Expired ones are left out."""
+        if not places:
+            serials = self.order.slice(0, min(most, self.order.size))
+            places = tuple(ContainerEntry(*self.entries[serial]).key for serial in serials)
+        return [entry for entry in map(self._find, places) if entry is not None]
+
     # --- writes
 
     @operation(stores=True)
@@ -140,7 +147,7 @@ class Container(ContainerDeferrals):
         Answers whether the value was stored, and the entry as it is now. After a successful write the answer omits the
         value, since the caller has it.
         """
-        value = self._received(call.session, value)
+        value = self._take_data(call.session, value)
         former = self._find(place)
         if not _matches(former, expected):
             return False, self._row_at(place)
@@ -157,7 +164,8 @@ class Container(ContainerDeferrals):
         self, call: Caller, key: bytes, ttl_us: int, value: bytes, expected: int | None
     ) -> tuple[bool, Row | None]:
         """As `store`, for an entry of a mapping that expires."""
-        self._check_mapping(ttl_us)
+        self._check_mapping()
+        _check_ttl(ttl_us)
         is_stored, row = self.store(call, key, value, expected)
         if is_stored:
             self._set_ttl(self.serials[identity_of(key)], ttl_us)
@@ -166,7 +174,9 @@ class Container(ContainerDeferrals):
     @operation(since=EXPIRY_SINCE)
     def touch(self, call: Caller, key: bytes, ttl_us: int | None) -> bool:
         """Gives an entry a new time to live, or none. Answers whether it exists."""
-        self._check_mapping(ttl_us)
+        self._check_mapping()
+        if ttl_us is not None:
+            _check_ttl(ttl_us)
         entry = self._find(key)
         if entry is not None:
             self._set_ttl(entry.serial, ttl_us)
@@ -178,7 +188,9 @@ class Container(ContainerDeferrals):
 
         Answers None, and changes nothing, if `encoded_sum` cannot add the two values.
         """
-        self._check_mapping(ttl_us)
+        self._check_mapping()
+        if ttl_us is not None:
+            _check_ttl(ttl_us)
         entry = self._find(key)
         current = ZERO if entry is None else entry.value
         total = encoded_sum(current, amount)
@@ -192,42 +204,45 @@ class Container(ContainerDeferrals):
         return total
 
     @operation(stores=True)
-    def update(self, call: Caller, batch: bytes, only_first: bool) -> object:
+    def update(self, call: Caller, batch: bytes, only_first: bool) -> Parked | None:
         """Adds the values of a batch to a sequence, or its keys and values to a mapping.
 
         With `only_first`, the batch is initial content, and is ignored if the container was ever written.
         """
-        batch = self._received(call.session, batch)
+        batch = self._take_data(call.session, batch)
         if only_first:
             self._initialize(call.session, batch)
             return None
-        return self._put_all(call, call.session, batch, answer=None)
+        if self.is_sequence:
+            self._extend(call.session, batch)
+            return None
+        return self._change_mapping(call, mapping_change(call.session, batch), answer=None)
 
     @operation(stores=True, since=BULK_CHANGES_SINCE)
-    def revise(self, call: Caller, batch: bytes, expected: int | None) -> object:
+    def revise(self, call: Caller, batch: bytes, expected: int | None) -> bool | Parked:
         """As `update` of a mapping, but an empty value removes its key. Answers whether the version was as expected."""
-        batch = self._received(call.session, batch)
+        batch = self._take_data(call.session, batch)
         self._check_mapping()
         if self._conflicts_with(expected):
             return False
-        return self._put_all(call, call.session, batch, answer=True, discards=True)
+        return self._change_mapping(call, mapping_change(call.session, batch, discards=True), answer=True)
 
     @operation(since=BULK_CHANGES_SINCE)
-    def discard(self, call: Caller, batch: bytes, expected: int | None) -> object:
+    def discard(self, call: Caller, batch: bytes, expected: int | None) -> bool | Parked:
         """As `revise` with only empty values, which is allowed to a client that is over its quota."""
-        batch = self._received(call.session, batch)
+        batch = self._take_data(call.session, batch)
         self._check_mapping()
         value_lengths = lengths_in(batch)[1::2]
         if any(value_lengths):
             raise Refused("value", "discard() takes no values")
         if self._conflicts_with(expected):
             return False
-        return self._put_all(call, call.session, batch, answer=True, discards=True)
+        return self._change_mapping(call, mapping_change(call.session, batch, discards=True), answer=True)
 
     @operation(stores=True)
     def splice(self, call: Caller, start: int | None, stop: int | None, batch: bytes, expected: int | None) -> bool:
         """Replaces a slice of a sequence. Answers False if the container's version is not as expected."""
-        batch = self._received(call.session, batch)
+        batch = self._take_data(call.session, batch)
         count = len(lengths_in(batch))
         if not self.is_sequence:
             raise Refused("type", f"a {self.kind} has no slices")
@@ -288,20 +303,13 @@ class Container(ContainerDeferrals):
         """Drops the parts of a write that the caller has abandoned."""
         self._take_staged(call.session, item_ref)
 
-    def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[ContainerEntry]:
-        """For operators: its first entries, or those at these places. Expired ones are left out."""
-        if not places:
-            serials = self.order.slice(0, min(most, self.order.size))
-            places = tuple(ContainerEntry(*self.entries[serial]).key for serial in serials)
-        return [entry for entry in map(self._find, places) if entry is not None]
-
     # --- helpers
 
     def _conflicts_with(self, expected: int | None) -> bool:
         """Whether a write expects a version of the container that is not the current one."""
         return expected is not None and expected != self.version
 
-    def _received(self, session: int, data: bytes) -> bytes:
+    def _take_data(self, session: int, data: bytes) -> bytes:
         """Returns the bytes that a write carries: `data` itself, or the staged parts that it refers to and uses up."""
         if is_item_ref(data):
             parts = self._take_staged(session, data)
@@ -322,11 +330,29 @@ class Container(ContainerDeferrals):
         self._update_holder(session)
         return large.parts
 
+    def _initialize_from(self, arguments: tuple[object, ...]) -> None:
+        """Validates the arguments of an attachment, and passes their batch, if any, to `_initialize`."""
+        match arguments:
+            case ():
+                pass
+            case ((bytes(batch),),):
+                if not self.is_written:
+                    self.machine.touch(self)
+                    self._initialize(NO_SESSION, self._take_data(NO_SESSION, batch))
+            case _:
+                raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
+
     def _initialize(self, writer: int, batch: bytes) -> None:
         """Writes initial content, unless the batch is empty or the container was written before."""
-        if lengths_in(batch) and not self.is_written:
-            self._put_all(call=None, writer=writer, batch=batch, answer=None)
-            self.had_initial = True
+        if not lengths_in(batch) or self.is_written:
+            return
+        if self.is_sequence:
+            self._extend(writer, batch)
+        else:
+            change = mapping_change(writer, batch)
+            self._check_all_keys(change)  # at once even if it is large: an attachment has no call to park
+            self._begin_change(change)
+        self.had_initial = True
 
     def _add(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
         check_key(len(key))
@@ -334,32 +360,21 @@ class Container(ContainerDeferrals):
             self._check_room(1)
         return self._append(key, value, writer)
 
-    def _check_mapping(self, ttl_us: int | None = None) -> None:
-        """Raises Refused if the container is a sequence, or if a time to live is given and out of range."""
+    def _check_mapping(self) -> None:
         if self.is_sequence:
             raise Refused("type", f"a {self.kind} has no keys")
-        if ttl_us is not None and not 0 <= ttl_us <= DELAY_US_MAX:
-            raise Refused("value", f"a time to live of {ttl_us} microseconds")
 
     # --- hooks of `Replicated`
 
     def created(self) -> None:
         # Clients may still have versions from a dropped container of this name, so start above all of them.
         self.version = self.machine.applied * _VERSIONS_PER_SLOT_MAX
-        self.admit(self._initial)  # writes the initial content
-        self._initial = ()
+        self._initialize_from(self._first_arguments)
+        self._first_arguments = ()
 
     def admit(self, arguments: tuple[object, ...]) -> bool:
         """Accepts any initial content, and writes it if the container is still untouched."""
-        match arguments:
-            case ():
-                pass
-            case ((bytes(batch),),):
-                if not self.is_written:
-                    self.machine.touch(self)
-                    self._initialize(NO_SESSION, self._received(NO_SESSION, batch))
-            case _:
-                raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
+        self._initialize_from(arguments)
         return True
 
     def title(self, waiter: Waiter) -> str:
@@ -386,7 +401,13 @@ class Container(ContainerDeferrals):
             self.turns = dict(turns)
 
 
+def _check_ttl(ttl_us: int) -> None:
+    if not 0 <= ttl_us <= DELAY_US_MAX:
+        raise Refused("value", f"a time to live of {ttl_us} microseconds")
+
+
 def _matches(entry: ContainerEntry | None, expected: int | None) -> bool:
+    """Whether an entry, or its absence, meets the condition `expected`."""
     if expected is None:
         return True
     if entry is None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from dthreading.wire.kinds.containers import CUT_EXTENDED
 from dthreading.wire.messages import WITHDRAWN
-from replicas.objects.base import PARKED, Caller, Refused, Services, Waiter, WaitQueue
+from replicas.objects.base import PARKED, Caller, Parked, Refused, Services, Waiter, WaitQueue
 from replicas.objects.clock import SOON
 from replicas.objects.kinds.containers.batches import ENTRY_WEIGHT, ContainerBatches
 from replicas.objects.operations import Operation
@@ -58,23 +58,17 @@ class ContainerDeferrals(ContainerBatches):
         uses_indexes = name in _BY_ORDER or (name in _BY_INDEX and type(arguments[0]) is int)
         return uses_indexes and self._count_expired() > 0
 
-    def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> object:  # noqa: ARG002
+    def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> Parked:  # noqa: ARG002
         call.park(self.deferred, arguments)
         waiter = next(reversed(self.deferred))
         self.machine.tell_parked(waiter)  # or the client would take the wait of a read for an outage
         return PARKED
 
     def on_time(self, most: int) -> int | None:
-        change = self.change
-        most_entries = most // ENTRY_WEIGHT
-        if change is None:
-            self._expire(most, most_entries)
-        elif change.is_being_checked:
-            self._check_next_keys(change, most)
+        if self.change is None:
+            self._expire(most_started=most, most_removed=most // ENTRY_WEIGHT)
         else:
-            self._advance(change, most_entries)
-            if change.is_complete:
-                self.change = None
+            self._continue_change(self.change, most)
         self._tick()
         if self.change is None:
             self._run_deferred(most)

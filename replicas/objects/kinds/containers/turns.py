@@ -15,8 +15,8 @@ from typing import Final
 
 from dthreading.wire.kinds.containers import identity_of
 from dthreading.wire.versions import CONTAINER_TURNS_SINCE
-from replicas.objects.base import Caller, Services
-from replicas.objects.kinds.containers.entries import ContainerEntries
+from replicas.objects.base import Caller, Parked, Services
+from replicas.objects.kinds.containers.entries import ContainerEntries, Row
 from replicas.objects.kinds.containers.waiters import WHOLE_CONTAINER, WaitersByKey
 from replicas.objects.operations import operation
 from replicas.objects.usage import NO_SESSION
@@ -35,10 +35,16 @@ TURN_MS_MAX: Final = 600_000
 
 
 class ContainerTurns(ContainerEntries):
-    """The part of `Container` that hands out turns."""
+    """The part of `Container` that hands out turns.
+
+    It also tracks the container's *holders*, the sessions whose end it must learn of: the `rewriter`, and those that
+    have `staged` a part of a large write.
+    """
 
     def __init__(self, machine: Services) -> None:
         super().__init__(machine)
+        # Invariants: callers are in line only for keys in `turns`. There is a `rewriter` exactly while WHOLE_CONTAINER
+        # is in `turns`.
         self.in_line = WaitersByKey(self)
         """The callers that wait for the turn for a key."""
         self.turns: dict[bytes | None, int] = {}
@@ -49,7 +55,7 @@ class ContainerTurns(ContainerEntries):
         """When the next tick is due, or 0 if none is scheduled."""
 
     @operation(takes=True, since=CONTAINER_TURNS_SINCE)
-    def key_turn(self, call: Caller, key: bytes, thread: int) -> object:
+    def key_turn(self, call: Caller, key: bytes, thread: int) -> tuple[bool, Row | None] | Parked:
         """Waits for the turn for `key`. Answers whether the caller had to wait, and the entry's `Row` or None."""
         identity = identity_of(key)
         if identity in self.turns:
