@@ -63,16 +63,16 @@ class Delivery:
 
 
 class _Taker:
-    """The deliveries to one session."""
+    """The deliveries to one session. `unacknowledged` and `threads` are indexes into `items`."""
 
-    __slots__ = ("call_slots", "count", "items", "threads")
+    __slots__ = ("counted_tasks", "items", "threads", "unacknowledged")
 
     def __init__(self) -> None:
-        self.count = 0
+        self.counted_tasks = 0
         """In the mode COUNT, the number of acknowledged items whose tasks are not done."""
         self.items: OrderedDict[int, Delivery] = OrderedDict()
         """The unacknowledged and the kept deliveries, by ticket, the oldest first. None of them is empty."""
-        self.call_slots: dict[int, int] = {}
+        self.unacknowledged: dict[int, int] = {}
         """The tickets of the unacknowledged deliveries, by call slot."""
         self.threads: dict[int, OrderedDict[int, None]] = {}
         """The tickets of each thread or block, the oldest first."""
@@ -83,7 +83,7 @@ class _Taker:
             self.threads[delivery.thread] = OrderedDict()
         self.threads[delivery.thread][ticket] = None
         if not delivery.has_arrived:
-            self.call_slots[delivery.call_slot] = ticket
+            self.unacknowledged[delivery.call_slot] = ticket
 
     def remove(self, ticket: int) -> Delivery:
         delivery = self.items.pop(ticket)
@@ -92,7 +92,7 @@ class _Taker:
         if not of_thread:
             del self.threads[delivery.thread]
         if not delivery.has_arrived:
-            del self.call_slots[delivery.call_slot]
+            del self.unacknowledged[delivery.call_slot]
         return delivery
 
     def remove_oldest(self, thread: int, n: int) -> Entries:
@@ -127,7 +127,7 @@ class _Taker:
     @property
     def tasks(self) -> int:
         """How many items the session has."""
-        return self.count + sum(len(delivery.entries) for delivery in self.items.values())
+        return self.counted_tasks + sum(len(delivery.entries) for delivery in self.items.values())
 
 
 class Deliveries:
@@ -156,7 +156,7 @@ class Deliveries:
             self.takers[session] = _Taker()
         taker = self.takers[session]
         self.ticket += 1
-        assert delivery.call_slot not in taker.call_slots, "a call slot's next call acknowledges its answer"
+        assert delivery.call_slot not in taker.unacknowledged, "a call slot's next call acknowledges its answer"
         taker.add(self.ticket, delivery)
         if delivery.is_block:
             self.in_blocks += len(delivery.entries)
@@ -177,33 +177,33 @@ class Deliveries:
 
     def _drop_if_empty(self, session: int) -> None:
         taker = self.takers[session]
-        if not taker.count and not taker.items:
+        if not taker.counted_tasks and not taker.items:
             del self.takers[session]
 
     def unacknowledged(self, session: int, call_slot: int) -> Delivery | None:
         """Returns the delivery in this call slot, unless there is none or the client has received it."""
         taker = self.takers.get(session)
-        if taker is None or call_slot not in taker.call_slots:
+        if taker is None or call_slot not in taker.unacknowledged:
             return None
-        return taker.items[taker.call_slots[call_slot]]
+        return taker.items[taker.unacknowledged[call_slot]]
 
     def acknowledge(self, session: int, call_slot: int) -> None:
         """Records that the client has received the delivery in this call slot, if there is one."""
         taker = self.takers.get(session)
-        if taker is not None and call_slot in taker.call_slots:
-            self._mark_arrived(taker, taker.call_slots[call_slot])
+        if taker is not None and call_slot in taker.unacknowledged:
+            self._acknowledge_ticket(taker, taker.unacknowledged[call_slot])
             self._drop_if_empty(session)
 
-    def _mark_arrived(self, taker: _Taker, ticket: int) -> None:
+    def _acknowledge_ticket(self, taker: _Taker, ticket: int) -> None:
         """Moves a delivery to its second stage, in which it is kept, counted or forgotten."""
         delivery = taker.items[ticket]
         if self.keeps(delivery):
             delivery.has_arrived = True
-            del taker.call_slots[delivery.call_slot]
+            del taker.unacknowledged[delivery.call_slot]
             return
         taker.remove(ticket)
         if self.mode == COUNT:
-            taker.count += len(delivery.entries)
+            taker.counted_tasks += len(delivery.entries)
 
     def kept(self) -> Iterator[Entries]:
         """The entries that are stored until their tasks are done, by delivery."""
@@ -224,9 +224,9 @@ class Deliveries:
         else:
             if taker.items:  # saves the search if all deliveries are acknowledged
                 for ticket in self._tickets(session, thread, is_block=False):
-                    self._mark_arrived(taker, ticket)
-            counted = min(n, taker.count)
-            taker.count -= counted
+                    self._acknowledge_ticket(taker, ticket)
+            counted = min(n, taker.counted_tasks)
+            taker.counted_tasks -= counted
             if counted < n:  # the rest are unacknowledged deliveries to other threads
                 taker.remove_oldest(thread, n - counted)
         self._drop_if_empty(session)
@@ -241,7 +241,7 @@ class Deliveries:
         """Removes and returns the `unacknowledged` delivery in this call slot, if there is one."""
         if self.unacknowledged(session, call_slot) is None:
             return None
-        return self._remove(session, self.takers[session].call_slots[call_slot])
+        return self._remove(session, self.takers[session].unacknowledged[call_slot])
 
     def take_back_latest(self, session: int, thread: int) -> Entries:
         """Removes and returns the entries of the thread's latest get outside a block."""
@@ -250,13 +250,13 @@ class Deliveries:
         return []
 
     def end_session(self, session: int) -> tuple[list[Delivery], int]:
-        """Removes a session. Returns its deliveries in their order, and the number of lost tasks."""
+        """Removes a session. Returns its deliveries in order, and the number of its tasks that were only counted."""
         taker = self.takers.pop(session, None)
         if taker is None:
             return [], 0
         deliveries = list(taker.items.values())
         self.in_blocks -= sum(len(delivery.entries) for delivery in deliveries if delivery.is_block)
-        return deliveries, taker.count
+        return deliveries, taker.counted_tasks
 
     def dump_rows(self) -> list[tuple[object, ...]]:
         """Returns the snapshot rows.
@@ -266,7 +266,7 @@ class Deliveries:
         """
         rows: list[tuple[object, ...]] = []
         for session, taker in self.takers.items():
-            rows.append((session, taker.count))
+            rows.append((session, taker.counted_tasks))
             for ticket, delivery in taker.items.items():
                 place = (session, ticket, delivery.call_slot, delivery.thread)
                 flags = [not delivery.has_arrived]
@@ -280,7 +280,7 @@ class Deliveries:
         match row:
             case session, count:
                 self.takers[session] = _Taker()
-                self.takers[session].count = count
+                self.takers[session].counted_tasks = count
             case _:
                 self._load_entry(row)
 

@@ -5,6 +5,9 @@ Only priorities of one *shape* are packed together, since no comparison between 
 appended, and the block is sorted when it is needed. The shape of a priority is its type, with all numbers alike, or for
 a tuple the shapes of its elements.
 
+An item such as `(3, "text")` is its own priority, so its bytes end with the packed priority. That *suffix* is not
+stored twice: a block keeps only the item's *stem*, the bytes before it. Any other item is its own stem.
+
 Entries are processed by column, with `zip` and `map`, so that no bytecode runs for each.
 """
 
@@ -27,6 +30,11 @@ __all__ = ["BatchPacker", "PackedBlock", "SortKey", "pack_entry", "sort_key_of"]
 SortKey: TypeAlias = tuple[Priority, int]
 """The priority and serial of an entry. It compares with other entries as that entry does."""
 
+_Shape: TypeAlias = "type | tuple[object, ...]"
+
+_Record: TypeAlias = tuple[Priority, int, bytes, int]
+"""What a block packs of an entry: its priority, its serial, the stem of its item, and the size of the item's suffix."""
+
 _SHAPE_OF_TYPE: Final = {bool: float, int: float, float: float, str: str, bytes: bytes, tuple: tuple}
 """Maps the type of a priority to one representative of the types that it can be compared with."""
 
@@ -36,7 +44,7 @@ _serial: Final = itemgetter(1)
 sort_key_of: Final = itemgetter(0, 1)
 
 
-def _shape_of(priorities: Sequence[Priority]) -> object:
+def _shape_of(priorities: Sequence[Priority]) -> _Shape | None:
     """Returns the shape that all `priorities` have, or None if they differ."""
     kinds = set(map(_SHAPE_OF_TYPE.__getitem__, map(type, priorities)))
     if len(kinds) != 1:
@@ -51,39 +59,33 @@ def _shape_of(priorities: Sequence[Priority]) -> object:
     return shape
 
 
-class _Records(NamedTuple):
+class _PackedEntries(NamedTuple):
     """Some entries in packed form, and the common shape of their priorities."""
 
-    shape: object = None
-    """None if the entries cannot be packed together."""
-    records: Sequence[bytes] = ()
+    shape: _Shape
+    records: Sequence[bytes]
 
 
-def _records_of(entries: list[QueueEntry]) -> _Records:
-    """The bytes that each entry has in a packed block.
-
-    A record is (priority, serial, item, bytes cut off). An item such as `(3, "text")` is its own priority, and its
-    bytes end with those of the packed priority. Then they are cut off, so that they are stored only once: `ends` are
-    the packed priorities, and `rests` the items without them.
-    """
+def _pack_records(entries: list[QueueEntry]) -> _PackedEntries | None:
+    """Packs the `_Record` of each entry. Returns None if one is too large, or if their priorities differ in shape."""
     priorities, serials, items, _ = zip(*entries, strict=True)
     if max(map(len, items)) > PACKED_BYTES_MAX:
-        return _Records()
+        return None
     shape = _shape_of(priorities)
     if shape is None:
-        return _Records()
-    ends = pack_each(priorities)
-    if max(map(len, ends)) > PACKED_BYTES_MAX:
-        return _Records()
-    rests = list(map(bytes.removesuffix, items, ends))
-    cut = map(sub, map(len, items), map(len, rests))
-    return _Records(shape, pack_each(zip(priorities, serials, rests, cut, strict=True)))
+        return None
+    suffixes = pack_each(priorities)
+    if max(map(len, suffixes)) > PACKED_BYTES_MAX:
+        return None
+    stems = list(map(bytes.removesuffix, items, suffixes))
+    suffix_sizes = map(sub, map(len, items), map(len, stems))
+    return _PackedEntries(shape, pack_each(zip(priorities, serials, stems, suffix_sizes, strict=True)))
 
 
 def pack_entry(entry: QueueEntry, shape: object) -> bytes | None:
     """Returns the entry's record, or None if the entry does not fit a block of that shape."""
-    packed = _records_of([entry])
-    if packed.shape != shape:
+    packed = _pack_records([entry])
+    if packed is None or packed.shape != shape:
         return None
     return packed.records[0]
 
@@ -93,15 +95,19 @@ class BatchPacker:
 
     def __init__(self, entries: list[QueueEntry]) -> None:
         self._entries = entries
-        self._shape: object = None
-        self._records: dict[int, bytes] | None = None
-        """The records by serial, once they are made. It is empty if the entries cannot be packed together."""
+        self._has_tried = False
+        self._shape: _Shape | None = None
+        """The common shape of the entries, once they have been packed together."""
+        self._records: dict[int, bytes] = {}
+        """The packed records of that shape, by serial."""
 
     def pack_entry(self, entry: QueueEntry, shape: object) -> bytes | None:
         """As the function `pack_entry`."""
-        if self._records is None:
-            self._shape, records = _records_of(self._entries)
-            self._records = dict(zip(map(_serial, self._entries), records, strict=False))
+        if not self._has_tried:
+            self._has_tried = True
+            if packed := _pack_records(self._entries):
+                self._shape = packed.shape
+                self._records = dict(zip(map(_serial, self._entries), packed.records, strict=True))
         if self._shape == shape:
             return self._records[entry.serial]
         return pack_entry(entry, shape)
@@ -111,7 +117,7 @@ class BatchPacker:
 class PackedBlock:
     """A packed block. `data` has the records of its entries back to back, and is only ever appended to."""
 
-    shape: object
+    shape: _Shape
     data: bytearray
     putters: array[int]
     """The session that has put each entry, in the order of the records."""
@@ -124,16 +130,17 @@ class PackedBlock:
     def of(cls, entries: list[QueueEntry]) -> PackedBlock | None:
         """Packs the entries in the order of their serials. Returns None if they cannot be packed together."""
         entries = sorted(entries, key=_serial)
-        shape, records = _records_of(entries)
-        if shape is None:
+        packed = _pack_records(entries)
+        if packed is None:
             return None
         _, _, items, putters = zip(*entries, strict=True)
-        return cls(shape, bytearray().join(records), array("q", putters), sum(map(len, items)))
+        return cls(packed.shape, bytearray().join(packed.records), array("q", putters), sum(map(len, items)))
 
     @classmethod
     def load(cls, data: bytes, length: int, item_bytes: int, greatest: SortKey) -> PackedBlock:
         """Restores a block from a snapshot, which does not record the putters."""
         shape = _shape_of([_priority(greatest)])
+        assert shape is not None, "a single priority has a shape"
         putters = array("q", [NO_SESSION]) * length
         return cls(shape, bytearray(data), putters, item_bytes)
 
@@ -157,12 +164,12 @@ class PackedBlock:
 
     def entries(self) -> list[QueueEntry]:
         """Its entries in order."""
-        priorities, serials, rests, cut = zip(*unpack_stream(self.data), strict=True)
-        items: Iterable[bytes] = rests
-        if any(cut):
+        priorities, serials, stems, suffix_sizes = zip(*unpack_stream(self.data), strict=True)
+        items: Iterable[bytes] = stems
+        if any(suffix_sizes):
             # Multiplying by a bool keeps a packed priority only where it was cut off, without a loop in Python.
-            ends = map(mul, pack_each(priorities), map(bool, cut))
-            items = map(add, rests, ends)
+            suffixes = map(mul, pack_each(priorities), map(bool, suffix_sizes))
+            items = map(add, stems, suffixes)
         entries = map(make_entry, zip(priorities, serials, items, self.putters, strict=True))
         return sorted(entries, key=self._sort_key)
 
@@ -186,13 +193,13 @@ class PackedBlock:
         # Sorting the positions keeps the records of each half in the order of their arrival.
         return self._part(records, sorted(lower)), greatest, self._part(records, sorted(upper))
 
-    def _part(self, records: list[Any], positions: list[int]) -> PackedBlock:
+    def _part(self, records: list[_Record], positions: list[int]) -> PackedBlock:
         """Returns a new block of the unpacked `records` at `positions`."""
         chosen = list(map(records.__getitem__, positions))
-        _, _, rests, cut = zip(*chosen, strict=True)
+        _, _, stems, suffix_sizes = zip(*chosen, strict=True)
         putters = array("q", map(self.putters.__getitem__, positions))
         data = bytearray().join(pack_each(chosen))
-        return replace(self, data=data, putters=putters, item_bytes=sum(map(len, rests)) + sum(cut))
+        return replace(self, data=data, putters=putters, item_bytes=sum(map(len, stems)) + sum(suffix_sizes))
 
     def image(self) -> Iterator[PackedBlock]:
         """Yields one block: this block as it is now, even if it has grown by the time that the iterator is read.
