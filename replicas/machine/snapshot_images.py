@@ -20,15 +20,18 @@ from replicas.objects.registry import GONE
 
 __all__ = ["Image", "image_of_head", "image_of_object", "image_of_owners", "image_of_session"]
 
-Image: TypeAlias = Iterator[tuple[object, ...]]
+_Record: TypeAlias = tuple[object, ...]
+"""A `RecordType`, followed by its fields."""
+
+Image: TypeAlias = Iterator[_Record]
 """The records of one session, one object, or the head."""
 
 
 def image_of_head(state: MachineState) -> Image:
     """The global records: counters, settings, digest, members, classes and moved names."""
-    round, replica = state.ballot_in_force
+    ballot_round, replica = state.ballot_in_force
     record = StateRecord(
-        FORMAT, state.applied, state.fence, state.registry.made, round, replica, state.configuration_epoch,
+        FORMAT, state.applied, state.fence, state.registry.made, ballot_round, replica, state.configuration_epoch,
         state.limits.to_settings(), state.digest,
     )  # fmt: skip
     yield (RecordType.STATE, *record)
@@ -66,7 +69,7 @@ def image_of_session(
         handles: for an audit, whose size is bounded: include only these handles, and no holdings or owners.
 
     """
-    records: list[tuple[object, ...]] = [
+    records: list[_Record] = [
         (
             RecordType.SESSION, session.id, session.nonce, session.ttl_ms, session.namespace, session.label,
             session.epoch, session.handle_top,
@@ -77,9 +80,10 @@ def image_of_session(
     for index, waiter in session.waits.items():
         called = (waiter.owner.number, waiter.operation.name)
         records.append((RecordType.WAIT, index, waiter.number, *called, waiter.thread, waiter.payload))
-    selected = session.handles if handles is None else handles
-    records.extend(_handle_record(handle, session.handles.get(handle), is_alive) for handle in selected)
-    if handles is None:
+    if handles is not None:
+        records.extend(_handle_record(handle, session.handles.get(handle), is_alive) for handle in handles)
+    else:
+        records.extend(_handle_record(handle, target, is_alive) for handle, target in session.handles.items())
         records.extend(
             (RecordType.HOLDING, holding.number) for holding in session.holdings.values() if is_alive(holding)
         )
@@ -92,9 +96,7 @@ def image_of_session(
     return iter(records)
 
 
-def _handle_record(
-    handle: int, target: Replicated | Refused | None, is_alive: Callable[[Replicated], bool]
-) -> tuple[object, ...]:
+def _handle_record(handle: int, target: Replicated | Refused | None, is_alive: Callable[[Replicated], bool]) -> _Record:
     if isinstance(target, Refused):
         return (RecordType.HANDLE, handle, NO_OBJECT, target.value)
     if target is not None and is_alive(target):
@@ -102,7 +104,7 @@ def _handle_record(
     return (RecordType.HANDLE, handle, NO_OBJECT, GONE.value)
 
 
-def _call_slot_record(index: int, call_slot: CallRecord, is_alive: Callable[[Replicated], bool]) -> tuple[object, ...]:
+def _call_slot_record(index: int, call_slot: CallRecord, is_alive: Callable[[Replicated], bool]) -> _Record:
     reply = None
     if call_slot.reply is not None:
         reply = (call_slot.reply.status, call_slot.reply.value)
@@ -121,8 +123,9 @@ def image_of_object(obj: Replicated) -> Image:
     fields = ObjectRecord(
         obj.number, obj.namespace, obj.name, obj.kind, obj.arguments, obj.lifetime, obj.attached, fault, obj.dump()
     )
-    header: tuple[object, ...] = (RecordType.OBJECT, *fields)
-    if obj.keepers or obj.run not in {None, obj.namespace}:  # otherwise it keeps the form of older machine versions
+    header: _Record = (RecordType.OBJECT, *fields)
+    is_owned_by_run = obj.run not in {None, obj.namespace}
+    if is_owned_by_run or obj.keepers:  # otherwise it keeps the form of older machine versions
         header += (obj.run, *obj.keepers)
     records = [header]
     if obj.is_temporary:
