@@ -9,12 +9,7 @@ delays, may also change while other processes use them: see `retry_options.py`. 
 from __future__ import annotations
 
 from dthreading.wire.handles import EDITS, flags_of
-from dthreading.wire.kinds.queue_options import (
-    REDELIVER,
-    RETRY_OPTIONS,
-    QueueOptions,
-    has_retry_options,
-)
+from dthreading.wire.kinds.queue_options import REDELIVER, RETRY_OPTIONS, QueueOptions, has_retry_options
 from dthreading.wire.messages import Attach
 from dthreading.wire.versions import RETRY_OPTIONS_SINCE
 from replicas.objects.base import Caller, Services
@@ -88,7 +83,7 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         # No release sets flags for an unnamed queue, so there the session has to show that the client is newer.
         return is_unnamed(wanted) and not self.machine.is_legacy(wanted.session)
 
-    def _replace_retry_options(self, changes: Changes, session: int) -> None:  # noqa: ARG002 - operations have fixed signatures
+    def _replace_retry_options(self, changes: Changes, session: int) -> None:
         """Applies and logs the changes, and remembers the replaced values in `former_options`."""
         self._apply_changes(changes)
         texts = []
