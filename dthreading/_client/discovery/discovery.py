@@ -12,17 +12,17 @@ replaced, even if no name server answers at that time.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple
 
 from dthreading._client.discovery import embedded, embedded_start, resolve
 from dthreading._client.discovery.client_credentials import Destination, with_credentials
 from dthreading._client.discovery.group_check import GroupCheck
+from dthreading._client.discovery.name_lookups import NameLookups
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.discovery.server_rotation import Route
 from dthreading._client.settings.config import Settings
-from dthreading._system.os_calls import NEVER, run_in_thread
+from dthreading._system.os_calls import NEVER
 from dthreading.errors import DThreadingError, GroupUnreachable
 from dthreading.wire.messages import Welcome
 
@@ -31,52 +31,13 @@ __all__ = ["Finder"]
 LOOK_UP_S: Final = 2.0
 """How long one lookup delays the other servers: as long as a replica that does not answer (see `attempt_timer`)."""
 
-REFRESH_S_MIN: Final = 10.0
-"""The shortest interval between lookups of a group's name while connected: a record's TTL may be tiny."""
 
-REFRESH_S: Final = 60.0
-"""The interval if there is no TTL, and after a failed lookup."""
+class _AwaitedLookup(NamedTuple):
+    """The lookup that `Finder.next` is waiting for."""
 
-_LookupResult: TypeAlias = list[Endpoint] | DThreadingError
-
-
-class _Lookups:
-    """DNS lookups, each in a thread of its own. A lookup is *pending* from its start until its result is taken."""
-
-    def __init__(self, wake: Callable[[], None]) -> None:
-        self._wake = wake
-        self._pending: dict[str, deque[_LookupResult]] = {}
-        """By name, a deque that is empty while the lookup runs. Appending the result to it takes no lock."""
-
-    def is_pending(self, name: str) -> bool:
-        return name in self._pending
-
-    def has_result(self, name: str) -> bool:
-        return bool(self._pending.get(name))
-
-    def start(self, name: str) -> None:
-        """Starts a lookup of that name, unless one is pending. Raises GroupUnreachable if no thread can be started."""
-        if self.is_pending(name):
-            return
-        result: deque[_LookupResult] = deque()
-        try:
-            run_in_thread(self._resolve, name, result)
-        except RuntimeError as error:
-            raise GroupUnreachable(f"looking up {name} failed: {error}") from None
-        self._pending[name] = result
-
-    def take_result(self, name: str) -> _LookupResult:
-        """Removes a finished lookup, and returns its endpoints or its error."""
-        return self._pending.pop(name).popleft()
-
-    def _resolve(self, name: str, result: deque[_LookupResult]) -> None:
-        try:
-            result.append(resolve.endpoints(name))
-        except DThreadingError as error:
-            result.append(error)
-        except Exception as error:  # noqa: BLE001 - any error of a resolver is a failed lookup
-            result.append(GroupUnreachable(f"looking up {name} failed: {error}"))
-        self._wake()
+    name: str
+    give_up_at: float
+    """When to stop waiting. The lookup stays pending, and its result is used at that server's next turn."""
 
 
 class Finder:
@@ -95,24 +56,20 @@ class Finder:
         """Starts the embedded group; None if servers are configured."""
         self.route = Route(settings.servers or (embedded.server_name(),), jitter)
         self.name = ""
-        """The server that was tried last."""
+        """The current server: the one that was tried last. The dialer sets it after a move to the leader."""
         self._group_check = GroupCheck(settings, wake)
-        self._lookups = _Lookups(wake)
-        self._awaited_name: str | None = None
-        """The server whose lookup `next` is waiting for."""
-        self._give_up_at = 0.0
-        """When to stop waiting for that lookup. It stays pending, and its result is used at the server's next turn."""
-        self._refresh_at = {server: 0.0 for server in settings.servers if resolve.is_group_name(server)}
-        """When to look up each group's name again."""
-        self._hosts: dict[str, str] = {}
-        """The host name of each address that was found, for checking its certificate."""
+        self._group_names = tuple(dict.fromkeys(filter(resolve.is_group_name, settings.servers)))
+        """The configured servers that are DNS names for a whole group, each once."""
+        self._lookups = NameLookups(self._group_names, wake)
+        self._awaited: _AwaitedLookup | None = None
+        """While this is set, `next` polls the lookup instead of going on to another server."""
         self._relayed: set[str] = set()
         """Servers behind a relay, which need TLS. Never cleared, so that nobody can downgrade the connection."""
 
     def dial_at(self) -> float:
         """When `next` is due. The end of a lookup wakes the caller as well."""
-        if self._awaited_name is not None and not self._lookups.has_result(self._awaited_name):
-            return self._give_up_at
+        if self._awaited is not None and not self._lookups.has_result(self._awaited.name):
+            return self._awaited.give_up_at
         if self._group_check.is_waiting:
             return self._group_check.until
         return self.route.dial_at
@@ -127,19 +84,18 @@ class Finder:
 
         """
         self._group_check.check()
-        if self._awaited_name is None:
+        if self._awaited is None:
             endpoint = self._advance_to_next_server(now)
         else:
-            endpoint = self._poll_lookup(self._awaited_name, now)
+            endpoint = self._poll_lookup(self._awaited, now)
         if endpoint is None:
             return None
         return self._with_credentials(self.name, endpoint)
 
     def _advance_to_next_server(self, now: float) -> Endpoint | None:
         """Goes on to the next server. Returns its endpoint if that can be dialed at once."""
-        if self.route.is_before_first_attempt:
-            # There was no connection yet, or it has just ended, so the lookups of all groups' names are due.
-            self._refresh_at = dict.fromkeys(self._refresh_at, now)
+        if self.route.is_before_first_attempt:  # there was no connection yet, or it has just ended
+            self._lookups.make_refreshes_due(now)
         self.refresh_names(now)
         self.name = self.route.next(now)
         if self._starter is not None:
@@ -151,19 +107,19 @@ class Finder:
         endpoint = resolve.numeric(self.name)
         if endpoint is None:
             self._lookups.start(self.name)
-            self._awaited_name = self.name
-            self._give_up_at = now + LOOK_UP_S
+            self._awaited = _AwaitedLookup(self.name, give_up_at=now + LOOK_UP_S)
         return endpoint
 
-    def _poll_lookup(self, name: str, now: float) -> Endpoint | None:
+    def _poll_lookup(self, awaited: _AwaitedLookup, now: float) -> Endpoint | None:
         """Returns the first endpoint of the awaited lookup, or None while it runs. The others join the route."""
+        name, give_up_at = awaited
         if self._lookups.has_result(name):
-            self._awaited_name = None
-            first, *others = self._take_endpoints(name, now)
+            self._awaited = None
+            first, *others = self._lookups.take_endpoints(name, now)
             self.route.set_resolved([endpoint.name for endpoint in others])
             return first
-        if now >= self._give_up_at:
-            self._awaited_name = None
+        if now >= give_up_at:
+            self._awaited = None
             raise GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
         return None
 
@@ -177,12 +133,12 @@ class Finder:
             self._lookups.start(server)
             if not self._lookups.has_result(server):
                 return None
-            endpoints = self._take_endpoints(server, now)
+            endpoints = self._lookups.take_endpoints(server, now)
             endpoint = endpoints[failures % len(endpoints)]
         return self._with_credentials(server, endpoint)
 
     def _with_credentials(self, server: str, endpoint: Endpoint) -> Destination:
-        host = self._hosts.get(endpoint.name, endpoint.host)
+        host = self._lookups.host_of(endpoint)
         is_relayed = server in self._relayed
         return with_credentials(self._settings, endpoint._replace(forces_tls=is_relayed, host=host))
 
@@ -233,46 +189,21 @@ class Finder:
 
         Returns when to call it again. The end of a lookup wakes the caller as well.
         """
-        if not self._refresh_at:
+        if not self._group_names:
             return NEVER
-        for name, refresh_at in self._refresh_at.items():
-            if name == self._awaited_name:
+        for name in self._group_names:
+            if self._awaited is not None and name == self._awaited.name:
                 continue  # `next` takes that result
             if self._lookups.has_result(name):
                 self._update_route(name, now)
-            elif now >= refresh_at:
-                try:
-                    self._lookups.start(name)
-                except GroupUnreachable:
-                    self._refresh_at[name] = now + REFRESH_S
-        # The time of a pending lookup may be in the past, and would make the caller spin.
-        times = [at for name, at in self._refresh_at.items() if not self._lookups.is_pending(name)]
-        return min(times, default=NEVER)
+            else:
+                self._lookups.refresh_if_due(name, now)
+        return self._lookups.next_refresh_at()
 
     def _update_route(self, name: str, now: float) -> None:
         """Passes the members that a finished lookup has found to the route. After a failure the old ones stay."""
         try:
-            endpoints = self._take_endpoints(name, now)
+            endpoints = self._lookups.take_endpoints(name, now)
         except DThreadingError:
             return
         self.route.set_resolved([endpoint.name for endpoint in endpoints])
-
-    def _take_endpoints(self, name: str, now: float) -> list[Endpoint]:
-        """Returns the endpoints of a finished lookup, or raises its error. Schedules the next one of a group's name."""
-        result = self._lookups.take_result(name)
-        if name in self._refresh_at:
-            self._refresh_at[name] = now + _refresh_interval_s(result)
-        if isinstance(result, DThreadingError):
-            raise result
-        self._hosts.update({endpoint.name: endpoint.host for endpoint in result})
-        return result
-
-
-def _refresh_interval_s(result: _LookupResult) -> float:
-    """How long to wait before a group's name is looked up again."""
-    if isinstance(result, DThreadingError):
-        return REFRESH_S
-    ttl_s = min(endpoint.ttl_s for endpoint in result)
-    if not ttl_s:
-        return REFRESH_S
-    return max(ttl_s, REFRESH_S_MIN)

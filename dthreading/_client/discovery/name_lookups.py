@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs DNS lookups in the background, and schedules the next lookup of each name that stands for a whole group.
+
+A lookup may block for seconds, and the caller is the thread that keeps the lease alive.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Final, TypeAlias
+
+from dthreading._client.discovery import resolve
+from dthreading._client.discovery.resolve import Endpoint
+from dthreading._system.os_calls import NEVER, run_in_thread
+from dthreading.errors import DThreadingError, GroupUnreachable
+
+__all__ = ["NameLookups"]
+
+REFRESH_S_MIN: Final = 10.0
+"""The shortest interval between lookups of a group's name while connected: a record's TTL may be tiny."""
+
+REFRESH_S: Final = 60.0
+"""The interval if there is no TTL, and after a failed lookup."""
+
+_LookupResult: TypeAlias = list[Endpoint] | DThreadingError
+
+
+class NameLookups:
+    """DNS lookups, each in a thread of its own. A lookup is *pending* from its start until its result is taken.
+
+    Args:
+        group_names: the names whose lookups are repeated.
+        wake: called from a lookup's thread when it has ended.
+
+    """
+
+    def __init__(self, group_names: Iterable[str], wake: Callable[[], None]) -> None:
+        self._wake = wake
+        self._pending: dict[str, deque[_LookupResult]] = {}
+        """By name, a deque that is empty while the lookup runs. Appending the result to it takes no lock."""
+        self._refresh_at = dict.fromkeys(group_names, 0.0)
+        """When to look up each group's name again."""
+        self._hosts: dict[str, str] = {}
+        """The host name of each address that was found."""
+
+    def has_result(self, name: str) -> bool:
+        """Whether a pending lookup of that name has finished."""
+        return bool(self._pending.get(name))
+
+    def start(self, name: str) -> None:
+        """Starts a lookup of that name, unless one is pending. Raises GroupUnreachable if no thread can be started."""
+        if name in self._pending:
+            return
+        result: deque[_LookupResult] = deque()
+        try:
+            run_in_thread(self._resolve, name, result)
+        except RuntimeError as error:
+            raise GroupUnreachable(f"looking up {name} failed: {error}") from None
+        self._pending[name] = result
+
+    def take_endpoints(self, name: str, now: float) -> list[Endpoint]:
+        """Returns the endpoints of a finished lookup, or raises its error. Schedules the next one of a group's name."""
+        result = self._pending.pop(name).popleft()
+        if name in self._refresh_at:
+            self._refresh_at[name] = now + _refresh_interval_s(result)
+        if isinstance(result, DThreadingError):
+            raise result
+        self._hosts.update({endpoint.name: endpoint.host for endpoint in result})
+        return result
+
+    def host_of(self, endpoint: Endpoint) -> str:
+        """The name that the endpoint's certificate must have: that under which its address was found, if it was."""
+        return self._hosts.get(endpoint.name, endpoint.host)
+
+    def make_refreshes_due(self, now: float) -> None:
+        """Makes the lookups of all groups' names due, even if their records have not expired."""
+        self._refresh_at = dict.fromkeys(self._refresh_at, now)
+
+    def refresh_if_due(self, group_name: str, now: float) -> None:
+        """Starts the lookup of a group's name if it is due. If no thread can be started, it is postponed."""
+        if now >= self._refresh_at[group_name]:
+            try:
+                self.start(group_name)
+            except GroupUnreachable:
+                self._refresh_at[group_name] = now + REFRESH_S
+
+    def next_refresh_at(self) -> float:
+        """When the next lookup of a group's name is due."""
+        # The time of a pending lookup may be in the past, and would make the caller spin.
+        times = [at for name, at in self._refresh_at.items() if name not in self._pending]
+        return min(times, default=NEVER)
+
+    def _resolve(self, name: str, result: deque[_LookupResult]) -> None:
+        try:
+            result.append(resolve.endpoints(name))
+        except DThreadingError as error:
+            result.append(error)
+        except Exception as error:  # noqa: BLE001 - any error of a resolver is a failed lookup
+            result.append(GroupUnreachable(f"looking up {name} failed: {error}"))
+        self._wake()
+
+
+def _refresh_interval_s(result: _LookupResult) -> float:
+    """How long to wait before a group's name is looked up again."""
+    if isinstance(result, DThreadingError):
+        return REFRESH_S
+    ttl_s = min(endpoint.ttl_s for endpoint in result)
+    if not ttl_s:
+        return REFRESH_S
+    return max(ttl_s, REFRESH_S_MIN)
