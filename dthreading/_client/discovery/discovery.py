@@ -83,7 +83,7 @@ class Finder:
             WrongGroup: the servers belong to different groups.
 
         """
-        self._group_check.check()
+        self._group_check.finish()
         if self._awaited is None:
             endpoint = self._advance_to_next_server(now)
         else:

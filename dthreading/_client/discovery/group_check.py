@@ -11,7 +11,7 @@ The same check, which then includes the former members, runs before a process fo
 from it: a copy of a live group must not draw that group's clients away.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from dthreading._client.discovery import resolve
@@ -52,7 +52,7 @@ class GroupCheck:
         self._asked: set[str] = set()
         """The servers asked since `forget`. They outlast a check, so that the dial after it does not start another."""
         self._answers: dict[str, Welcome | None] = {}
-        """By server. None: it did not answer, or is no replica."""
+        """By server, for those of `_asked` that are no longer awaited. None: it did not answer, or is no replica."""
         self.until = 0.0
         """The deadline for the answers."""
 
@@ -64,15 +64,13 @@ class GroupCheck:
     def start(self, server: str, welcome: Welcome, former_members: tuple[str, ...], now: float) -> bool:
         """Begins to ask the configured servers and former members that the `welcome` of `server` does not list.
 
-        Returns whether there are any. If so, call `check` once `is_waiting` is false or the time `until` has come.
+        Returns whether there are any. If so, call `finish` once `is_waiting` is false or the time `until` has come.
         """
-        members = _addresses(server)
-        for member in welcome.servers:
-            members |= _addresses(member)
         known = (*self._settings.servers, *former_members)
-        unlisted = {other for other in known if members.isdisjoint(_addresses(other))}
-        others = unlisted - self._asked
-        if not welcome.servers or not others:
+        others = _not_among(known, members=(server, *welcome.servers)) - self._asked
+        if not welcome.servers:  # the replica has no list of members to compare with
+            return False
+        if not others:
             return False
         self._first = _FirstContact(server, welcome)
         self._answers[server] = welcome
@@ -85,7 +83,7 @@ class GroupCheck:
                 self._ask(other, self._answers)
         return True
 
-    def check(self) -> None:
+    def finish(self) -> None:
         """Ends the current check, if any, and compares the answers that have come. It does not wait for the others.
 
         Raises:
@@ -132,6 +130,12 @@ def _are_rival_groups(one: Welcome, other: Welcome) -> bool:
 def _is_replaced(group: Welcome, *, by: Welcome) -> bool:
     """Whether `by` was restored from `group`, which has no leader and so grants nothing."""
     return descends(by.cluster, group.cluster) and not group.leader
+
+
+def _not_among(servers: Iterable[str], *, members: Iterable[str]) -> set[str]:
+    """The servers that share no address with any of the members."""
+    member_addresses = {address for member in members for address in _addresses(member)}
+    return {server for server in servers if member_addresses.isdisjoint(_addresses(server))}
 
 
 def _addresses(server: str) -> set[resolve.SocketAddress]:
