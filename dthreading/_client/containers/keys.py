@@ -144,7 +144,8 @@ def _compared_fields(kind: type) -> list[str] | None:
         return None
     if cls.__eq__.__code__.co_filename != "<string>":  # the file name of the methods that `dataclasses` generates
         return None
-    return [field.name for field in sys.modules["dataclasses"].fields(cls) if field.compare]
+    dataclasses = sys.modules["dataclasses"]  # loaded, since it has made this class
+    return [field.name for field in dataclasses.fields(cls) if field.compare]
 
 
 def _time_identity(key: Any) -> bytes | None:
@@ -169,7 +170,15 @@ def _time_identity(key: Any) -> bytes | None:
     return None
 
 
-def _object_identity(key: Any) -> bytes:
+def _ip_identity(key: Any) -> bytes:
+    """The identity of an IP address, interface or network. Their str() differs between versions of Python."""
+    address = getattr(key, "network_address", key)  # only a network is not itself an address
+    mask = int(getattr(key, "netmask", 0))  # a plain address has none
+    scope = getattr(address, "scope_id", None)  # only IPv6 has one
+    return _IP_ADDRESS + _identity((type(key).__name__, int(address), scope, mask))
+
+
+def _object_identity(key: object) -> bytes:
     """The identity of an Enum member, class, UUID, date, path, IP address or frozen dataclass; else a TypeError."""
     kind = type(key)
     if isinstance(key, Enum):
@@ -183,10 +192,7 @@ def _object_identity(key: Any) -> bytes:
     if _has_type(key, "pathlib", "PureWindowsPath") or _has_type(key, "pathlib", "WindowsPath"):
         return _WINDOWS_PATH + _identity(str(key).lower())  # as pathlib compares them
     if kind.__name__ in _IP_CLASS_NAMES and _has_type(key, "ipaddress", kind.__name__):
-        # Their str() differs between versions of Python, so the identity is made of numbers.
-        address = getattr(key, "network_address", key)
-        mask = int(getattr(key, "netmask", 0))
-        return _IP_ADDRESS + _identity((kind.__name__, int(address), getattr(address, "scope_id", None), mask))
+        return _ip_identity(key)
     hash(key)  # an unhashable key raises what a dict would
     if (fields := _compared_fields(kind)) is not None:
         return _DATACLASS + _identity((_name_of(kind), *[getattr(key, field) for field in fields]))
