@@ -85,7 +85,16 @@ def _for_subscript(source: NodeSource, value: object, caller: FrameType | None) 
 
 
 class Node:
-    """What the three classes of nodes have in common."""
+    """What the three classes of nodes have in common.
+
+    A node is in one of two states:
+
+    - *bound*: `_node_source` writes its changes, or refuses them because of `_node_conflict`;
+    - *local*: it has no source, or a released one, and is an ordinary value. Only then may `_node_popped_from` and
+      `_node_rebuilt_in` be set.
+
+    It becomes local when this process removes its part or its entry, and may be bound again when it is stored.
+    """
 
     _node_base: ClassVar[Any]
     """The built-in class: dict, list or set."""
@@ -94,7 +103,7 @@ class Node:
     _node_part: parts.Part = None
     """The plain dict, list or set in the source's value that this node stands for."""
     _node_conflict: Conflict | None = None
-    """Why changes may be refused."""
+    """What another writer has done to its part, for which a change may be refused."""
     _node_stored: parts.Part = ()
     """A list's content when it was last read or written."""
     _node_popped_from: tuple[str, str] | None = None
@@ -170,7 +179,7 @@ def _reading_method(name: str, inherited: Callable[..., object]) -> Callable[...
         if source is None or not source.loose or type(value) in parts.SCALARS:
             return value
         value_id = id(value)
-        if isinstance(value, Node) and value_id not in source.loose:
+        if isinstance(value, Node) and value_id not in source.loose:  # an inserted node of another source is loose
             return value
         del value  # the source counts references to see whether the program still has the object
         source.before_read(value_id)
@@ -276,14 +285,14 @@ class NestedList(Node, list[Any]):
     def _node_mark_stored(self) -> None:
         self._node_stored = list.copy(self)
 
-    def _node_warn_if_unwritten(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
+    def _node_warn_if_unwritten(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Warns once of a change that was not written: `heapq` changes a list without calling its methods.
 
-        `is_ending` is bound as a default because this is also `__del__`, which may run after the module's globals are
-        gone.
+        `is_finalizing` is bound as a default because this is also `__del__`, which may run after the module's globals
+        are gone.
         """
         source = self._node_source
-        if is_ending() or source is None or source.is_released:
+        if is_finalizing() or source is None or source.is_released:
             return
         if not parts.has_content(self, self._node_stored):
             self._node_mark_stored()

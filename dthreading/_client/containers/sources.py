@@ -6,7 +6,8 @@ program gets *nodes* that stand for them (see `held_values`). A change is made o
 written by compare-and-set, and then the node and its part take the new content.
 
 A part that the program has inserted is *loose*: it has no node, and cannot report its changes. So `flush` compares it
-with its last content from time to time.
+with its last content from time to time. Any other object in a value, such as an instance of a user's class, is
+*opaque*: its changes are normally not written, and only cause a warning (see `copies`).
 """
 
 # ruff: noqa: SLF001 - nodes, sources and proxies know each other; the underscore is for users
@@ -53,7 +54,7 @@ class _ThreadState(_thread._local):
 _this_thread: Final = _ThreadState()
 
 
-class _Attempt(NamedTuple):
+class _SentWrite(NamedTuple):
     """A write whose outcome is not known."""
 
     body: bytes
@@ -94,7 +95,11 @@ class HeldEntry:
 
 
 class Source(HeldValue):
-    """The value `root` of an entry of the container `owner`. `row` is that entry as it was last read or written."""
+    """The value `root` of an entry of the container `owner`. `row` is that entry as it was last read or written.
+
+    A write holds `lock` throughout. The lock is reentrant, so a signal handler or a greenlet may still use the source
+    in the middle of a write. The writer notices that by `row` having been replaced.
+    """
 
     def __init__(self, owner: SourceContainer, entry: HeldEntry, row: Row, root: object) -> None:
         super().__init__(root)
@@ -103,12 +108,16 @@ class Source(HeldValue):
         self.row = row
         self.is_current = True
         """Whether its nodes show the value of `row`, so that another read may return them."""
-        self.is_writing = False
-        """Whether any thread is writing this source. `_this_thread.is_writing` is about one thread and any source."""
-        self._sent: _Attempt | None = None
+        self._write_in_progress = False
+        """Whether the holder of `lock` is in the middle of a compare-and-set."""
+        self._sent: _SentWrite | None = None
         """The write in progress, or the last one if it was interrupted."""
-        self._has_new_copies = False
-        """Whether `change_loose` has written objects that are not parts, and no `flush` has followed."""
+        self._recheck_opaque = False
+        """Whether the next `flush` also compares the opaque objects, because `change_loose` has written some.
+
+        In `log.append(step); step.done = True`, a loose `log` is written by the next flush, with the edited step.
+        `job["log"].append(step)` writes at once, and this flag gives it the same outcome.
+        """
         self._locks: dict[int, _thread.RLock] = {}
         """The `lock` of each process, by pid."""
         entry.latest = weakref.ref(self)
@@ -192,7 +201,7 @@ class Source(HeldValue):
 
         A call that runs the program's code cannot be repeated. It is made on the part, which is written afterwards.
         """
-        to_recheck = [source for source in pending_writes.sources.copy() if source._has_new_copies]
+        to_recheck = [source for source in pending_writes.sources.copy() if source._recheck_opaque]
         self._write_earlier_changes()
         if call.runs_program_code:
             result = call.apply(part)  # without the lock, since a generator may wait for another thread
@@ -217,6 +226,7 @@ class Source(HeldValue):
                 raise self._refusal(Conflict.PART_REMOVED.value)
             latest = self.loose[part_id].content
             needs_same_list = type(part) is list and call.depends_on_order
+            # Catching up replaces the content, even if the other writer has left this list as it was.
             if needs_same_list and latest is not original and not parts.is_equal(latest, original):
                 raise self._refusal(Conflict.LIST_CHANGED.value)
             content = parts.shallow_copy(part)
@@ -233,15 +243,15 @@ class Source(HeldValue):
         return result
 
     def _finish_loose_change(self, surveyed: Survey, to_recheck: list[Source]) -> None:
-        """Writes what `change_loose` has left unwritten, and sets `_has_new_copies`.
+        """Writes what `change_loose` has left unwritten, and sets `_recheck_opaque`.
 
         That flag must last until the program's next call, but each flush clears it. So it is set again on `to_recheck`,
         the sources that had it when `change_loose` began.
         """
         self.flush()
         for source in to_recheck:
-            source._has_new_copies = True
-        self._has_new_copies = any(item.content is None for item in surveyed.values())
+            source._recheck_opaque = True
+        self._recheck_opaque = any(item.content is None for item in surveyed.values())
 
     def mark_popped(self, value: object) -> None:
         """Marks the nodes in the result of a `pop`, which would be plain if the program had not held them."""
@@ -275,7 +285,7 @@ class Source(HeldValue):
             surveyed = self._survey(contents)
             body = self._encode(surveyed)
             loose_contents = {part_id: surveyed[part_id].content for part_id in self.loose.keys() & surveyed}
-            self._sent = _Attempt(body, loose_contents)
+            self._sent = _SentWrite(body, loose_contents)
             return body
 
         row = self._compare_and_set(encode)
@@ -288,29 +298,29 @@ class Source(HeldValue):
             contents = {}
             if node is not None:
                 contents = {id(node._node_part): self._content_with_nodes(node._node_part)}
-        self.classify(surveyed, parts.children(*contents.values()))
-        if node is not None:
-            (content,) = contents.values()
-            self._set_content(node, content)
-        self.row = row
-        self._sent = None
-        self._note_write(row, surveyed)
+        self._finish_write(row, surveyed, contents, node)
         return surveyed
 
     def _compare_and_set(self, encode: Callable[[Row | None], bytes]) -> Row:
         """Replaces the entry's value by `encode(entry)`, which is repeated after a conflict. Returns the new entry."""
         was_writing = _this_thread.is_writing
         try:
-            self.is_writing = True
+            self._write_in_progress = True
             _this_thread.is_writing = True
             # A task of the event loop that this write blocks may have the turn, and could not pass it on.
             return self.owner._proxy_drive(turns.modify(self.row.key, encode, takes_turns=not _is_in_event_loop()))
         finally:
-            self.is_writing = False
+            self._write_in_progress = False
             _this_thread.is_writing = was_writing
 
-    def _note_write(self, row: Row, surveyed: Survey) -> None:
-        """Tells the reads in progress of a write, and watches the objects in the value for further changes."""
+    def _finish_write(self, row: Row, surveyed: Survey, contents: Contents, node: Node | None) -> None:
+        """Brings this source and `node` up to date with a successful write, and tells the reads in progress of it."""
+        self.classify(surveyed, parts.children(*contents.values()))
+        if node is not None:
+            (content,) = contents.values()
+            self._set_content(node, content)
+        self.row = row
+        self._sent = None
         for written in reads.copy().values():
             written.add(self)
         watch(self.owner, row, surveyed)
@@ -331,10 +341,7 @@ class Source(HeldValue):
             return
         self.is_current = False
         if self._sent is not None and row.value == self._sent.body:  # an interrupted write has happened after all
-            sent = self._sent.loose
-            self.loose = {
-                part_id: Surveyed(part, sent.get(part_id, old)) for part_id, (part, old) in self.loose.items()
-            }
+            self._mark_written(self._sent.loose)
         value = self.owner._proxy_decode(row.value)
         unwritten = self._unwritten()
         surveyed = self._adopt(value, self.match(value, unwritten), unwritten)
@@ -360,15 +367,17 @@ class Source(HeldValue):
 
     # --- loose parts
 
-    def _check_new_copies_once(self) -> bool:
-        """Returns whether an object that `change_loose` has written was edited since. Clears `_has_new_copies`.
+    def _mark_written(self, contents: Contents) -> None:
+        """Notes that the container has these contents of loose parts, so that they are not written again."""
+        self.loose = {
+            part_id: Surveyed(part, contents.get(part_id, old)) for part_id, (part, old) in self.loose.items()
+        }
 
-        In `job["log"].append(step); step.done = True`, the step is compared until the time when `log.append(step)`
-        would have written it.
-        """
-        if not self._has_new_copies:
+    def _take_opaque_changes(self) -> bool:
+        """Clears `_recheck_opaque`. Returns whether it was set and the value differs from what was written."""
+        if not self._recheck_opaque:
             return False
-        self._has_new_copies = False
+        self._recheck_opaque = False
         surveyed = self._survey()
         body = self._encode(surveyed)
         watch(self.owner, self.row, surveyed)  # encoding has counted them as stored
@@ -380,13 +389,14 @@ class Source(HeldValue):
         A failure only warns, since the caller's own call has not failed. If a write is in progress that this thread
         must not wait for, the result is True, which keeps the source among those that `pending_writes` compares.
         """
-        if self.is_writing and _waiting_may_deadlock():
+        if self._write_in_progress and _waiting_may_deadlock():
             return True
         with self.lock:
             row_before = self.row
             try:
-                if not self.is_released and not self.is_writing:
-                    if self._check_new_copies_once() or self._unwritten():
+                # With the lock held, a write in progress is this thread's own, further up the stack.
+                if not self.is_released and not self._write_in_progress:
+                    if self._take_opaque_changes() or self._unwritten():
                         self._detach_nodes(self._write())
                     self._replace_unreferenced()
             except (DThreadingError, RuntimeError, TypeError) as error:
@@ -402,12 +412,14 @@ class Source(HeldValue):
 
         A node calls this before it returns the object with that id, which is a loose part or may contain some.
         """
-        if not self.is_released:
-            with self.lock:
-                if value_id not in self.loose or self._have_lost_references({value_id: self.loose[value_id]}):
-                    self._replace_unreferenced()
-                if self.loose:
-                    pending_writes.note_use(self)
+        if self.is_released:
+            return
+        with self.lock:
+            # For a loose part, count only its own references first. Otherwise a loop over many would be quadratic.
+            if value_id not in self.loose or self._have_lost_references({value_id: self.loose[value_id]}):
+                self._replace_unreferenced()
+            if self.loose:
+                pending_writes.note_use(self)
 
 
 def _waiting_may_deadlock() -> bool:
