@@ -98,7 +98,14 @@ class LocalCondition(GroupedCondition, shared=Condition):
 
 
 def _wait(condition: LocalCondition, waiter: ConditionWaiter) -> bool:
-    """Performs a wait, or resumes it after an interrupt. Returns whether the waiter was notified."""
+    """Performs a wait, or resumes it after an interrupt. Returns whether the waiter was notified.
+
+    Each stage is recorded in `waiter`, so that a resumed wait skips what is done:
+
+    1. Join the line and release the lock: `begun`.
+    2. Sleep until the result is known, `notified`, or until the lock has moved.
+    3. Acquire the lock again: `reacquired`. After a move, the group's `answer` brings both the result and the lock.
+    """
     if not waiter.begun:
         _join_line(condition, waiter)
     if not waiter.begun:  # the lock has moved
@@ -139,6 +146,7 @@ def _sleep(condition: LocalCondition, waiter: ConditionWaiter) -> None:
         if not waiter.interrupts:
             waiter.sleep()
         with lock._local.mutex:
+            # A waiter that was notified before the move has no call in the group, and finishes here.
             if waiter.call is not None and not is_local(lock):
                 return
             if waiter in line and waiter.time_left() == 0:
