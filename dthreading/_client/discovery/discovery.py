@@ -10,8 +10,6 @@ ended. The list of members thus stays current, and the program can reconnect aft
 replaced, even if no name server answers at that time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
