@@ -6,7 +6,7 @@ program gets *nodes* that stand for them (see `held_values`). A change is made o
 written by compare-and-set, and then the node and its part take the new content.
 
 A part that the program has inserted is *loose*: it has no node, and cannot report its changes. So `flush` compares it
-with its last content from time to time. Any other object in a value, such as an instance of a user's class, is
+with its last content from time to time. An object that is no part, scalar or tuple, such as a user's instance, is
 *opaque*: its changes are normally not written, and only cause a warning (see `copies`).
 """
 
@@ -394,7 +394,7 @@ class Source(HeldValue):
         with self.lock:
             row_before = self.row
             try:
-                # With the lock held, a write in progress is this thread's own, further up the stack.
+                # The lock is reentrant, so it does not keep this thread out of its own write.
                 if not self.is_released and not self._write_in_progress:
                     if self._take_opaque_changes() or self._unwritten():
                         self._detach_nodes(self._write())
