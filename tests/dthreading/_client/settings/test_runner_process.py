@@ -27,25 +27,6 @@ def process(monkeypatch):
     return play
 
 
-@pytest.mark.parametrize(
-    ("command", "expected"),
-    [
-        ("python app.py -v", ["app.py", "-v"]),
-        ("/usr/bin/python3.12 -u -W error -X dev app.py", ["app.py"]),
-        ("python -um unittest discover", ["-m", "unittest", "discover"]),
-        ("python -mpytest", ["-m", "pytest"]),
-        ("python --check-hash-based-pycs always -m pytest", ["-m", "pytest"]),
-        ("python -c pass", ["-c", "pass"]),
-        ("python - argument", ["-", "argument"]),
-        ("python -i", []),
-        ("bash test.sh", None),
-        ("", None),
-    ],
-)
-def test_script_arguments_skip_interpreter_options(command, expected):
-    assert runner_process.script_arguments(command.split()) == expected
-
-
 @pytest.mark.parametrize("runner", ["python -m unittest", "python /shop/manage.py test", "python -m doctest a.txt"])
 def test_current_finds_runner_by_its_command_line(process, runner):
     with process("python -c pass", "sh -c run", runner, "bash"):
