@@ -32,7 +32,7 @@ def host_in(folder: Path) -> Iterator[Host]:
         mock.patch.dict(os.environ, {"HOME": str(host.home)}, clear=True),
         mock.patch.object(client_file, "SYSTEM_FILE", str(host.system)),
         mock.patch.object(runner_process, "environment_of_runner", return_value=None),
-        mock.patch.object(runner_process, "_cached", [""]),
+        mock.patch.object(runner_process, "_run_name", ""),
         mock.patch.object(environment_check, "_warned", set()),
         mock.patch.object(projects, "_inherited", []),
     ):

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     """An isolated project folder, in a process that does not count as a test run."""
-    monkeypatch.setattr(test_runs, "_cached", [""])
+    monkeypatch.setattr(test_runs, "_run_name", "")
     (tmp_path / "pyproject.toml").touch()
     return tmp_path.resolve()
 

@@ -20,7 +20,7 @@ def process(monkeypatch):
     def play(*commands, started_with=None, **variables):
         with monkeypatch.context() as patch, mock.patch.dict(os.environ, variables, clear=True):
             set_ancestry(patch, runner_process, *commands, environment=started_with)
-            patch.setattr(runner_process, "_cached", [])
+            patch.setattr(runner_process, "_run_name", None)
             patch.setattr(sys, "orig_argv", commands[0].split())
             yield
 
