@@ -8,7 +8,13 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
-from dthreading._client.settings import client_file, config, environment_check, projects, runner_process
+from dthreading._client.settings import (
+    client_file,
+    config,
+    environment_check,
+    program_project,
+    runner_process,
+)
 
 
 class Host(NamedTuple):
@@ -34,7 +40,7 @@ def host_in(folder: Path) -> Iterator[Host]:
         mock.patch.object(runner_process, "environment_of_runner", return_value=None),
         mock.patch.object(runner_process, "_run_name", ""),
         mock.patch.object(environment_check, "_warned", set()),
-        mock.patch.object(projects, "_inherited", []),
+        mock.patch.object(program_project, "_inherited", []),
     ):
         try:
             yield host

@@ -18,24 +18,18 @@ Neither the working folder nor the way in which a file was started or imported c
 """
 
 import os
-import sys
-from collections.abc import Iterator
-from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from dthreading._client.settings import runner_process, workers
-from dthreading._system.modules.dotted_names import attributes
+from dthreading._client.settings.program_project import inherit, is_users_file, program, project_at
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.module_names import file_of, of_run, readable
 from dthreading._system.modules.project_root import (
-    PACKAGE_FOLDER,
     above_packages,
-    is_installed,
     project_of,
-    project_of_folder,
 )
 from dthreading._system.real_paths import real_path
-from dthreading._system.start_directory import SCRIPT, STARTED_IN
+from dthreading._system.start_directory import STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
 
 __all__ = ["Place", "inherit", "of_typed", "place_of", "program", "shown"]
@@ -45,8 +39,6 @@ TYPED_CODE_FILES: Final = ("<stdin>", "<python-input-")
 
 DIGEST_DIGITS: Final = 32
 """The length of the digest in a shortened namespace. Stored objects depend on it."""
-
-_PACKAGE_PREFIX: Final = PACKAGE_FOLDER + os.sep
 
 
 class _Origin(NamedTuple):
@@ -102,7 +94,7 @@ def _origin_of(file: str) -> _Origin:
     path = real_path(file)
     relative = workers.copied_as(path)
     if relative is None:
-        is_own = _is_users_file(file) and _is_users_file(path)  # a symbolic link may lead to or from installed code
+        is_own = is_users_file(file) and is_users_file(path)  # a symbolic link may lead to or from installed code
         return _Origin(path, _import_name(path), is_own=is_own)
     original = workers.original_of(relative, program())
     if original is None:  # it is not on this machine, but the relative path is the same in all workers
@@ -118,11 +110,6 @@ def _import_name(path: str) -> str:
     if name == "__init__":
         return readable(package)
     return readable(".".join(part for part in (package, name) if part))
-
-
-def _is_users_file(file: str) -> bool:
-    """Whether the file is neither installed nor part of dthreading, which may run from a clone."""
-    return not is_installed(file) and not file.startswith(_PACKAGE_PREFIX)
 
 
 _places: Final[dict[tuple[str | None, object], Place]] = {}
@@ -164,112 +151,10 @@ def shown(namespace: str) -> str:
     return f"{project}: {os.path.relpath(namespace, project)}"
 
 
-# --- the program ---
-
-_inherited: Final[list[str]] = []
-"""Holds the argument of `inherit`, which overrides the process's own project. Empty if there was no such call."""
-_cached: Final[list[str]] = []
-"""Holds the result of `program` once it is final. If threads race to append it, all use the first element."""
-
-
-def inherit(project: str) -> None:
-    """Sets the result of `program`, as for a child of `multiprocessing`, which belongs to its parent's project."""
-    _inherited[:] = [project]
-
-
-def program() -> str:
-    """The project of the running program, which owns the objects that installed or typed-in code makes."""
-    if _inherited:
-        return _inherited[0]
-    if not _cached:
-        main = file_of(getattr(sys.modules.get("__main__"), "__dict__", {}))
-        if main is None:  # interactive code
-            return _project_at(STARTED_IN)
-        project = _find_program(main)
-        if project is None:
-            # Only installed code has run so far, so the environment serves as the project. This is not cached, since a
-            # module of the user's may still be imported.
-            return sys.prefix
-        _cached.append(project)
-    return _cached[0]
-
-
-def _find_program(main: str) -> str | None:
-    """The project of this worker's driver, or else that of the program's first file that is the user's own."""
-    if project := workers.drivers_project(main):
-        return project
-    for path in _candidate_files(main):
-        file = os.path.join(STARTED_IN, path)
-        if _is_users_file(file) and workers.copied_as(file) is None:
-            return project_of(real_path(file))
-    return None
-
-
 def of_typed(folder: str | None = None) -> str:
     """Returns the namespace of names on a command line: that of an interactive interpreter started in `folder`.
 
     This also makes that folder's project the project of this process.
     """
-    inherit(_project_at(folder or STARTED_IN))
+    inherit(project_at(folder or STARTED_IN))
     return Place(None).namespace(named=True)
-
-
-def _project_at(folder: str) -> str:
-    return project_of_folder(real_path(folder))
-
-
-def _candidate_files(main: str) -> Iterator[str]:
-    """The program's files, first those that are most certainly its own.
-
-    A library that was installed with `pip install -e` looks like the user's own code. The order of `sys.modules` does
-    not tell the two apart: a module moves to the end when its import is complete, behind the libraries that it uses.
-    """
-    yield main
-    for script in (SCRIPT, *getattr(sys, "argv", ())[:1]):  # the launcher itself may have imported dthreading
-        if os.path.isfile(os.path.join(STARTED_IN, script)):
-            yield script
-    files = _users_modules()
-    if not files:
-        return
-    for name in _launched_names(main):
-        if name in files:
-            yield files[name]
-    for folder in (*sys.path[:1], STARTED_IN):  # a launcher puts the application's folder first
-        project = _project_at(os.path.join(STARTED_IN, folder))
-        yield from (file for file in files.values() if project_of(real_path(file)) == project)
-    yield from files.values()
-
-
-def _users_modules() -> dict[str, str]:
-    """The files of the imported modules that are not installed, by name."""
-    files = {}
-    modules: list[tuple[str, object]] = list(sys.modules.items())  # not all are modules
-    for name, module in modules:
-        # "sitecustomize" and gunicorn's "__config__" belong to the machine, not to the program.
-        is_configuration = name.startswith("__") or name.endswith("customize")
-        if is_configuration or not isinstance(module, ModuleType):
-            continue
-        file = attributes(module).get("__file__")
-        if not isinstance(file, str):
-            continue
-        path = os.path.join(STARTED_IN, file)
-        if _is_users_file(path):
-            files[name] = path
-    return files
-
-
-def _launched_names(main: str) -> Iterator[str]:
-    """The words that may name the module which the installed script `main` runs."""
-    with loading():
-        import linecache  # noqa: PLC0415 - few programs get here
-
-        lines = linecache.getlines(main, vars(sys.modules["__main__"]))
-    for line in lines:
-        match line.split():
-            case "from", entry_point, "import", _:  # as pip writes a project's commands
-                yield entry_point
-    for argument in getattr(sys, "argv", ())[1:]:  # such as shop.wsgi:application, or --app=shop
-        before_attribute, _, _ = str(argument).partition(":")
-        _, _, name = before_attribute.rpartition("=")
-        yield name
-    yield os.environ.get("DJANGO_SETTINGS_MODULE", "")
