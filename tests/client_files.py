@@ -40,7 +40,7 @@ def host_in(folder: Path) -> Iterator[Host]:
         mock.patch.object(runner_process, "environment_of_runner", return_value=None),
         mock.patch.object(runner_process, "_run_name", ""),
         mock.patch.object(environment_check, "_warned", set()),
-        mock.patch.object(program_project, "_inherited", []),
+        mock.patch.object(program_project, "_inherited", None),
     ):
         try:
             yield host

@@ -30,22 +30,23 @@ __all__ = ["inherit", "is_users_file", "program", "project_at"]
 
 _PACKAGE_PREFIX: Final = PACKAGE_FOLDER + os.sep
 
-_inherited: Final[list[str]] = []
-"""Holds the argument of `inherit`, which overrides the process's own project. Empty if there was no such call."""
-_cached: Final[list[str]] = []
-"""Holds the result of `program` once it is final. If threads race to append it, all use the first element."""
+_inherited: str | None = None
+"""The argument of `inherit`, which overrides the process's own project."""
+_found: Final[list[str]] = []
+"""The process's own project, once it is final. A list, so that threads which race to append all use the first."""
 
 
 def inherit(project: str) -> None:
     """Sets the result of `program`, as for a child of `multiprocessing`, which belongs to its parent's project."""
-    _inherited[:] = [project]
+    global _inherited  # noqa: PLW0603 - a fact of the process
+    _inherited = project
 
 
 def program() -> str:
     """The folder of the running program's project."""
-    if _inherited:
-        return _inherited[0]
-    if not _cached:
+    if _inherited is not None:
+        return _inherited
+    if not _found:
         main = file_of(getattr(sys.modules.get("__main__"), "__dict__", {}))
         if main is None:  # interactive code
             return project_at(STARTED_IN)
@@ -54,8 +55,8 @@ def program() -> str:
             # Only installed code has run so far, so the environment serves as the project. This is not cached, since a
             # module of the user's may still be imported.
             return sys.prefix
-        _cached.append(project)
-    return _cached[0]
+        _found.append(project)
+    return _found[0]
 
 
 def _find_program(main: str) -> str | None:

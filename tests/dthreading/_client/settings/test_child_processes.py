@@ -17,7 +17,7 @@ def inherited(monkeypatch):
     """The configuration that `multiprocessing` pickles for each child."""
     configuration = {}
     monkeypatch.setattr(multiprocessing.current_process(), "_config", configuration)
-    monkeypatch.setattr(program_project, "_inherited", ["/shop"])
+    monkeypatch.setattr(program_project, "_inherited", "/shop")
     return configuration
 
 

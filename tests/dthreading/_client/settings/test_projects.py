@@ -27,7 +27,7 @@ def folder(tmp_path, monkeypatch):
 
 def test_our_own_module_belongs_to_the_program_in_an_editable_install(folder, monkeypatch):
     """The cache for Django makes its Dict in a module of ours."""
-    monkeypatch.setattr(program_project, "_inherited", [str(folder)])
+    monkeypatch.setattr(program_project, "_inherited", str(folder))
     assert Place(projects.__file__).namespace(named=True) == str(folder)
 
 
