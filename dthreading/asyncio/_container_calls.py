@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the operations of a container from a coroutine.
+
+An operation is a generator of *steps*, or calls to the group, and is shared with the containers of threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+
+from dthreading._client.calls import event_loops, runtime
+from dthreading._client.containers import copies
+from dthreading._client.containers.base import Container
+from dthreading._client.containers.steps import Step, Steps
+from dthreading._client.process import pending_writes
+from dthreading._client.process.coroutines import require_loop
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.session.calls import READ, Answer, Request
+
+__all__ = ["AwaitedContainer"]
+
+T = TypeVar("T")
+
+_NO_THREAD: Final = 0
+"""The last argument of a call that may wait names the thread that it blocks. A coroutine blocks none."""
+
+_ChangedEntry: TypeAlias = tuple[asyncio.AbstractEventLoop, int, object]
+"""The event loop, the id of the container, and the key or index (None for a Value)."""
+
+_change_locks: Final = weakref.WeakValueDictionary[_ChangedEntry, asyncio.Lock]()
+"""The locks at which calls of `change` take turns. A lock exists only while some call uses it.
+
+Without them, a thousand tasks that changed one entry at once would conflict, and make half a million attempts.
+"""
+
+
+class AwaitedContainer(Container):
+    """The base class of the containers for coroutines."""
+
+    def _proxy_request(self, step: Step) -> Request:
+        """Builds the request for one step of an operation."""
+        if copies.watched:  # tested here to save a call
+            copies.check()  # warns of values that were read, changed and dropped without being stored
+        if not self._proxy_resolved:
+            self._proxy_resolve()
+        target = self._proxy_target
+        operation, arguments, policy, _ = step
+        if policy.parks:
+            arguments = (*arguments[:-1], _NO_THREAD)
+        return Request(target, operation, arguments, policy, within=fencing.session_for(target, operation, policy))
+
+    def _proxy_step(self, step: Step) -> Any:
+        """Makes a call that blocks the loop, for a change such as `(await d[key]).append(1)` that is not awaited."""
+        return event_loops.call_blocking(self._proxy_request(step)).value
+
+    async def _proxy_await(self, work: Steps[T]) -> T:
+        """Runs an operation and returns its result: awaits each step that `work` yields, and sends the outcome back."""
+        if pending_writes.sources:  # tested here to save a call
+            pending_writes.write()  # earlier changes to nested values must precede this operation
+        try:
+            step = next(work)
+            while True:
+                try:
+                    answer = await _call(self._proxy_request(step), step.timeout)
+                except BaseException as error:  # noqa: BLE001 - the operation cleans up, and raises it again
+                    step = work.throw(error)
+                else:
+                    step = work.send(answer)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+
+    async def _proxy_await_change(self, place: object, work: Steps[Any]) -> Any:
+        """Runs a `change` of the key or index `place`, after those that other tasks of this loop have begun."""
+        lock = _change_locks.setdefault((require_loop(), id(self), place), asyncio.Lock())
+        async with lock:
+            return await self._proxy_await(work)
+
+    def _proxy_caller(self) -> object:
+        return asyncio.current_task()
+
+    def _proxy_refuse(self, what: str, instead: str) -> NoReturn:
+        raise TypeError(f"{what} cannot be awaited: write `{instead}` for a {type(self).__name__} of coroutines")
+
+    def __repr__(self) -> str:
+        cls = type(self)
+        return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}>"  # without a round trip
+
+
+async def _call(request: Request, seconds: float | None) -> Any:
+    """Makes one call, and returns its result. A wait that takes longer than `seconds` returns False."""
+    if request.policy is READ:
+        return (await _read(request)).value
+    if not request.policy.parks:
+        return (await event_loops.await_change(request)).value
+    try:
+        async with asyncio.timeout(seconds):
+            return (await event_loops.await_call(request)).value
+    except TimeoutError:
+        return False
+
+
+async def _read(request: Request) -> Answer:
+    """Makes a call that only reads. With the embedded group, a cached answer is used while the object is unchanged."""
+    cache = runtime.read_cache()
+    if cache is None:
+        return await event_loops.await_call(request)
+    answer = cache.find(request.target, request.operation, request.arguments)
+    if answer is None:
+        expected = cache.expect(request.target, request.operation, request.arguments)
+        answer = await event_loops.await_call(request)
+        cache.keep(expected, answer)
+    else:
+        require_loop()
+        await asyncio.sleep(0)  # a loop of reads lets other tasks run, and can be cancelled
+    return answer
