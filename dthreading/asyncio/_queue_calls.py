@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes a task's calls on a shared queue, and records each get as a *grant* (see `task_holds`)."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from dthreading._client.calls import event_loops
+from dthreading._client.process.thread_ids import Ticket
+from dthreading._client.queues.items import Calls
+from dthreading._client.session import calls
+from dthreading._client.session.calls import Answer, CallPolicy, Request
+from dthreading.asyncio._shared import AsyncProxy
+from dthreading.asyncio.task_holds import NO_SESSION, NOBODY, TaskGrant, running_task
+from dthreading.errors import from_wire
+
+__all__ = ["TakenItems", "TaskCalls", "count_unfinished"]
+
+
+class TaskCalls(Calls):
+    """Makes the calls of one queue operation of a task, for the code that threads and tasks share.
+
+    Args:
+        shared: the queue.
+        suspends: whether the calls are awaited. Otherwise they block the loop.
+        task: for a get, the token of the task that is to own the items.
+
+    """
+
+    __slots__ = ("_shared", "_suspends", "_task", "_ticket")
+
+    def __init__(self, shared: AsyncProxy, *, suspends: bool, task: int = NOBODY) -> None:
+        self._shared = shared
+        self._suspends = suspends
+        self._task = task
+        self._ticket = TakenItems(running_task())
+        super().__init__(shared._proxy, self._ticket.token)
+
+    async def call(
+        self,
+        operation: str,
+        arguments: tuple[object, ...],
+        policy: CallPolicy,
+        seconds: float | None = None,
+        within: int = NO_SESSION,
+    ) -> Answer:
+        request = self._shared._proxy_request(operation, policy, *arguments)
+        if within != NO_SESSION:
+            request = request._replace(within=within)
+        if not self._suspends:
+            return event_loops.call_blocking(request)
+        if seconds is None:
+            return await event_loops.await_call(request)
+        return await _call_with_timeout(request, seconds)
+
+    def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
+        request = self._shared._proxy_request(operation, calls.GIVE_BACK, *arguments)
+        event_loops.send_call(request._replace(within=session), self._shared)
+
+    def note_taken(self, session: int, n: int) -> None:
+        record = self._shared._proxy_granted
+        grant = TaskGrant(self._task, self._ticket, session)
+        self._ticket.count = n
+        if n > 0:
+            record.note(grant)
+        else:  # an interrupted get is putting its items back
+            record.forget(grant)
+
+
+async def _call_with_timeout(request: Request, seconds: float) -> Answer:
+    """Awaits the answer for `seconds`, and then withdraws the call.
+
+    Unlike a cancellation, the timeout waits for the final answer, which says how many items were put.
+    """
+    call = event_loops.AsyncCall(request)
+    try:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                return await call.answer()
+        deferred = event_loops.DeferredCancel()
+        answer = await call.outcome()  # a cancellation does not interrupt this, and is kept in `call.ignored`
+        if answer is None:  # the call had no effect
+            raise from_wire(request.policy.expired, "")  # noqa: TRY301 - handled like the errors of `outcome`
+        if call.ignored is not None:
+            # The caller must learn what the call has done, so the task is cancelled at its next await instead.
+            deferred.postpone(call.ignored)
+        return answer
+    except Exception:
+        if call.ignored is None:
+            raise
+        # There is no answer that could be lost, so the cancellation takes precedence over the error.
+        raise call.ignored from None
+    finally:
+        call.leave()
+
+
+class TakenItems(Ticket):
+    """The ticket of one get, which knows how many of its items are not done."""
+
+    __slots__ = ("count",)
+
+    count: int
+    """Unset until the group has delivered the items."""
+
+
+def count_unfinished(grant: TaskGrant) -> int:
+    """How many items of that grant are not done."""
+    if isinstance(grant.ticket, TakenItems):
+        return grant.ticket.count
+    return 1
