@@ -150,12 +150,12 @@ class AsyncWithBlock(AsyncProxy, Acquirable):
         replace the body's exception: it is logged, unless the loss of the session explains it.
         """
         block = _pop_block(self, statement_frame(sys._getframe(1)))
-        is_cancelled_by_loss = False
-        raises_loss = False
+        is_cancelled_by_loss = False  # the body has ended with a cancellation that this block has requested
+        is_cancelled_only_by_loss = False  # and nothing else has requested one
         if block is not None and block.cancellations:
             is_cancelled_by_loss = isinstance(error, asyncio.CancelledError)
             is_only_cancellation = block.uncancel()
-            raises_loss = is_cancelled_by_loss and is_only_cancellation
+            is_cancelled_only_by_loss = is_cancelled_by_loss and is_only_cancellation
         try:
             if block is None:
                 released = self.release()
@@ -164,11 +164,13 @@ class AsyncWithBlock(AsyncProxy, Acquirable):
             if released is not None:
                 await event_loops.wait_at_exit(released, kind)
         except Exception as failure:
-            if kind is None or (raises_loss and isinstance(failure, LockLost)):
+            if kind is None:  # the body has no exception that this one would replace
+                raise
+            if is_cancelled_only_by_loss and isinstance(failure, LockLost):  # in place of the one below
                 raise
             if not is_cancelled_by_loss:
                 logger.warning("%r was not released properly after an error in its body", self, exc_info=True)
-        if raises_loss:
+        if is_cancelled_only_by_loss:
             raise LockLost(f"{self._shared_target}: the session is lost, and what this block had acquired with it")
 
     _proxy_exit = __aexit__
