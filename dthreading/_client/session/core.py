@@ -5,7 +5,7 @@ them after a reconnect, and tracks the lease (CONNECTED, JEOPARDY, LOST).
 Each call borrows a *call slot*. (session, call slot, number) identifies it for ever, so it is safe to resend. A call
 that the leader has answered early keeps its call slot, and is resent in order, until the log has answered too.
 
-A call names its object by a *handle*, which an `Attach` message has bound. `calls` defines the states of a call:
+A call names its object by a *handle*: see `attachments`. `calls` defines the states of a call:
 parked, withdrawn, undone and so on. `lease` defines when a lease is *in doubt*.
 
 Many threads use one session and share no lock: a call may be nested in another call of the same thread (a signal
@@ -26,10 +26,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from dthreading._client.session.attachments import Attachments
 from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import CallSlot, OneWay, PendingCall, Target, sequence_numbers
 from dthreading._client.session.endings import TAKES
-from dthreading._client.session.frames import CALL_TAG, acknowledge_frame, attach_frames, checked_frame, resend_frames
+from dthreading._client.session.forced_releases import ForcedReleases
+from dthreading._client.session.frames import CALL_TAG, acknowledge_frame, checked_frame, resend_frames
 from dthreading._client.session.lease import Lease, State
 from dthreading._client.session.process_notes import ProcessNotes
 from dthreading._client.session.replies import (
@@ -38,7 +40,6 @@ from dthreading._client.session.replies import (
     is_forbidden,
     is_valid,
     lost_handle,
-    refused_handle,
 )
 from dthreading._client.session.session_start import Opening
 from dthreading._system.nonces import is_marked
@@ -46,8 +47,6 @@ from dthreading.errors import from_wire
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
-from dthreading.wire.handles import next_handle
-from dthreading.wire.limits import LANES_PER_SESSION_MAX
 from dthreading.wire.notes import Note
 
 __all__ = ["ClientSession"]
@@ -84,6 +83,7 @@ class ClientSession:
         doubt_s: float = 0.0,
         note: Callable[[], Note] | None = None,
     ) -> None:
+        # The life cycle: NEW, then CONNECTED or JEOPARDY, and finally LOST or CLOSED, in which it is `over`.
         self.id = 0
         """The id that the group has assigned; 0 until the session is open."""
         self.state = State.NEW
@@ -95,44 +95,46 @@ class ClientSession:
         """Whether the session ended with a pending call that cannot be retried in the next one."""
         self.is_leaving = False
         """The process is exiting and cannot resend anything, so early answers are ignored."""
-        self.handles: dict[Target, int] = {}
-        """The handle of each object that this session has attached."""
-        self.news = news if news is not None else []
-        """The calls whose callers are to be woken."""
-        self._call_slots = CallSlots()
-        # These two methods are bound here to save a Python call in every operation.
-        self.in_flight = self._call_slots.in_flight
-        self.lent = self._call_slots.lent
-        former_opening = former.opening if former else None
-        self.opening: Opening = Opening(ttl_ms, namespace, label, former_opening, self._call_slots.last_deliveries)
         former_notes = former.notes if former else None
         self.notes: ProcessNotes = ProcessNotes(namespace, note, former_notes)
+        self._attachments = Attachments(self.notes)
+        self._forced_releases = ForcedReleases()
+
+        # The calls. A pending call is in a call slot or, only while `id` is 0, in `_calls_before_open`.
+        self._call_slots = CallSlots()
+        self._calls_before_open: deque[PendingCall] = deque()
+        """Calls that wait for the session's id, without which they cannot be encoded."""
+        self._with_due_time: deque[PendingCall] = deque()
+        """Calls with a `due` time that were submitted while they could not be sent."""
+        self.news = news if news is not None else []
+        """The calls whose callers are to be woken."""
+
+        # The opening and the lease.
+        former_opening = former.opening if former else None
+        self.opening: Opening = Opening(ttl_ms, namespace, label, former_opening, self._call_slots.last_deliveries)
         self._lease = Lease(ttl_ms / 1000, since=0.0)
         """A placeholder until the group has granted the real lease: see `_on_opened`."""
         self._doubt_s = doubt_s
         self._held_replies: deque[wire.Reply] = deque()
         """Replies that came while the lease was in doubt. They are processed once it is renewed."""
+
+        # The connection. Each of the first three fields is set only while those above it are.
         self._outbox: deque[bytes] | None = None
         """The outbox of the current connection, if there is one."""
         self._ready_outbox: deque[bytes] | None = None
         """The same outbox, once the group has accepted the session on that connection. Any thread may append to it."""
         self.is_flowing = False
         """The session is ready and all earlier calls are in the outbox, so a new call cannot overtake any of them."""
-        self._calls_before_open: deque[PendingCall] = deque()
-        """Calls that wait for the session's id, without which they cannot be encoded."""
-        self._with_due_time: deque[PendingCall] = deque()
-        """Calls with a `due` time that were submitted while they could not be sent."""
-        self._last_handle = 0
-        self._attaching: dict[Target, int] = {}
-        """Attachments that no answer has confirmed yet, in the order of their handles."""
-        self._one_way: deque[OneWay] = deque()
-        """Frames that get no reply and may have to be resent: see `_send_one_way`."""
         self._has_resent = False
         """Whether calls were resent on this connection, so that an answer may come twice."""
-        self._forced_fence = 0
-        """No hold with a greater fence was released by an operator, as far as this client has heard."""
-        self._has_resumed = False
-        """Whether the session has ever moved to a new connection, and so may have missed messages."""
+        self._one_way: deque[OneWay] = deque()
+        """Frames that get no reply and may have to be resent: see `_send_one_way`."""
+
+        # Aliases, which save a lookup or a Python call in every operation.
+        self.handles = self._attachments.handles
+        self._attaching = self._attachments.unconfirmed
+        self.in_flight = self._call_slots.in_flight
+        self.lent = self._call_slots.lent
 
     # --- any thread ---
 
@@ -194,7 +196,7 @@ class ClientSession:
         index, number, status, value = reply
         call_slot = self._call_slots.get(index)
         if call_slot is None:
-            self._record_forced_release(reply)
+            self._forced_releases.record(reply)
             return False
         addressee = call_slot.pending  # the call that the reply is for
         if addressee is None or addressee.number != number:
@@ -232,25 +234,12 @@ class ClientSession:
             self._call_slots.unwaited[copy], call.unconfirmed = True, copy
             call.record(_OK, value[0], now)  # the answer is wrapped in a tuple, since it may be None itself
 
-    def _record_forced_release(self, reply: wire.Reply) -> None:
-        """Records that an operator has released one of this session's holds, if that is what `reply` reports.
-
-        The operator's call is made in this session's name, on a call slot beyond those of clients. The call's number is
-        at least the fence of the hold.
-        """
-        if reply.call_slot >= LANES_PER_SESSION_MAX and reply.status == _OK:
-            self._forced_fence = max(self._forced_fence, reply.number)
-
     def was_forced(self, fence: int) -> bool | None:
         """Whether an operator has released a hold since the grant with this fence.
 
         Returns None if that is unknown, because the report may have been lost with an earlier connection.
         """
-        if self._forced_fence >= fence:
-            return True
-        if self._has_resumed:
-            return None
-        return False
+        return self._forced_releases.any_since(fence)
 
     def finish(self, call: PendingCall) -> None:
         """Frees the call slot once the caller has read the answer, unless the log has yet to confirm an early one."""
@@ -327,7 +316,7 @@ class ClientSession:
         else:
             try:
                 for target in (call.target, *call.others):
-                    self._attach(target)
+                    self._attachments.attach(self.id, target, self._ready_outbox)
                 begun = self.begin(call)
             except Exception as error:  # noqa: BLE001 - raised in the caller's thread
                 call.error = error
@@ -403,21 +392,6 @@ class ClientSession:
 
     def _has_pending_call(self, target: Target) -> bool:
         return any(target in (call.target, *call.others) for call in self.pending)
-
-    def _attach(self, target: Target) -> None:
-        """Binds a new handle to the target, unless it has one."""
-        if target in self.handles:
-            return
-        handle = self._last_handle = next_handle(self._last_handle, target.flags)
-        frames = self._attach_frames(handle, target)  # even without a connection, to check that it can be encoded
-        if self._ready_outbox is not None:
-            for data in frames:  # not `extend`: the outbox of a test's in-process group acts in its `append`
-                self._ready_outbox.append(data)
-        self._attaching[target] = handle
-        self.handles[target] = handle  # last: other threads' calls must follow the attachment
-
-    def _attach_frames(self, handle: int, target: Target) -> list[bytes]:
-        return attach_frames(self.id, handle, target, self.notes.record_attachment(target))
 
     def _rejoin_runs(self) -> None:
         """Makes a new session join the runs that the earlier sessions of this process had joined."""
@@ -506,7 +480,7 @@ class ClientSession:
                 # These are about the previous session, which is closed before this one is opened.
                 self._outbox.extend([frame(encode(answer)) for answer in self.opening.step(message, now)])
             case wire.Resumed(session=session) if session == self.id and self._ready_outbox is None:
-                self._has_resumed = True
+                self._forced_releases.may_be_incomplete = True
                 self._on_accepted(now)
             case wire.Ended(session=session) if session == self.id:
                 self._on_ended(now)
@@ -599,8 +573,7 @@ class ClientSession:
             return
         self._has_resent = self._call_slots.is_waiting()
         outbox.extend([frame(encode(note)) for note in self.notes.about_process(self.id)])
-        for target, handle in self._attaching.items():
-            outbox.extend(self._attach_frames(handle, target))
+        self._attachments.resend_unconfirmed(self.id, outbox)
         # These go out before `_ready_outbox` is set: their callers are running, and may make calls that depend on them.
         ordered = dict.fromkeys(self._call_slots.in_resend_order())
         for call_slot in ordered:
@@ -628,7 +601,7 @@ class ClientSession:
         index, number, status, value = reply
         call_slot = self._call_slots.get(index)
         if call_slot is None:
-            self._record_forced_release(reply)
+            self._forced_releases.record(reply)
             return
         if call_slot.undo is not None:
             if call_slot.undo.is_undone_by(reply):
@@ -643,23 +616,16 @@ class ClientSession:
         if status == _ERROR and (handle := lost_handle(reply)):
             self._on_data_lost(call, handle)
         elif self._attaching and not is_forbidden(reply):
-            self._on_attached(call, reply)
-        parked_at = call.parked_at  # the caller is woken only by the first notice that its call is parked
+            self._attachments.confirm(call, reply)
+        was_parked_at = call.parked_at  # the caller is woken only by the first notice that its call is parked
         if status == _PARKED:
             self._record_parked(call, value, now)
         else:
             call.record(status, value, now)
         if call.completed:
             self._complete(call)
-        elif call.tell and parked_at is None:
+        elif call.tell and was_parked_at is None:
             self.news.append(call)
-
-    def _on_attached(self, call: PendingCall, reply: wire.Reply) -> None:
-        """A reply shows that the group has seen the attachments of its call, so they are not resent."""
-        for target in (call.target, *call.others):
-            self._attaching.pop(target, None)
-        if self.handles.get(call.target) == refused_handle(reply):
-            del self.handles[call.target]  # the next call attaches it again, when there may be room
 
     def _on_data_lost(self, call: PendingCall, handle: int) -> None:
         """Drops the handle of an object whose data is lost, if the caller is about to raise ObjectGone for it.
@@ -673,8 +639,7 @@ class ClientSession:
             return
         if call.unwaited or call.policy.is_ignored:  # no caller learns of the loss
             return
-        del self.handles[target]
-        self._attaching.pop(target, None)
+        self._attachments.forget(target)
         self._send_one_way(self.notes.about_raised_loss(self.id, target))
 
     def _acknowledge(self) -> None:

@@ -118,7 +118,7 @@ class ClientProcess(Process):
         client.connection = self.place * 100 + 1
         session.connected(client.outbox, self._nonce, 0.0)
         session.step(wire.Opened(self._nonce, self.id, TTL_MS), 0.0)
-        session._attach(target)
+        session._attachments.attach(session.id, target, client.outbox)
         session._attaching.clear()
         client.outbox.clear()
         self._quiet(client)

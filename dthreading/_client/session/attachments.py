@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The *handles* of a session: the numbers by which its calls name objects.
+
+An `Attach` message binds a handle and gets no reply. So it is *unconfirmed*, and is resent on each new connection,
+until a call that uses the handle is answered.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from dthreading._client.session.calls import PendingCall, Target
+from dthreading._client.session.frames import attach_frames
+from dthreading._client.session.process_notes import ProcessNotes
+from dthreading._client.session.replies import refused_handle
+from dthreading.wire.handles import next_handle
+from dthreading.wire.messages import Reply
+
+__all__ = ["Attachments"]
+
+
+class Attachments:
+    """The objects that one session has attached.
+
+    Any thread may read the two dictionaries, which are never replaced. Only the serving thread changes them.
+    """
+
+    def __init__(self, notes: ProcessNotes) -> None:
+        self.handles: dict[Target, int] = {}
+        """The handles that new calls may use."""
+        self.unconfirmed: dict[Target, int] = {}
+        """The attachments to resend. A detached one stays here if a pending call needs it."""
+        self._notes = notes
+        self._last_handle = 0
+
+    def attach(self, session: int, target: Target, outbox: deque[bytes] | None) -> None:
+        """Binds a new handle to the target unless it has one, and sends the attachment if there is an `outbox`."""
+        if target in self.handles:
+            return
+        handle = self._last_handle = next_handle(self._last_handle, target.flags)
+        frames = self._frames(session, handle, target)  # even without a connection, to check that it can be encoded
+        if outbox is not None:
+            for data in frames:  # not `extend`: the outbox of a test's in-process group acts in its `append`
+                outbox.append(data)
+        self.unconfirmed[target] = handle
+        self.handles[target] = handle  # last: other threads' calls must follow the attachment
+
+    def resend_unconfirmed(self, session: int, outbox: deque[bytes]) -> None:
+        """Sends the unconfirmed attachments on a new connection."""
+        for target, handle in self.unconfirmed.items():
+            outbox.extend(self._frames(session, handle, target))
+
+    def confirm(self, call: PendingCall, reply: Reply) -> None:
+        """Records that the group has seen the attachments of `call`, as its reply shows."""
+        for target in (call.target, *call.others):
+            self.unconfirmed.pop(target, None)
+        if self.handles.get(call.target) == refused_handle(reply):
+            del self.handles[call.target]  # the next call attaches it again, when there may be room
+
+    def forget(self, target: Target) -> None:
+        """Drops the target's handle, so that the next call attaches it anew."""
+        del self.handles[target]
+        self.unconfirmed.pop(target, None)
+
+    def _frames(self, session: int, handle: int, target: Target) -> list[bytes]:
+        return attach_frames(session, handle, target, self._notes.record_attachment(target))

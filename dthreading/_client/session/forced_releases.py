@@ -1,0 +1,34 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a session knows about those of its holds that an operator has released."""
+
+from dthreading.wire.limits import LANES_PER_SESSION_MAX
+from dthreading.wire.messages import Reply, Status
+
+__all__ = ["ForcedReleases"]
+
+
+class ForcedReleases:
+    """The reports of forced releases that one session has received."""
+
+    def __init__(self) -> None:
+        self._fence = 0
+        """No hold with a greater fence was reported as released."""
+        self.may_be_incomplete = False
+        """Whether the session has ever moved to a new connection, and so may have missed a report."""
+
+    def record(self, reply: Reply) -> None:
+        """Records a forced release, if that is what `reply` reports.
+
+        The operator's call is made in this session's name, on a call slot beyond those of clients. The call's number is
+        at least the fence of the hold.
+        """
+        if reply.call_slot >= LANES_PER_SESSION_MAX and reply.status == Status.OK:
+            self._fence = max(self._fence, reply.number)
+
+    def any_since(self, fence: int) -> bool | None:
+        """Whether there has been one since the grant with this fence; None if that is unknown."""
+        if self._fence >= fence:
+            return True
+        if self.may_be_incomplete:
+            return None
+        return False
