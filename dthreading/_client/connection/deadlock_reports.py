@@ -14,7 +14,7 @@ from types import FrameType
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from dthreading._client.connection import long_waits
-from dthreading._client.process import pool_jobs, thread_ids
+from dthreading._client.process import pool_jobs, stacks, thread_ids
 from dthreading._client.process.logger import logger
 from dthreading._client.session.calls import ACQUIRE, JOIN, PendingCall
 from dthreading._client.session.core import ClientSession
@@ -101,7 +101,7 @@ def _blocked_calls(
     key = thread if task is None else task.get_loop()  # a call that blocks the loop blocks all its tasks
     if (blocked := long_waits.endless.get(key)) is not None:
         call, caller = blocked
-        frames = list(thread_ids.frames_of(caller, current_frames))
+        frames = list(stacks.frames_of(caller, current_frames))
         if not pool_jobs.is_delegated_call(frames) and not _holds_for_others(thread, frames, session_id):
             calls.append(_BlockedCall(call, frames, is_own_call=task is None))
     if task is not None:
@@ -121,8 +121,8 @@ def _waits(thread: int, session: ClientSession, calls: list[_BlockedCall]) -> It
         raises = config.current().on_deadlock == "raise" and _may_raise(call, frames)
         # Outside a `with` statement a Lock may serve as a signal: its holder acquires it again, and expects another
         # thread to release it.
-        may_signal = is_own_call and not thread_ids.is_entering(frames)
-        places = with_name(thread_ids.places(frames), thread_ids.name_of(thread))
+        may_signal = is_own_call and not stacks.is_entering(frames)
+        places = with_name(stacks.places(frames), thread_ids.name_of(thread))
         yield Wait(thread, call.call_slot.index, call.number, may_signal, raises, places)
 
 

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from dthreading._client.process.thread_ids import coroutines_of
+from dthreading._client.process.stacks import coroutines_of
 
 __all__ = ["after_next_step", "coroutine_function", "is_from_anyio", "is_handling_cancellation", "require_loop"]
 

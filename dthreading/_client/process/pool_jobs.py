@@ -17,7 +17,8 @@ from collections.abc import Iterable, Iterator
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, Protocol
 
-from dthreading._client.process.thread_ids import is_ours, thread_token
+from dthreading._client.process.stacks import is_ours
+from dthreading._client.process.thread_ids import thread_token
 
 __all__ = ["is_delegated_call", "is_pool_thread", "left_behind", "note_grant"]
 

@@ -18,7 +18,7 @@ from itertools import islice
 from types import FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, TypeVar
 
-from dthreading._client.process.thread_ids import coroutines_of, frames_in
+from dthreading._client.process.stacks import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
 
 __all__ = ["endless_calls"]

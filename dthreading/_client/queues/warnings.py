@@ -14,7 +14,7 @@ import traceback
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.logger import in_background, logger
-from dthreading._client.process.thread_ids import places
+from dthreading._client.process.stacks import places
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import pytest
 
 import dthreading
 from dthreading import asyncio
-from dthreading._client.process.thread_ids import locate
+from dthreading._client.process.stacks import locate
 from dthreading.errors import LockLost
 from dthreading.wire.messages import StackRequest
 

@@ -19,12 +19,12 @@ def test_kept_hold_belongs_to_the_job_that_acquired_it(start: Programs, make: st
         keeping(f"""
         import sys
         from concurrent.futures import ThreadPoolExecutor
-        from dthreading._client.process import pool_jobs, thread_ids
+        from dthreading._client.process import pool_jobs, stacks, thread_ids
         never_idle()
         lock, pool = threading.{make}(name="x"), ThreadPoolExecutor(1)
         def left_behind():
             thread = thread_ids.thread_token()
-            return len(list(pool_jobs.left_behind(thread, thread_ids.frames_of(thread, sys._current_frames()))))
+            return len(list(pool_jobs.left_behind(thread, stacks.frames_of(thread, sys._current_frames()))))
         def with_block():
             with lock:
                 return left_behind()

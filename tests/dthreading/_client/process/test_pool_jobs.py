@@ -9,7 +9,8 @@ import pytest
 
 import dthreading
 from dthreading._client.process import pool_jobs
-from dthreading._client.process.thread_ids import frames_of, thread_token
+from dthreading._client.process.stacks import frames_of
+from dthreading._client.process.thread_ids import thread_token
 from dthreading.testing import local
 
 

@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tokens of threads and tasks, and the stack frames that are reported for them."""
+"""The tokens of threads and tasks."""
 
 import asyncio
-import sys
 import threading
 
 from dthreading._client.process import thread_ids
 from dthreading._client.process.thread_ids import Ticket, thread_token
-from dthreading.wire.messages import StackRequest
 from tests.dthreading.conftest import WAIT_S
 
 
@@ -36,20 +34,6 @@ def test_name_of_thread_is_shortened_and_ends_with_it(background):
     assert thread_ids.name_of(token) == ""
 
 
-def test_locate_reports_only_the_programs_frames(background):
-    def locate():
-        request = StackRequest(5, (thread_token(), thread_ids.new_token()))
-        return thread_ids.locate(request), sys._getframe().f_lineno
-
-    (number, (own, unknown)), line = background(locate).result()
-    assert (number, own[0], unknown) == (5, f"{__file__}:{line}", ())
-    assert not any(threading.__file__ in place for place in own)
-
-
-def test_places_are_limited():
-    assert len(thread_ids.places([sys._getframe()] * 100)) == thread_ids.PLACES_MAX
-
-
 def test_ticket_leads_to_its_task_while_it_is_referenced():
     async def main():
         task = asyncio.current_task()
@@ -61,22 +45,6 @@ def test_ticket_leads_to_its_task_while_it_is_referenced():
         assert thread_ids.task_of(token) is None
 
     asyncio.run(main())
-
-
-def test_frames_in_follows_asynchronous_generators():
-    async def rows():
-        yield await asyncio.Future()
-
-    async def consume():
-        async for _ in rows():
-            pass
-
-    async def main():
-        task = asyncio.create_task(consume())
-        await asyncio.sleep(0)
-        return [frame.f_code.co_name for frame in thread_ids.frames_in(task)]
-
-    assert asyncio.run(main()) == ["rows", "consume"]
 
 
 def test_thread_token_follows_rename() -> None:

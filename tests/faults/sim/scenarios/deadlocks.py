@@ -23,7 +23,7 @@ import dthreading.asyncio
 from dthreading._client.calls import runtime
 from dthreading._client.connection import deadlock_reports, long_waits
 from dthreading._client.primitives import locks, with_statement
-from dthreading._client.process import thread_ids
+from dthreading._client.process import stacks
 from dthreading._client.settings import config
 from dthreading._system.nonces import marked
 from replicas.replica.core import Replica
@@ -103,7 +103,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
             mock.patch.object(with_statement, "logger"),
             mock.patch.object(locks, "logger"),
             mock.patch.multiple(long_waits, logger=SimpleNamespace(is_enabled=lambda _: False), _wait=wait, endless={}),
-            mock.patch.object(thread_ids, "_OURS", (thread_ids._OURS, processes.__file__, virtual_threads.__file__)),
+            mock.patch.object(stacks, "_OURS", (stacks._OURS, processes.__file__, virtual_threads.__file__)),
         ):
             super().run()
 

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The stack frames that are reported for threads and tasks."""
+
+import asyncio
+import sys
+import threading
+
+from dthreading._client.process import stacks, thread_ids
+from dthreading._client.process.thread_ids import thread_token
+from dthreading.wire.messages import StackRequest
+
+
+def test_locate_reports_only_the_programs_frames(background):
+    def locate():
+        request = StackRequest(5, (thread_token(), thread_ids.new_token()))
+        return stacks.locate(request), sys._getframe().f_lineno
+
+    (number, (own, unknown)), line = background(locate).result()
+    assert (number, own[0], unknown) == (5, f"{__file__}:{line}", ())
+    assert not any(threading.__file__ in place for place in own)
+
+
+def test_places_are_limited():
+    assert len(stacks.places([sys._getframe()] * 100)) == stacks.PLACES_MAX
+
+
+def test_frames_in_follows_asynchronous_generators():
+    async def rows():
+        yield await asyncio.Future()
+
+    async def consume():
+        async for _ in rows():
+            pass
+
+    async def main():
+        task = asyncio.create_task(consume())
+        await asyncio.sleep(0)
+        return [frame.f_code.co_name for frame in stacks.frames_in(task)]
+
+    assert asyncio.run(main()) == ["rows", "consume"]
