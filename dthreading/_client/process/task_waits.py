@@ -11,13 +11,12 @@ import asyncio
 import gc
 import math
 import sys
-from collections import deque
 from collections.abc import Callable, Iterator
-from contextvars import Context
 from itertools import islice
-from types import FrameType, FunctionType, MethodType, ModuleType
+from types import FrameType, FunctionType, MethodType
 from typing import Any, Final, TypeVar
 
+from dthreading._client.process.loop_timers import cell_contents, futures_with_timers
 from dthreading._client.process.stacks import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
 
@@ -26,10 +25,7 @@ __all__ = ["endless_calls"]
 T = TypeVar("T")
 
 FOLLOWED_MAX: Final = 100
-"""The most futures or references that are followed from one object. A single task may gather a million others."""
-
-TIMER_DEPTH: Final = 4
-"""How many references lead from a timer to its task at most: a partial, its arguments, a timeout object, the task."""
+"""The most futures that are followed from one future. A single task may gather a million others."""
 
 
 def endless_calls(
@@ -44,7 +40,7 @@ def endless_calls(
     for future in _reachable(task, _awaited):
         for call in _locals_of_type(future, PendingCall):
             if loop not in timed_by_loop:
-                timed_by_loop[loop] = set(map(id, _futures_with_timers(loop)))
+                timed_by_loop[loop] = set(map(id, futures_with_timers(loop)))
             # No timeout ends the wait of a Condition before it has its lock back.
             if call.policy.interrupt_keeps or not _may_time_out(future, timed_by_loop[loop]):
                 yield call, frames_in(future)
@@ -99,55 +95,6 @@ def _awaiters(future: object) -> Iterator[object]:
             yield from (value for value in variables if hasattr(value, "_children"))  # the future of `gather`
 
 
-def _futures_with_timers(loop: object) -> Iterator[object]:
-    """The futures that a timer may cancel: those that its callback has as arguments, variables or attributes."""
-    for timer in _timers(loop):
-        yield from _futures_of_timer(timer, loop)
-
-
-def _futures_of_timer(timer: object, loop: object) -> Iterator[object]:
-    """The futures that are at most `TIMER_DEPTH` references away from the timer, other than through its loop."""
-    level = gc.get_referents(timer)
-    for _ in range(TIMER_DEPTH):
-        next_level = []
-        for value in level:
-            if _is_future(value):
-                yield value
-            elif value is not loop:
-                next_level += _referents(value)
-        level = next_level
-
-
-def _timers(loop: object) -> list[object]:
-    """The handles of the loop's pending timers."""
-    if hasattr(loop, "_scheduled"):
-        return list(loop._scheduled)  # noqa: SLF001 - asyncio has no public API for this
-    timers = []
-    for referent in gc.get_referents(loop):
-        if type(referent) is set:  # uvloop keeps its timers in a set that it does not expose
-            timers += [member for member in list(referent) if type(member).__name__ == "TimerHandle"]
-    return timers
-
-
-def _is_future(value: object) -> bool:
-    return issubclass(type(value), asyncio.Future)  # `isinstance` could run a `__class__` property of the program
-
-
-def _referents(value: object) -> list[object]:
-    """What a callback can reach through `value`, other than through global names or a collection."""
-    if type(value) is FunctionType:
-        defaults = value.__defaults__ or ()
-        return [*_cell_contents(value), *defaults]
-    if issubclass(type(value), (type, ModuleType, Context, list, set, dict, deque)):
-        return []
-    parts = gc.get_referents(value)[:FOLLOWED_MAX]
-    attributes = []
-    for part in parts:
-        if type(part) is dict:  # its `__dict__`, or a partial's keywords
-            attributes += gc.get_referents(part)[:FOLLOWED_MAX]
-    return parts + attributes
-
-
 def _has_anyio_deadline(task: object) -> bool:
     """Whether a cancel scope around the task has a deadline. Such scopes extend to the tasks of anyio's task groups."""
     states = getattr(sys.modules.get("anyio._backends._asyncio"), "_task_states", {})
@@ -180,13 +127,8 @@ def _is_of_timed_wait(callback: object) -> bool:
 def _closure_of(callback: object, *, qualname_prefix: str) -> list[object]:
     """The values that `callback` closes over, if its qualified name has that prefix."""
     if type(callback) is FunctionType and callback.__qualname__.startswith(qualname_prefix):
-        return _cell_contents(callback)
+        return cell_contents(callback)
     return []
-
-
-def _cell_contents(function: FunctionType) -> list[object]:
-    cells = function.__closure__ or ()
-    return gc.get_referents(*cells)  # unlike `cell_contents`, it does not raise for an empty cell
 
 
 def _callbacks(future: object) -> list[object]:

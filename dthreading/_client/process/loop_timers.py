@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the futures that the timers of an event loop may cancel, from another thread, for `task_waits`.
+
+What a timer's callback will do is unknown, so every future that is a few references away from the timer counts. The
+references are read through `gc`, which runs none of the program's code.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections import deque
+from collections.abc import Iterator
+from contextvars import Context
+from types import FunctionType, ModuleType
+from typing import Final
+
+__all__ = ["cell_contents", "futures_with_timers"]
+
+REFERENTS_MAX: Final = 100
+"""The most references that are followed from one object."""
+
+TIMER_DEPTH: Final = 4
+"""How many references lead from a timer to its task at most: a partial, its arguments, a timeout object, the task."""
+
+
+def futures_with_timers(loop: object) -> Iterator[object]:
+    """The futures that a timer may cancel: those that its callback has as arguments, variables or attributes."""
+    for timer in _timers(loop):
+        yield from _futures_of_timer(timer, loop)
+
+
+def _futures_of_timer(timer: object, loop: object) -> Iterator[object]:
+    """The futures that are at most `TIMER_DEPTH` references away from the timer, other than through its loop."""
+    level = gc.get_referents(timer)
+    for _ in range(TIMER_DEPTH):
+        next_level = []
+        for value in level:
+            if _is_future(value):
+                yield value
+            elif value is not loop:
+                next_level += _referents(value)
+        level = next_level
+
+
+def _timers(loop: object) -> list[object]:
+    """The handles of the loop's pending timers."""
+    if hasattr(loop, "_scheduled"):
+        return list(loop._scheduled)  # noqa: SLF001 - asyncio has no public API for this
+    timers = []
+    for referent in gc.get_referents(loop):
+        if type(referent) is set:  # uvloop keeps its timers in a set that it does not expose
+            timers += [member for member in list(referent) if type(member).__name__ == "TimerHandle"]
+    return timers
+
+
+def _is_future(value: object) -> bool:
+    return issubclass(type(value), asyncio.Future)  # `isinstance` could run a `__class__` property of the program
+
+
+def _referents(value: object) -> list[object]:
+    """What a callback can reach through `value`, other than through global names or a collection."""
+    if type(value) is FunctionType:
+        defaults = value.__defaults__ or ()
+        return [*cell_contents(value), *defaults]
+    if issubclass(type(value), (type, ModuleType, Context, list, set, dict, deque)):
+        return []
+    parts = gc.get_referents(value)[:REFERENTS_MAX]
+    attributes = []
+    for part in parts:
+        if type(part) is dict:  # its `__dict__`, or a partial's keywords
+            attributes += gc.get_referents(part)[:REFERENTS_MAX]
+    return parts + attributes
+
+
+def cell_contents(function: FunctionType) -> list[object]:
+    """The values that the function closes over."""
+    cells = function.__closure__ or ()
+    return gc.get_referents(*cells)  # unlike `cell.cell_contents`, it does not raise for an empty cell
