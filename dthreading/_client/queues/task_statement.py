@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The context managers that a queue's `task()` and `tasks()` return.
+
+Each one begins a `Block` (see `tasks`), and ends it however the `with` statement is left. That includes an *interrupt*:
+an exception from a signal handler, such as KeyboardInterrupt, which may come before the exit method has begun.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import functools
+import weakref
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from dthreading._client.calls import runtime
+from dthreading._client.primitives.threads_only import ThreadsOnly
+from dthreading._client.process import pending_writes
+from dthreading._client.process.interpreter import Forwarded
+from dthreading._client.queues.batches import as_item_count
+from dthreading._client.queues.items import Timer
+from dthreading._client.queues.tasks import Block
+from dthreading.errors import DThreadingError
+from dthreading.wire.kinds.deliveries import REASON_CHARS_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+__all__ = ["BaseTaskBlock", "TaskBlock", "guarded"]
+
+F = TypeVar("F", bound="Callable[..., object]")
+
+
+def guarded(exit_method: F) -> F:
+    """Makes a block end even if an interrupt comes before the first statement of this `__exit__` or `__aexit__`.
+
+    The `with` statement looks the exit method up before it enters, and drops it when it is left, in whatever way. Each
+    lookup here returns a new object that nothing else refers to, and `Block.guard` is a weak reference to that object.
+    If the object dies while the block is open, the reference's callback sends the items back.
+    """
+
+    def bind(manager: BaseTaskBlock) -> object:
+        method = functools.partial(exit_method, manager)
+        manager._exit_method = weakref.ref(method)
+        return method
+
+    return cast("F", Forwarded(bind))
+
+
+class BaseTaskBlock:
+    """The base of the context managers that `task()` and `tasks()` return, for threads and for asyncio.
+
+    Args:
+        queue: a queue of either kind, local or shared. This class uses only its `_proxy_end_block`.
+        max_items: the most items to take. None is for `task()`, which gives a single item instead of a list.
+        waits: whether entering waits for an item.
+        timeout: the most seconds that it waits.
+
+    """
+
+    _exit_method: Callable[[], object] | None = None
+    """A weak reference to the exit method that the `with` statement holds. `guarded` sets it."""
+    _was_entered = False
+    _block: Block
+    """Set by `_begin`."""
+
+    def __init__(self, queue: Any, max_items: int | None, waits: bool, timeout: float | None) -> None:
+        if max_items is not None:
+            max_items = as_item_count(max_items, "max_items", 1)
+        self._queue = queue
+        self._max_items = max_items
+        self._waits = waits
+        self._timeout = timeout
+
+    def _begin(self, owner: int) -> Block:
+        """Makes the block for the thread or task with the token `owner`, and sets its guard."""
+        if self._was_entered:
+            raise RuntimeError("the result of task() can be entered only once; call task() for each item")
+        self._was_entered = True
+        block = Block(owner)
+        self._block = block
+        watched = None
+        if self._exit_method is not None:
+            watched = self._exit_method()
+        if watched is None:  # an ExitStack looks the exit method up only at the end
+            watched = self
+        block.guard = weakref.ref(watched, functools.partial(_end_abandoned, self._queue, block))
+        return block
+
+    def _end(self, error_type: type[BaseException] | None, error: BaseException | None) -> Any:
+        """Ends the block, given the exception of its body, if any. Ending a block twice does no harm.
+
+        Only after an ordinary exception does the caller wait for the group's answer, so that its handler finds the
+        items back in the queue. For that, an asyncio queue returns an awaitable; otherwise the result is None.
+        """
+        queue = self._queue
+        block = self._block
+        is_done = error_type is None
+        block.is_open = False
+        try:
+            if pending_writes.sources:  # write them now, while the block still fences changes
+                pending_writes.write()
+            if error is not None and block.session:
+                block.reason = _describe(error)
+            needs_answer = error_type is not None and issubclass(error_type, Exception)
+            return queue._proxy_end_block(block, is_done=is_done, needs_answer=needs_answer)
+        except DThreadingError:  # the session has ended, which has returned the items
+            if is_done:
+                raise
+            return None  # do not hide the body's own exception
+        except BaseException:  # an interrupt may have come before the end was sent
+            _end_quietly(queue, block, is_done=is_done)
+            raise
+        finally:
+            block.guard = None
+
+
+def _end_abandoned(queue: object, block: Block, _guard: object) -> None:
+    """The callback of `Block.guard`: the `with` statement was left without running its exit method."""
+    _end_quietly(queue, block, is_done=False)
+
+
+def _end_quietly(queue: Any, block: Block, *, is_done: bool) -> None:
+    """Ends a block, and ignores the group's errors."""
+    block.guard = None
+    block.is_open = False
+    with suppress(DThreadingError):
+        queue._proxy_end_block(block, is_done=is_done, needs_answer=False)
+
+
+class TaskBlock(BaseTaskBlock, ThreadsOnly):
+    """The result of a thread's `task()` or `tasks()`."""
+
+    def __enter__(self) -> Any:
+        timer = Timer.of(self._waits, self._timeout)
+        block = self._begin(runtime.thread_token())
+        try:
+            items = self._queue._proxy_get_many(self._max_items or 1, timer, block)
+            block.enter()
+            if self._max_items is None:
+                return items[0]
+            return items
+        except BaseException as error:
+            self._end(type(error), error)
+            raise
+
+    @guarded
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
+        self._end(kind, error)
+
+
+def _describe(error: BaseException) -> str:
+    """The exception's type and message, shortened, as text that can be sent."""
+    text = type(error).__qualname__
+    with suppress(Exception):  # its `__str__` is the user's
+        message = str(error)[:REASON_CHARS_MAX]
+        if message:
+            text += f": {message}"
+    text = text.encode(errors="backslashreplace").decode()  # escapes surrogates, which msgpack refuses
+    if len(text) <= REASON_CHARS_MAX:
+        return text
+    return text[: REASON_CHARS_MAX - len("...")] + "..."
