@@ -31,6 +31,7 @@ from dthreading._client.queues.local_backlog import LocalEntry, serials
 from dthreading._client.queues.local_contents import LocalContents
 from dthreading._client.queues.shared import LifoQueue, PriorityQueue, Queue
 from dthreading._client.queues.tasks import Block
+from dthreading._client.session.calls import ANY_SESSION
 from dthreading.wire.kinds.queue_options import QueueOptions
 from dthreading.wire.values import Priority, Serializer, encode_items
 
@@ -262,5 +263,5 @@ def _put_back(queue: MonitoredQueue, taken: list[LocalEntry]) -> None:
                 bodies, priorities = _encode(queue, taken)
                 if priorities is None:
                     priorities = [None] * len(bodies)
-                queue_gets.put_back(Calls(queue), bodies, priorities, session=0)  # any session will do
+                queue_gets.put_back(Calls(queue), bodies, priorities, ANY_SESSION)
                 return

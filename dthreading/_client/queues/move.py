@@ -18,7 +18,7 @@ from dthreading._client.queues import gets as queue_gets
 from dthreading._client.queues import items as queue_items
 from dthreading._client.queues.batches import EncodedItems
 from dthreading._client.queues.items import Calls, Timer
-from dthreading._client.session.calls import CHANGE, GET_NOWAIT
+from dthreading._client.session.calls import CHANGE, GET_NOWAIT, NO_SESSION
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 from dthreading.wire.kinds.item_refs import is_item_ref
@@ -42,10 +42,9 @@ all could take very long, and `join` would block for ever either way.
 STEP_US: Final = 10_000
 """Due times are rounded up to multiples of this, so that items which are due close together are put in one call."""
 
-# What the group's operations take for a missing limit, block and session.
+# What the group's operations take for a missing limit and block.
 _UNLIMITED: Final = 0
 _NO_BLOCK: Final = 0
-_NO_SESSION: Final = 0
 
 _Encoder: TypeAlias = "Callable[[list[LocalEntry]], EncodedItems]"
 
@@ -98,7 +97,7 @@ def fill(
     _put(calls, contents.queued)
     _put_delayed(calls, contents.delayed)
     if done_early:
-        queue_items.run(queue_batches.tasks_done, calls, _NO_SESSION, done_early)
+        queue_items.run(queue_batches.tasks_done, calls, NO_SESSION, done_early)
     if state.maxsize > 0:
         _change(calls, "set_maxsize", state.maxsize)
     if state.is_shutdown:
@@ -137,7 +136,7 @@ def _recreate_blocks(calls: Calls, in_blocks: dict[Block, EncodedItems]) -> None
 
 def _recreate_tasks(calls: Calls, count: int) -> int:
     """Makes `count` unfinished tasks, and returns their session. Their items are gone, so empty ones stand in."""
-    session = _NO_SESSION
+    session = NO_SESSION
     for left in range(count, 0, -BATCH_ITEMS_MAX):
         placeholders = EncodedItems([b""] * min(left, BATCH_ITEMS_MAX))
         session = _put_and_take(calls, placeholders, _NO_BLOCK)
@@ -162,7 +161,7 @@ def _put_and_take(calls: Calls, encoded: EncodedItems, block_token: int) -> int:
     """Puts items into the empty queue, and takes them again for that block. Returns the session that has them."""
     _put(calls, encoded)
     left = len(encoded.bodies)
-    session = _NO_SESSION
+    session = NO_SESSION
     waits = False
     arguments = (waits, calls.token, BATCH_ITEMS_MAX, block_token)
     while left:  # one answer may not have room for all

@@ -21,7 +21,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.process.thread_ids import block_owners, new_token
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import Record, is_own, outliving, record_of
-from dthreading._client.session.calls import GIVE_BACK
+from dthreading._client.session.calls import GIVE_BACK, NO_SESSION
 from dthreading.errors import LockLost
 
 if TYPE_CHECKING:
@@ -50,6 +50,14 @@ Older groups refuse that operation, so its errors are ignored, and an `end_block
 class Block:
     """One `with task()` or `with tasks()` block.
 
+    Its life has these steps:
+
+    1. `record_delivery` sets `session`, `count` and `record`. From then on the block fences. For a local queue this
+       happens only if the queue is shared while the block is open.
+    2. `enter` sets `is_open`, and the body runs.
+    3. The context manager clears `is_open`, and sets `reason` if the body has raised.
+    4. `forget` takes the block off its record. It no longer fences, unless `keep_fencing` is called.
+
     Args:
         owner: the token of the thread or task that runs it.
 
@@ -63,8 +71,8 @@ class Block:
         self.owner = owner
         self.token = new_token()
         """The number by which the group knows the block."""
-        self.session = 0
-        """The session that has its items; 0 while it has none from the group."""
+        self.session = NO_SESSION
+        """The session that has its items, once the group has delivered some."""
         self.count = 0
         """How many items the group has delivered to the block."""
         self.is_open = False
