@@ -44,10 +44,11 @@ class MonitoredQueue(SharedOnDemand):
     """The methods that private queues have in place of calls to the group."""
 
     _local: LocalContents
-    # The public class, which each concrete subclass also inherits from, supplies these three.
+    # The public class, which each concrete subclass also inherits from, supplies these.
     _serializer: Serializer | None
     _proxy_taken: Taken
-    _proxy_priority: Any
+    _proxy_priority: Callable[..., Priority | None]
+    _proxy_note_taken: Callable[..., None]
 
     def _local_begin(self, *arguments: Any) -> None:
         options = QueueOptions(*arguments)
@@ -241,7 +242,7 @@ def _call_or_follow(queue: MonitoredQueue, name: str, method: Callable[..., T], 
     return result
 
 
-def _sorted_entry(queue: MonitoredQueue, item: object) -> tuple[Priority, int, object]:
+def _sorted_entry(queue: MonitoredQueue, item: object) -> tuple[Priority | None, int, object]:
     """The entry of a PriorityQueue. Its serial keeps ties in order, so that items are never compared."""
     return queue._proxy_priority(item), next(serials), item
 

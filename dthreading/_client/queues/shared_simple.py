@@ -115,6 +115,9 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
         """Whether it has no items at this moment."""
         return not self.qsize()
 
+    def _proxy_priority(self, item: T) -> None:
+        """Part of `QueueProxy`. The items of a SimpleQueue have no priority."""
+
     def _proxy_note_taken(self, session: int, n: int) -> None:
         """Called by `gets.take`. A SimpleQueue has no `task_done`, so there is nothing to record."""
 

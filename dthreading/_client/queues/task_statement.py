@@ -12,7 +12,7 @@ from __future__ import annotations
 import functools
 import weakref
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.threads_only import ThreadsOnly
@@ -31,6 +31,12 @@ if TYPE_CHECKING:
 __all__ = ["BaseTaskBlock", "TaskBlock", "guarded"]
 
 F = TypeVar("F", bound="Callable[..., object]")
+
+
+class _EndsBlocks(Protocol):
+    """A queue of threads or of asyncio, local or shared."""
+
+    def _proxy_end_block(self, block: Block, *, is_done: bool, needs_answer: bool) -> object: ...
 
 
 def guarded(exit_method: F) -> F:
@@ -53,14 +59,14 @@ class BaseTaskBlock:
     """The base of the context managers that `task()` and `tasks()` return, for threads and for asyncio.
 
     Args:
-        queue: a queue of either kind, local or shared. This class uses only its `_proxy_end_block`.
+        queue: an `_EndsBlocks`. Each subclass takes the items through further methods of its kind of queue.
         max_items: the most items to take. None is for `task()`, which gives a single item instead of a list.
         waits: whether entering waits for an item.
         timeout: the most seconds that it waits.
 
     """
 
-    _exit_method: Callable[[], object] | None = None
+    _exit_method: weakref.ref[Callable[..., object]] | None = None
     """A weak reference to the exit method that the `with` statement holds. `guarded` sets it."""
     _was_entered = False
     _block: Block
@@ -81,7 +87,7 @@ class BaseTaskBlock:
         self._was_entered = True
         block = Block(owner)
         self._block = block
-        watched = None
+        watched: object = None
         if self._exit_method is not None:
             watched = self._exit_method()
         if watched is None:  # an ExitStack looks the exit method up only at the end
@@ -117,12 +123,12 @@ class BaseTaskBlock:
             block.guard = None
 
 
-def _end_abandoned(queue: object, block: Block, _guard: object) -> None:
+def _end_abandoned(queue: _EndsBlocks, block: Block, _guard: object) -> None:
     """The callback of `Block.guard`: the `with` statement was left without running its exit method."""
     _end_quietly(queue, block, is_done=False)
 
 
-def _end_quietly(queue: Any, block: Block, *, is_done: bool) -> None:
+def _end_quietly(queue: _EndsBlocks, block: Block, *, is_done: bool) -> None:
     """Ends a block, and ignores the group's errors."""
     block.guard = None
     block.is_open = False

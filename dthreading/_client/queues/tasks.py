@@ -27,7 +27,7 @@ from dthreading.errors import LockLost
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from dthreading._client.proxies.proxy import Proxy
+    from dthreading._client.queues.items import QueueProxy
 
 __all__ = ["FAIL_BLOCK", "Block", "blocks_of", "entered_blocks", "is_inside_block_of", "refuse_task_done"]
 
@@ -106,7 +106,7 @@ class Block:
         _entered.set(tuple(entered_blocks()))  # drops this block, which has ended, from the caller's context only
         self.stays_lost = True
 
-    def record_delivery(self, queue: Proxy, session: int, count: int) -> None:
+    def record_delivery(self, queue: QueueProxy, session: int, count: int) -> None:
         """Records that the group has delivered `count` items to the block, in that session."""
         self.session = session
         self.count += count
@@ -119,13 +119,13 @@ class Block:
         if self.record is not None:
             self.record.discard(self)
 
-    def prepare_end(self, queue: Proxy) -> None:
+    def prepare_end(self, queue: QueueProxy) -> None:
         """Unregisters the block before its end is sent. Raises LockLost if its session has ended."""
         self.forget()
         if not runtime.client().holds_are_valid(self.session):
             raise self.loss(queue)
 
-    def loss(self, queue: Proxy) -> LockLost:
+    def loss(self, queue: QueueProxy) -> LockLost:
         """The error for a block whose session has ended."""
         message = f"the items of this block went back when session {self.session} ended, and will be delivered again"
         return LockLost(f"{queue._proxy_target}: {message}")
@@ -136,7 +136,7 @@ def entered_blocks() -> list[Block]:
     return [block for block in _entered.get() if block.is_open]
 
 
-def is_inside_block_of(queue: Proxy) -> bool:
+def is_inside_block_of(queue: QueueProxy) -> bool:
     """Whether the caller is inside a block of that shared queue."""
     for block in _entered.get():
         if block.is_open and block.record is record_of(_OpenBlocks, queue._proxy_target):
@@ -162,7 +162,7 @@ def _oldest_hold() -> fencing.Held | None:
 fencing.sources.append(_oldest_hold)
 
 
-def blocks_of(queue: Proxy) -> list[Block]:
+def blocks_of(queue: QueueProxy) -> list[Block]:
     """The open blocks of a shared queue."""
     return list(record_of(_OpenBlocks, queue._proxy_target).blocks)
 
