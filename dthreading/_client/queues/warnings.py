@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.logger import in_background, logger
 from dthreading._client.process.stacks import places
+from dthreading._client.session.calls import NO_SESSION
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
@@ -23,9 +24,17 @@ if TYPE_CHECKING:
     from dthreading._client.proxies.holding.permits_and_tasks import Taken
     from dthreading._client.session.calls import Target
 
-__all__ = ["caller_place", "check_task_done", "redelivers", "thread_gave_back", "thread_took", "warn_of_ended_taker"]
+__all__ = [
+    "before_thread_task_done",
+    "caller_place",
+    "check_task_done",
+    "redelivers",
+    "thread_gave_back",
+    "thread_took",
+    "warn_of_ended_taker",
+]
 
-_warned: Final[set[object]] = set()
+_warned: Final[set[tuple[str, str] | str]] = set()
 """The (namespace, name) of each queue that has had its warning.
 
 A program may make countless private queues, so for those the key is the "file:line" in the warning.
@@ -45,7 +54,7 @@ def caller_place() -> str:
 
 
 def _warn(target: Target, place: str, problem: str) -> None:
-    key: object = (target.namespace, target.name)
+    key: tuple[str, str] | str = (target.namespace, target.name)
     if target.lifetime == Lifetime.PRIVATE:
         key = place
     if key not in _warned:
@@ -84,8 +93,10 @@ class _UnfinishedItems:
         self.target = target
         self.taken = taken
         self.count = 0
-        self.session = 0
+        self.session = NO_SESSION
+        """The session of the latest get."""
         self.place = caller_place()
+        """The line of the first get."""
         self.process = os.getpid()
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
@@ -117,8 +128,15 @@ def thread_took(target: Target, taken: Taken, session: int, n: int) -> None:
     items.session = session
 
 
+def before_thread_task_done(target: Target, taken: Taken, n: int) -> None:
+    """Checks and counts a `task_done(n)` of the calling thread."""
+    of_thread, of_process = taken.counts()
+    check_task_done(target, n, choices=of_thread or of_process)  # a thread without items means another thread's
+    thread_gave_back(taken, n)
+
+
 def thread_gave_back(taken: Taken, n: int) -> None:
-    """Notes a `task_done(n)` of the calling thread."""
+    """Notes that the calling thread has finished `n` items, or has put them back."""
     if (items := _own.items.get(taken)) is not None:
         items.count -= n
         if items.count <= 0:
