@@ -38,17 +38,17 @@ _STARTING: Final = frozenset({"Thread.run", "Thread._bootstrap_inner", "Thread._
 
 def locate(request: StackRequest) -> StackReply:
     """Answers where the requested threads are: files and lines only, none of the program's data."""
-    innermost = sys._current_frames()  # noqa: SLF001 - there is no other way to see other threads
+    current_frames = sys._current_frames()  # noqa: SLF001 - there is no other way to see other threads
     owners = [block_owners.get(token, token) for token in request.threads]
-    return StackReply(request.number, tuple([_stack_of(token, innermost) for token in owners]))
+    return StackReply(request.number, tuple([_stack_of(token, current_frames) for token in owners]))
 
 
-def _stack_of(token: int, innermost: dict[int, FrameType]) -> tuple[str, ...]:
+def _stack_of(token: int, current_frames: dict[int, FrameType]) -> tuple[str, ...]:
     """The places of a thread or task. There are none only if it has ended.
 
     A task that runs only this package's code, such as an executor's worker, is shown by its outermost frame.
     """
-    frames = list(frames_of(token, innermost))
+    frames = list(frames_of(token, current_frames))
     if frames and all(map(is_ours, frames)):
         return (_place_of(frames[-1]),)
     return places(frames)
@@ -75,17 +75,17 @@ def frames_in(task: Task[object]) -> list[FrameType]:
     return frames
 
 
-def frames_of(token: int, innermost: dict[int, FrameType]) -> Iterator[FrameType]:
+def frames_of(token: int, current_frames: dict[int, FrameType]) -> Iterator[FrameType]:
     """The frames of the thread or task with that token, innermost first.
 
-    `innermost` is the result of `sys._current_frames()`: each thread's current frame, by its ident.
+    `current_frames` is the result of `sys._current_frames()`: each thread's current frame, by its ident.
     """
     if (task := task_of(token)) is not None:
         yield from frames_in(task)
     ident = ident_of(token)
     if ident is None:
         return
-    frame = innermost.get(ident)
+    frame = current_frames.get(ident)
     while frame is not None:
         yield frame
         frame = frame.f_back
