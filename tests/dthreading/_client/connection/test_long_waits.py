@@ -13,7 +13,7 @@ import pytest
 from client_fake import Fake
 
 from dthreading._client.calls.client import Client
-from dthreading._client.connection import long_waits, session_events
+from dthreading._client.connection import holder_log, long_waits, session_events
 from dthreading._client.discovery import admin_client
 from dthreading._client.session.calls import ACQUIRE, READ, RELEASE
 from dthreading._client.settings.config import Settings
@@ -138,22 +138,22 @@ def test_thread_is_not_blamed_by_replica_that_has_not_applied_its_acquire(
     """Its release was answered early, and the group has stopped since."""
     listed = [{"session": session, "thread": thread} for session, thread in waiters]
     known = {"kind": "Lock", "thread": 1, "holders": [{"session": 7}], "waiters": listed, "waiting": waiting}
-    assert long_waits._holders(known, Mock(session=Mock(id=7), arguments=(True, 1))) == holders
+    assert holder_log._holders(known, Mock(session=Mock(id=7), arguments=(True, 1))) == holders
 
 
 def test_long_wait_log_lines_are_capped(group: Group, logged: Any) -> None:
     client = group.client()
-    locks = [target(f"lock {number}") for number in range(3 * long_waits.LOGGED_MAX)]
+    locks = [target(f"lock {number}") for number in range(3 * holder_log.LOGGED_MAX)]
     for lock in locks:
         client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiting = [Caller(client, lock, "acquire", (True, 2), ACQUIRE) for lock in locks]
-    until(lambda: len(logged(logging.INFO)) == long_waits.LOGGED_MAX)
+    until(lambda: len(logged(logging.INFO)) == holder_log.LOGGED_MAX)
     until(lambda: all(call.is_long for call in client._service.session.pending))
     for lock in locks:
         client.call(lock, "release", (None,), RELEASE)
     for caller in waiting:
         caller.result()
-    assert len(logged(logging.INFO)) == long_waits.LOGGED_MAX
+    assert len(logged(logging.INFO)) == holder_log.LOGGED_MAX
 
 
 def test_log_handler_waiting_for_lock_does_not_recurse(group: Group) -> None:
@@ -191,7 +191,7 @@ def test_log_handler_waiting_for_lock_does_not_recurse(group: Group) -> None:
 
 def test_client_that_may_not_list_locks_is_referred_to_an_operator(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_client, "ask_server", Mock(side_effect=NotAllowed("for operators only")))
-    holders = long_waits._ask_for_holders(Mock(target=target()), Settings(servers=("127.0.0.1:1",)))
+    holders = holder_log._ask_for_holders(Mock(target=target()), Settings(servers=("127.0.0.1:1",)))
     assert holders == "another client, which an operator can look up with `dthreading locks`"
 
 
@@ -199,8 +199,8 @@ def test_claim_beyond_the_cap_may_be_removed_by_another_thread(monkeypatch: pyte
     class Contended(dict[object, object]):
         def setdefault(self, _: object, call: object = None) -> object:
             """Acts as if other threads had at once removed the call as completed, and added their own."""
-            self.update(dict.fromkeys(range(long_waits.LOGGED_MAX + 1)))
+            self.update(dict.fromkeys(range(holder_log.LOGGED_MAX + 1)))
             return call
 
-    monkeypatch.setattr(long_waits, "_logged", Contended())
-    assert not long_waits._claim_log_line(Mock(target=target()))
+    monkeypatch.setattr(holder_log, "_logged", Contended())
+    assert not holder_log._claim_log_line(Mock(target=target()))
