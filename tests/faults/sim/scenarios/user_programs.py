@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, ClassVar, Final
 from unittest import mock
 
-from dthreading._client.connection import dialer, session_events
+from dthreading._client.connection import dial_errors, dialer, session_events
 from tests.faults.sim import injectors
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import PROGRAMS, Program
@@ -61,7 +61,11 @@ class ProgramsSimulation(Simulation):
         """Run, and end all threads afterwards."""
         told = SimpleNamespace(debug=self._told, info=self._told, warning=self._told, error=self._told)
         try:
-            with mock.patch.object(dialer, "logger", told), mock.patch.object(session_events, "logger", told):
+            with (
+                mock.patch.object(dial_errors, "logger", told),
+                mock.patch.object(dialer, "logger", told),
+                mock.patch.object(session_events, "logger", told),
+            ):
                 super().run()
         finally:
             for client in self.clients:
