@@ -1,27 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls from coroutines: how they are awaited, and what happens to one that is cancelled.
+"""Calls from coroutines: the ways to make one, and what happens to one that is cancelled.
 
-The service thread completes them like a thread's calls. Instead of a thread's lock it releases an `AsyncCall`, which
-resolves a future in its event loop (see `loop_wakeups`). A loop never reads the socket itself. That would make a lone
-task's calls a quarter faster, but would need a second implementation of reading.
+- `await_call` and `await_change` are awaited. `AsyncCall` gives finer control over a cancellation.
+- `send_call` returns at once, and the call takes effect whatever happens to its caller.
+- `call_blocking` blocks the loop for one round trip.
 
-There are three ways to call. `AsyncCall.answer` is awaited. `send_call` returns at once, and the call takes effect
-whatever happens to its caller. `call_blocking` blocks the loop for one round trip. All reach the group in the order
-they were made.
+All calls reach the group in the order they were made.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import weakref
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from dthreading._client.calls import runtime
-from dthreading._client.calls.cancellation import DeferredCancel, deferred_tasks
+from dthreading._client.calls.async_call import AsyncCall
+from dthreading._client.calls.cancellation import DeferredCancel
 from dthreading._client.calls.loop_wakeups import LoopSleeper, running_loop
-from dthreading._client.process.coroutines import is_from_anyio
 from dthreading._client.process.logger import logger
 from dthreading._system.os_calls import monotonic, sleep
 from dthreading.errors import DThreadingError, GroupUnreachable, OutcomeUnknown
@@ -30,9 +27,7 @@ from dthreading.wire.limits import LANES_PER_SESSION_MAX
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
 
-    from dthreading._client.session.calls import Answer, PendingCall, Request
-
-    _OnOutcome: TypeAlias = Callable[[Answer | Exception], object]
+    from dthreading._client.session.calls import Answer, Request
 
 __all__ = [
     "AsyncCall",
@@ -58,146 +53,6 @@ BLOCK_MAX_S: Final = 30.0
 
 _unreachable_until: Final[weakref.WeakKeyDictionary[object, float]] = weakref.WeakKeyDictionary()
 """For each client whose last `call_blocking` timed out, until when the shorter timeout applies."""
-
-
-class AsyncCall:
-    """One call of a coroutine, retried in a new session if its policy allows.
-
-    Either await `answer`, followed after a cancellation by `outcome` or `leave`; or call `run` with a callback.
-
-    Args:
-        request: the request.
-        on_late_answer: gets an answer that arrives after the caller has left. Without it, such a call is undone.
-
-    """
-
-    __slots__ = ("_calls", "_client", "_on_late_answer", "_on_outcome", "_process", "_request", "_sleeper", "ignored")
-
-    def __init__(self, request: Request, on_late_answer: Callable[[Answer], object] | None = None) -> None:
-        self._client = runtime.client()
-        self._process = os.getpid()
-        self._request = request
-        self._on_late_answer = on_late_answer
-        self._sleeper: LoopSleeper | None = None
-        """Wakes the task that awaits the call, while there is one."""
-        self._on_outcome: _OnOutcome | None = None
-        """Is called with the outcome if no task awaits the call: after `run`, or after `leave`."""
-        self.ignored: asyncio.CancelledError | None = None
-        """The last cancellation that `outcome` has ignored and that anyio will not repeat."""
-        self._calls: list[PendingCall] = []
-        """The current attempt, if any. Removal from a list is atomic, so only one thread gets to end the attempt."""
-
-    async def answer(self) -> Answer:
-        """Makes the call and awaits its answer. A caller that is cancelled calls `leave`, or awaits `outcome`."""
-        if deferred_tasks and asyncio.current_task() in deferred_tasks:
-            await asyncio.sleep(0)  # raises the deferred cancellation before anything is sent
-        call = None  # a retry passes the previous attempt to `start_call`, and so inherits its due time
-        while True:
-            # Always suspend, even if the answer is there at once, so that tasks resume in the order of their answers.
-            self._sleeper = LoopSleeper(self.leave)
-            try:
-                call = self._client.start_call(self._request, self, call)
-                self._calls.append(call)
-                await self._sleeper.future
-            finally:
-                self._sleeper = None
-            answer = self._client.collect(call)
-            self._calls.clear()  # only now, so that `leave` finds a call whose collection was interrupted
-            if answer is not None:
-                return answer
-
-    async def outcome(self) -> Answer | None:
-        """Withdraws the call and awaits its final answer, ignoring cancellations.
-
-        Returns None if the call has had no effect.
-        """
-        if not self._calls:
-            return None
-        (call,) = self._calls
-        self._client.withdraw(call)
-        while not call.completed:
-            self._sleeper = LoopSleeper(self.leave)
-            if not call.completed:  # it may have completed before the sleeper was set
-                try:
-                    await self._sleeper.future
-                except asyncio.CancelledError as cancelled:
-                    if not is_from_anyio(cancelled):
-                        self.ignored = cancelled.with_traceback(None)
-        self._sleeper = None
-        self._calls.clear()
-        if not call.sent:
-            return None
-        return self._client.collect(call)
-
-    def leave(self) -> None:
-        """Stops waiting for the call. The call is undone, unless `on_late_answer` takes its answer.
-
-        Does nothing if the call has ended or was left before, or in a forked child.
-        """
-        if not self._calls or self._on_outcome is not None or self._process != os.getpid():
-            return
-        if self._on_late_answer is None:
-            self._client.leave(self._calls.pop())
-            return
-        if not self._request.policy.interrupt_keeps:  # a Condition's wait must be sent, as it releases the lock
-            self._client.withdraw(self._calls[0])
-        self._on_outcome = self._deliver_late
-        self.release()  # the call may be completed already, and then nobody else would deliver its answer
-
-    def run(self, on_outcome: _OnOutcome, former: PendingCall | None = None) -> None:
-        """Makes the call and returns at once. `on_outcome` is called with the outcome, in any thread.
-
-        `former` is the previous attempt, if this is a retry.
-        """
-        self._on_outcome = on_outcome
-        call = self._client.start_call(self._request, self, former)
-        self._calls.append(call)
-        if call.completed:  # the service thread may have called `release` before the append
-            self.release()
-
-    def _deliver_late(self, outcome: Answer | Exception) -> None:
-        if self._on_late_answer is not None and not isinstance(outcome, Exception):
-            with contextlib.suppress(Exception):  # the session has ended, and its holds with it
-                self._on_late_answer(outcome)
-
-    # --- this object is the call's `wake`, which `Service.wake_callers` treats as a sleeping caller's lock
-
-    def locked(self) -> bool:
-        """Whether to deliver the answer. Not in a forked child: the call and the loop are the parent's."""
-        return self._process == os.getpid()
-
-    def release(self) -> None:
-        """Wakes the awaiting task, or passes the outcome to `_on_outcome` if that is set.
-
-        In the second case the call may not be completed yet, and two threads may get here at once.
-        """
-        on_outcome = self._on_outcome
-        sleeper = self._sleeper
-        if on_outcome is None:
-            if sleeper is not None:
-                sleeper.wake()
-            return
-        for call in self._calls[:]:  # a copy, since another thread may empty the list
-            if call.completed:
-                try:
-                    self._calls.remove(call)
-                except ValueError:  # another thread has ended it
-                    continue
-                self._end(call, on_outcome)
-
-    def _end(self, call: PendingCall, on_outcome: _OnOutcome) -> None:
-        """Passes the outcome of a completed attempt to `on_outcome`, or retries the call in a new session."""
-        outcome: Answer | Exception | None
-        try:
-            outcome = self._client.collect(call)
-            if outcome is None and self._on_late_answer is None:  # no effect, and the call is still wanted
-                self.run(on_outcome, call)
-                return
-        except Exception as error:  # noqa: BLE001 - passed to `on_outcome`
-            outcome = error.with_traceback(None)
-        self._on_outcome = None
-        if outcome is not None:
-            on_outcome(outcome)
 
 
 async def await_call(request: Request, on_late_answer: Callable[[Answer], object] | None = None) -> Answer:
