@@ -33,6 +33,14 @@ class AsyncCall:
 
     Either await `answer`, followed after a cancellation by `outcome` or `leave`; or call `run` with a callback.
 
+    These fields say who gets the outcome of the current attempt:
+
+    state      `_calls`   `_on_outcome`     receiver
+    idle       empty      (unused)          nobody: the call has not begun, has ended, or is being undone
+    awaited    one call   None              the task, which `_sleeper` wakes
+    running    one call   from `run`        that callback
+    left       one call   `_deliver_late`   `on_late_answer`, if there is an answer
+
     Args:
         request: the request.
         on_late_answer: gets an answer that arrives after the caller has left. Without it, such a call is undone.

@@ -134,7 +134,7 @@ def _holds_for_others(thread: int, frames: list[FrameType], session_id: int) -> 
 def _is_held_by(record: _HoldRecord, thread: int, session_id: int) -> bool:
     """Whether the thread holds the Lock, or any permit of the semaphore.
 
-    Neither method serves both kinds: a Lock has no takers, and a semaphore's `fences` sees only the latest permits.
+    Neither method serves both kinds: a Lock has no takers, and a semaphore's `fences` sees only the calling thread.
     """
     is_lock = record.label.startswith("Lock")  # a label begins with the object's kind
     if is_lock:

@@ -16,8 +16,11 @@ An exception (Ctrl-C) may be raised in a caller at any step, and a call may be n
 handler, `__del__`). If that happens between receiving bytes and handling them, the connection is dropped, as it is with
 writes, and unanswered calls are resent on the next one.
 
-Two fields of a call track this: `reading` is its link while its thread may have the role, and `taking` is set while the
-thread receives and handles bytes.
+Three fields of a call track this:
+
+- `reading` is its link while its thread may have the role.
+- `taking` is set while a nested call must not release the role: the thread is handling bytes, or releasing it itself.
+- `read_until` is when the caller leaves the reading to the service thread.
 """
 
 from __future__ import annotations
@@ -60,7 +63,7 @@ CONTENTION_S_MAX: Final = 1.0
 """The limit of the doubling, so that callers soon read for themselves again once contention is over."""
 
 _EXPIRED: Final = -1.0
-"""The `read_until` of a call whose caller must stop reading, and wait at its lock."""
+"""The `read_until` of a call whose caller must stop reading, and wait at its lock. It is always in the past."""
 
 
 # --- a calling thread ---
@@ -76,7 +79,7 @@ def read_own(
         call: the caller's own call.
         clock: returns seconds.
         wake: wakes the service thread.
-        most_s: a further limit in seconds; -1: none.
+        most_s: a further limit in seconds, or `long_waits.NO_LIMIT`, which is negative.
 
     Returns:
         False if nothing was read: another thread has the role, or this call has used up its time.

@@ -96,6 +96,9 @@ def _events(link: Link, *, reads: bool) -> int:
 class Service(ServiceThread):
     """One client's connection to its group, and the thread that serves it once `start` was called.
 
+    Only the serving thread replaces `session`, and only after it has ended. `stop` sets `closing` at once. `stopped`
+    follows when the serving thread has run the earlier requests, and ends the loop. Neither flag is ever cleared.
+
     Args:
         settings: the servers, and the lease to request.
         label: identifies this client to operators.
@@ -392,6 +395,7 @@ class Service(ServiceThread):
                         only_replies = False
 
             self.wake_callers()
+            # Without a thread this runs in a caller, which has to check its own call after each poll.
             if now >= due or not self.threaded or self._requests:
                 break
         self._flush(session)
@@ -471,14 +475,20 @@ class Service(ServiceThread):
         """Runs the requests of other threads, and detaches unused objects."""
         had_requests = bool(self._requests)
         while self._requests:
-            self._in_request = True
+            self._in_request = True  # before the removal, so that `is_behind` stays true in between
             action, arguments = self._requests.popleft()
             action(*arguments)
         self._in_request = False
+        if self._unused:
+            self._detach_unused(now, had_requests=had_requests)
+
+    def _detach_unused(self, now: float, *, had_requests: bool) -> None:
+        """Detaches unused objects, but only along with other messages or a keepalive.
+
+        A newly forked child needs that delay to attach the objects that its parent drops.
+        """
         session = self.session
-        # Detach only along with other messages or a keepalive, not in every iteration: a newly forked child needs time
-        # to attach the objects that its parent drops.
-        if self._unused and (had_requests or session is None or now >= session.next_at(now)):
+        if had_requests or session is None or now >= session.next_at(now):
             for target in self._unused.take():
                 if session is not None and not session.over:
                     session.detach(target)
@@ -557,12 +567,13 @@ class Service(ServiceThread):
             self._request(self._close)
             self.run_once(most_s=0.0)
             self.dialer.close()
-        elif not self._thread_claim.acquire(blocking=False):
-            # The service thread is running. If this call gets the claim instead, nothing was ever connected, and
-            # keeping the claim prevents a thread from serving later.
-            self._request(self._close)
-            if self.ended.acquire(True, STOP_S):
-                self.dialer.close()
+            return
+        if self._thread_claim.acquire(blocking=False):
+            return  # no thread has served, so nothing is connected; keeping the claim prevents one from serving later
+        self._request(self._close)
+        has_ended = self.ended.acquire(True, STOP_S)
+        if has_ended:  # otherwise the thread may still use the descriptors
+            self.dialer.close()
 
     def say_goodbye(self, most_s: float) -> None:
         """Tells the group to end the session with the connection, and waits until that is sent."""
