@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from dthreading._client.calls.client import Client
-from dthreading._client.calls.life_cycle import AGAIN
+from dthreading._client.calls.life_cycle import _LATE, AGAIN
 from dthreading._client.session.calls import (
     ACQUIRE,
     CHANGE,
@@ -108,18 +108,18 @@ MakeClient = Callable[..., Client]
 @pytest.mark.parametrize(
     ("policy", "sent", "error_when_late", "error_in_time"),
     [
-        (ACQUIRE, True, type(None), None),
-        (TRY_ACQUIRE, True, GroupUnreachable, None),
+        (ACQUIRE, True, _LATE, AGAIN),
+        (TRY_ACQUIRE, True, GroupUnreachable, AGAIN),
         (RELEASE, True, LockLost, LockLost),
         (RELEASE, False, LockLost, LockLost),
         (WAIT_CONDITION, True, LockLost, LockLost),
         (PUT, True, OutcomeUnknown, OutcomeUnknown),
-        (PUT, False, queue.Full, None),
+        (PUT, False, queue.Full, AGAIN),
         (CHANGE, True, OutcomeUnknown, OutcomeUnknown),
-        (CHANGE, False, GroupUnreachable, None),
-        (GET, True, queue.Empty, None),
+        (CHANGE, False, GroupUnreachable, AGAIN),
+        (GET, True, queue.Empty, AGAIN),
         (WAIT_BARRIER, True, BrokenBarrierError, BrokenBarrierError),
-        (WAIT_BARRIER, False, BrokenBarrierError, None),
+        (WAIT_BARRIER, False, BrokenBarrierError, AGAIN),
         (END_ACTION, True, BrokenBarrierError, BrokenBarrierError),
         (END_ACTION, False, BrokenBarrierError, BrokenBarrierError),
         (REENTER, True, LockLost, LockLost),
@@ -127,7 +127,7 @@ MakeClient = Callable[..., Client]
     ],
 )
 def test_error_of_call_in_ended_session_depends_on_whether_sent(
-    make_client: MakeClient, policy: CallPolicy, sent: bool, error_when_late: type, error_in_time: type | None
+    make_client: MakeClient, policy: CallPolicy, sent: bool, error_when_late: object, error_in_time: object
 ) -> None:
     """Only a call that was sent can have an unknown outcome. An unsent one is retried while there is time."""
     client = make_client("127.0.0.1:1")
@@ -135,7 +135,7 @@ def test_error_of_call_in_ended_session_depends_on_whether_sent(
     call.session, call.lost, call.sent = SimpleNamespace(why_over="it ended"), True, sent  # type: ignore[assignment]
     for timeout, expected in ((-1.0, error_when_late), (1000.0, error_in_time)):
         failure = client._lost(call, Deadline(timeout, 0.0, client._clock()))
-        assert failure is AGAIN if expected is None else type(failure) is expected
+        assert failure is expected or type(failure) is expected
 
 
 def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: MakeClient) -> None:
@@ -145,7 +145,7 @@ def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: Make
     call.record(int(Status.OK), b"item", 1000.0)
     call.session = SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)  # type: ignore[assignment]
     assert not client._service.received(call)
-    assert client._failure(call, None) is AGAIN
+    assert client._collect_failure(call, None) is AGAIN
 
 
 def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) -> None:
