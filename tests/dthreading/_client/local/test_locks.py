@@ -14,6 +14,7 @@ import weakref
 import pytest
 
 import dthreading
+from dthreading._client.local import lock_closing
 from dthreading._client.local import locks as local_locks
 from dthreading._client.proxies import local
 from tests.dthreading._client.local.moves import is_local
@@ -21,7 +22,7 @@ from tests.tracing import calling_at, local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
-MOVING = local_files("locks")
+MOVING = local_files("lock_closing", "locks")
 WAIT_S = 60
 
 
@@ -164,7 +165,7 @@ def test_local_waiter_wakes_on_release_by_other_process(late_group, background, 
 
 def test_migration_completes_under_constant_contention(kind, late_group, background, monkeypatch):
     lock, attempts = kind(), []
-    monkeypatch.setattr(local_locks, "_close_free", lambda _: False)
+    monkeypatch.setattr(local_locks, "close_free", lambda _: False)
     monkeypatch.setattr(local_locks, "_close_held", attempts.append)
     copied = copy.copy(lock)
     assert attempts
@@ -240,7 +241,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
         def owner(lock=lock, moving=moving, leaving=leaving, stop=stop, step=step):
             lock.acquire()
             moving.wait(WAIT_S)
-            with calling_at(step, stop, {local_locks.__file__}):
+            with calling_at(step, stop, {local_locks.__file__, lock_closing.__file__}):
                 lock.release()
             leaving.set()
 

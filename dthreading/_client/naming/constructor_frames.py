@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the frame that has called a constructor, above the `__init__` methods of this package and of subclasses."""
+
+import sys
+from types import FrameType
+from typing import Final
+
+from dthreading._client.kinds import KINDS
+
+__all__ = ["CONSTRUCTOR_MODULES", "calling_frame", "makes_another"]
+
+CONSTRUCTOR_MODULES: Final = frozenset(
+    f"dthreading.{module}"
+    for module in ("_client.primitives.arguments", "_client.queues.shared", *(kind.module for kind in KINDS.values()))
+)
+"""The modules whose functions stand between a constructor and its caller."""
+
+
+def calling_frame(instance: object) -> FrameType | None:
+    """The frame whose call made `instance`: the first above its constructors."""
+    frame: FrameType | None = sys._getframe(2)  # noqa: SLF001 - the only way to see who calls
+    has_passed_constructor = False
+    while frame is not None:
+        if frame.f_code.co_name == "__init__" and _constructs(frame, instance):
+            has_passed_constructor = True
+        elif has_passed_constructor:
+            return frame
+        frame = frame.f_back
+    return None
+
+
+def _constructs(frame: FrameType, instance: object) -> bool:
+    """Whether the `__init__` that runs in `frame` is one of ours, or has `instance` as its `self`."""
+    if frame.f_globals.get("__name__") in CONSTRUCTOR_MODULES:  # tested first, since `f_locals` copies all variables
+        return True
+    code = frame.f_code
+    return code.co_argcount > 0 and frame.f_locals.get(code.co_varnames[0]) is instance
+
+
+def makes_another(frame: FrameType, instance: object) -> bool:
+    """Whether that `__init__` is certainly not a constructor of `instance`, as in `self.lock = Lock(name="orders")`.
+
+    That is certain when the class's `__init__` is ours and the frame is not.
+    """
+    init_globals = getattr(type(instance).__init__, "__globals__", {})
+    return (
+        frame.f_globals.get("__name__") not in CONSTRUCTOR_MODULES
+        and init_globals.get("__name__") in CONSTRUCTOR_MODULES
+    )
