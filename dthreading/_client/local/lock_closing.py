@@ -19,12 +19,7 @@ import contextlib
 from typing import Final
 
 from dthreading._client.primitives.locks import Ownable, RLock
-from dthreading._client.process.interpreter import (
-    NOBODY,
-    Decisions,
-    LocalHolder,
-    holder_of,
-)
+from dthreading._client.process.interpreter import NOBODY, Decisions, LocalHolder, holder_of
 
 __all__ = ["UNKNOWN_HOLDER", "Closing", "acquire_and_close", "close_free", "is_local", "local_holder"]
 
@@ -38,7 +33,7 @@ UNKNOWN_HOLDER: Final = LocalHolder(ident=0, depth=1)
 class Closing(Decisions):
     """One attempt of a move to close a local lock, after which only the counterpart is valid.
 
-    The move and the lock's users race to decide the outcome. If a user looks at the attempt before `close` is called,
+    The move and the lock's users race to decide the outcome. If a user calls `settle` before the move calls `close`,
     the attempt fails, since the holder that the move has read may be out of date.
 
     A second race follows if the lock was held: the hold that is now in the group must be *claimed* by one thread only.
@@ -50,8 +45,8 @@ class Closing(Decisions):
         """Tries to close with that holder, who then holds the group's lock. Returns whether it succeeded."""
         return self.decide("holder", holder) is not None
 
-    def holder_at_close(self) -> LocalHolder | None:
-        """The holder at the moment of closing. None: it has not closed, and this call makes the attempt fail."""
+    def settle(self) -> LocalHolder | None:
+        """Makes the attempt fail if it is undecided. Returns the holder that it has closed with; None if it failed."""
         holder: LocalHolder | None = self.decide("holder", None)
         return holder
 
@@ -67,7 +62,7 @@ def is_local(lock: Ownable) -> bool:
     The call makes an unfinished `Closing` fail, so the move has to read the holder again.
     """
     closing = lock._local_closing
-    return closing is None or closing.holder_at_close() is None
+    return closing is None or closing.settle() is None
 
 
 def local_holder(lock: Ownable) -> LocalHolder:
@@ -90,7 +85,7 @@ def acquire_and_close(lock: Ownable) -> None:
     """For a lock that changes hands faster than the group answers: acquires it, and closes it as free."""
     taken = False
     try:
-        for taken in map(lock._local_lock.acquire, (True,), (ACQUIRE_S,)):
+        for taken in map(lock._local_lock.acquire, (True,), (ACQUIRE_S,)):  # no interrupt can lose the result
             break
         # A greater depth means that this thread held the RLock already, so it is not free.
         if taken and is_local(lock) and local_holder(lock).depth == 1:

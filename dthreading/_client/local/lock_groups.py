@@ -69,7 +69,8 @@ class GroupedCondition(Condition, Local):
 
     def _local_join(self, lock: Ownable) -> None:
         """Adds this condition to those that move with the lock."""
-        if not isinstance(getattr(lock, "_local", None), LockGroup):  # this is the lock's first condition
+        # Most locks never get a condition, so their constructor leaves this slot unset.
+        if not isinstance(getattr(lock, "_local", None), LockGroup):
             lock._local = LockGroup(lock)
             lock.__class__ = _GROUPED[lock._local_shared]
         members = lock._local.members
@@ -106,7 +107,11 @@ def _make_own_lock(condition: GroupedCondition) -> RLock:
 
 
 class LockGroup:
-    """All conditions over one private lock, and the mutex that guards their waiters. It is not a group of replicas."""
+    """All conditions over one private lock, and the mutex that guards their waiters. It is not a group of replicas.
+
+    A move calls `enqueue_waiters` and then always `end_move`, and holds the mutex throughout. At all other times
+    `counterpart` is None and `calls` is empty.
+    """
 
     __slots__ = ("calls", "counterpart", "is_held", "members", "mutex", "release_fully")
 
@@ -123,7 +128,8 @@ class LockGroup:
         else:
             self.is_held = local.locked
             self.release_fully = local.release
-        self.mutex: Any = _thread.RLock()  # a signal handler may notify in the middle of a notify
+        self.mutex: Any = _thread.RLock()  # typeshed omits its private methods
+        """Reentrant, since a signal handler may notify in the middle of a notify."""
         self.members: set[weakref.ref[GroupedCondition]] = set()
         self.counterpart: Proxy | None = None
         """The lock's counterpart, during a move with waiters."""
@@ -157,25 +163,25 @@ class LockGroup:
             return
         if lock._local_name().lifetime != Lifetime.PRIVATE:  # others may hold it, and the move would wait for them
             raise RuntimeError("a thread waits for a private condition over this lock, so it cannot get a name now")
-        counterpart = lock._local_counterpart()
-        attach(counterpart)
-        self.counterpart = counterpart
-        lock._local_become(counterpart)
+        counterpart = self._attach_lock(lock)
         client = runtime.client()
         conditions_with_waiters = dict.fromkeys(condition for condition, _ in waiting)  # each once, in order
         for condition in conditions_with_waiters:
             condition._local_attach()
         for condition, waiter in waiting:
             self._begin_wait(client, counterpart._proxy_target, condition, waiter)
-        acquires = self.calls[::2]
-        waits = self.calls[1::2]
-        for (_, waiter), acquire, wait in zip(waiting, acquires, waits, strict=True):
-            client.end(acquire)
-            if not client.is_parked(wait):
-                client.end(wait)  # raises the error with which the group has refused the wait
-            waiter.call = client, wait
+        waiters = [waiter for _, waiter in waiting]
+        self._confirm_waits(client, waiters)
         # Wake them now, so that nothing is left to do after the move. Until then they block on the mutex.
-        wake_all([waiter for _, waiter in waiting])
+        wake_all(waiters)
+
+    def _attach_lock(self, lock: GroupedOwnable) -> Proxy:
+        """Makes the lock's counterpart in the group, and keeps it for the rest of the move."""
+        counterpart = lock._local_counterpart()
+        attach(counterpart)
+        self.counterpart = counterpart
+        lock._local_become(counterpart)
+        return counterpart
 
     def _begin_wait(self, client: Client, lock: Target, condition: GroupedCondition, waiter: ConditionWaiter) -> None:
         """Begins to acquire the group's lock for the waiter, and the `wait` that releases it again."""
@@ -188,6 +194,16 @@ class LockGroup:
             client.begin, condition._proxy_target, "wait", (lock, token, None), WAIT_CONDITION, (lock,)
         )
         run_uninterrupted((acquire, wait), self.calls)  # records each call as it is begun, so `end_move` can abandon it
+
+    def _confirm_waits(self, client: Client, waiters: list[ConditionWaiter]) -> None:
+        """Waits until the group has queued each wait that `_begin_wait` has begun, and gives it to its waiter."""
+        acquires = self.calls[::2]
+        waits = self.calls[1::2]
+        for waiter, acquire, wait in zip(waiters, acquires, waits, strict=True):
+            client.end(acquire)
+            if not client.is_parked(wait):
+                client.end(wait)  # raises the error with which the group has refused the wait
+            waiter.call = client, wait
 
     def end_move(self, lock: GroupedOwnable) -> None:
         """Ends a move: the conditions follow their lock or, if it failed to move, the waiters stay local."""

@@ -22,7 +22,7 @@ import operator
 import threading as _threading
 import time
 import weakref
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from dthreading._client.calls import runtime
 from dthreading._client.process.interpreter import Forwarded
@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 
 __all__ = ["BUSY_S", "ErrorFactory", "Monitor", "Monitored", "Moved", "Sleeper", "attach", "moved_to"]
 
+T = TypeVar("T")
 
 BUSY_S: Final = 5.0
 """How long a move waits for an object's mutex. Calls hold it only briefly, so a longer wait means a deadlock."""
@@ -108,6 +109,14 @@ class Moved(Exception):
 class Monitor(_threading.Condition):
     """A condition that can be closed.
 
+    It is in one of three states:
+
+    - Open: `is_closed` is false, and it works as a `threading.Condition`.
+    - Closed for a move: callers get `Moved`. If the move fails, `reopen` returns to the state before.
+    - Closed for good: `_make_final_error` is set, and callers get that error. A move may still close it with `Moved`.
+
+    Each lock in `_waiters` is also a key of `_sleepers`.
+
     Args:
         lock: the mutex that all monitors of the object share.
         notify_suffices: whether a notification itself ends the wait, as for an event, so that a thread notified before
@@ -120,6 +129,7 @@ class Monitor(_threading.Condition):
 
     def __init__(self, lock: Any = None, *, notify_suffices: bool = False) -> None:
         self.lock = _thread.allocate_lock() if lock is None else lock
+        """A Lock or an RLock."""
         super().__init__(self.lock)
         self._acquirer = map(self.lock.acquire, itertools.repeat(True))
         """Each step acquires the lock. Unlike a call, `for` assigns the result before a signal handler can run."""
@@ -128,6 +138,7 @@ class Monitor(_threading.Condition):
         self._sleepers: dict[_thread.LockType, Sleeper] = {}
         """The threads in `wait`, by the locks on which they sleep. Unlike in `_waiters`, they stay when notified."""
         self._make_error: ErrorFactory = Moved
+        """Makes the exception for callers while it is closed, and for evicted waiters."""
         self._make_final_error: ErrorFactory | None = None
         """The `_make_error` of a close that `reopen` does not undo, as for a queue that has stayed with the parent."""
         self.evicted: list[Sleeper] = []
@@ -390,11 +401,11 @@ def attach(counterpart: Proxy) -> None:
 
     """
     answer = counterpart._proxy_call(*counterpart._proxy_probe, WAIT_EVENT, share_timeout_s())
-    if not answer.session:
+    if not answer.session:  # an answer from the group names a session, and a timeout does not
         raise GroupUnreachable(f"{counterpart._proxy_target} cannot be shared: the group does not answer")
 
 
-def moved_to(proxy: object) -> Any:
+def moved_to(proxy: T) -> T:
     """Waits for the move to end, and returns the object on which to retry a call that got `Moved`.
 
     That is usually `proxy` itself, whose class has changed unless the move has failed. Monitors are also closed to
@@ -411,7 +422,7 @@ def moved_to(proxy: object) -> Any:
             proxy._local_first_use()
         elif moving_counterpart(proxy) is not None:
             # The caller is a finalizer or signal handler, and its own thread is moving the object.
-            return _SharedMethods(proxy)
+            return cast("T", _SharedMethods(proxy))
         return proxy
 
 

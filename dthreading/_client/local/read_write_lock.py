@@ -160,15 +160,14 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
         local = self._local
         if not local._cond.is_closed:
             return local.levels.get(_thread.get_ident(), ())
-        moved: ReadWriteLock = moved_to(self)
-        return moved._held_levels()
+        return moved_to(self)._held_levels()
 
     def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
         try:
             return self._local.acquire(writes, seconds)
         except Moved as moved:
             seconds = moved.left(seconds)
-        return bool(moved_to(self)._acquire_side(writes, seconds))
+        return moved_to(self)._acquire_side(writes, seconds)
 
     def _release_side(self, writes: bool) -> None:
         try:
@@ -183,8 +182,7 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
         status = local.count_holders()
         if not local._cond.is_closed:  # tested afterwards, so that the counts are from before any move
             return status
-        moved: ReadWriteLock = moved_to(self)
-        return moved._proxy_status()
+        return moved_to(self)._proxy_status()
 
     def _own_fence(self, writes: bool) -> int | None:
         share(self)  # only the group has fences
