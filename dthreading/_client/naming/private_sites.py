@@ -6,7 +6,7 @@ Before a site is remembered, its first few locks are passed to `lookalikes`, whi
 
 import contextlib
 import os
-from types import CodeType, FrameType, ModuleType
+from types import CodeType, FrameType
 from typing import Final
 
 from dthreading._client.kinds import Family, kinds_of
@@ -26,10 +26,10 @@ SITES_MAX: Final = 10_000
 known_sites: Final[dict[SiteKey, CodeType]] = {}
 """Call sites that are known to make private objects. Their code is kept alive, so that its id is not reused."""
 
-_checks: Final[dict[SiteKey, int]] = {}
+_object_counts: Final[dict[SiteKey, int]] = {}
 """How many objects each private call site has made, until the site is added to `known_sites`."""
 
-_LOCKS: Final = kinds_of(Family.LOCK, Family.CONDITION, Family.SEMAPHORE)
+_CHECKED_KINDS: Final = kinds_of(Family.LOCK, Family.CONDITION, Family.SEMAPHORE)
 
 
 def note_private_site(frame: FrameType, kind: str) -> None:
@@ -40,17 +40,17 @@ def note_private_site(frame: FrameType, kind: str) -> None:
     """
     code = frame.f_code
     key = id(code), frame.f_lasti
-    if len(known_sites) + len(_checks) > SITES_MAX:
+    if len(known_sites) + len(_object_counts) > SITES_MAX:
         _forget_sites()
-    count = _checks.get(key, 0) + 1
-    _checks[key] = count
-    needs_checks = kind in _LOCKS and is_naming_unconfigured() and not is_installed(code.co_filename)
+    count = _object_counts.get(key, 0) + 1
+    _object_counts[key] = count
+    needs_checks = kind in _CHECKED_KINDS and is_naming_unconfigured() and not is_installed(code.co_filename)
     if needs_checks:
         looks_shared = _report_lookalike(frame, kind)
         if not looks_shared and count < CHECKS_MAX:
             return  # the site's next lock is checked too
     known_sites[key] = code
-    _checks.pop(key, None)
+    _object_counts.pop(key, None)
 
 
 def _report_lookalike(frame: FrameType, kind: str) -> bool:
@@ -59,7 +59,8 @@ def _report_lookalike(frame: FrameType, kind: str) -> bool:
     Returns whether the lock looks shared, with or without a warning.
     """
     with contextlib.suppress(Exception):  # failing to give advice must not keep the lock from being made
-        lookalikes = _lookalikes()
+        with loading():
+            from dthreading._client.naming import lookalikes  # noqa: PLC0415 - brings `opcode`, which named locks do not need
         lookalike = lookalikes.find(frame)
         if lookalike is not None:
             lookalikes.warn_if_duplicated(lookalike, frame, kind)
@@ -67,24 +68,20 @@ def _report_lookalike(frame: FrameType, kind: str) -> bool:
     return False
 
 
-def _lookalikes() -> ModuleType:
-    with loading():
-        from dthreading._client.naming import lookalikes  # noqa: PLC0415 - as `automatic_names`
-    return lookalikes
-
-
-def advice_for_table(frame: FrameType, kind: str) -> str:
-    """The call to suggest for an object that goes into a module's mapping; "" for any other."""
+def advice_for_table(frame: FrameType, kind: str) -> str | None:
+    """The call to suggest for an object that goes into a module's mapping; None for any other."""
     with contextlib.suppress(Exception):  # failing to give advice must not keep the object from being made
-        if (table := _lookalikes().in_table(frame)) is not None:
-            return str(table.advice(kind))
-    return ""
+        with loading():
+            from dthreading._client.naming import lookalikes  # noqa: PLC0415 - as above
+        if (table := lookalikes.in_table(frame)) is not None:
+            return table.advice(kind)
+    return None
 
 
 def _forget_sites() -> None:
     """Has all call sites checked again, as in a forked child, which adds its own locks to inherited mappings."""
     known_sites.clear()
-    _checks.clear()
+    _object_counts.clear()
 
 
 if hasattr(os, "register_at_fork"):
