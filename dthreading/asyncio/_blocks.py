@@ -22,7 +22,8 @@ from dthreading.asyncio._acquirable import Acquirable
 from dthreading.asyncio._cancellation import CancelledByLoss
 from dthreading.asyncio._frames import statement_frame
 from dthreading.asyncio._shared import AsyncProxy
-from dthreading.asyncio.task_holds import HoldingTask, acting_as, release_lost, task_token
+from dthreading.asyncio._task_fencing import release_lost
+from dthreading.asyncio.task_holds import HoldingTask, acting_as, task_token
 from dthreading.errors import LockLost
 
 if TYPE_CHECKING:
