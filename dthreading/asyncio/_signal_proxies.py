@@ -1,0 +1,175 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The methods of asyncio's Condition, Event and Barrier once they are shared. They override those in `classes`."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+from collections.abc import Coroutine
+from typing import Any, Final
+
+from dthreading._client.calls import event_loops
+from dthreading._client.calls.event_loops import SentCall
+from dthreading._client.primitives.answers import BarrierState
+from dthreading._client.process.coroutines import coroutine_function
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.session import calls
+from dthreading._client.session.calls import Answer, Request
+from dthreading.asyncio._blocks import AsyncWithBlock
+from dthreading.asyncio._errors import as_asyncio
+from dthreading.asyncio._lock_proxies import SharedLock
+from dthreading.asyncio._shared import AsyncProxy
+from dthreading.asyncio.task_holds import (
+    NO_SESSION,
+    HoldRecord,
+    TaskGrant,
+    new_ticket,
+    task_token,
+)
+
+__all__ = ["SharedBarrier", "SharedCondition", "SharedEvent"]
+
+_ALL_WAITERS: Final = -1
+"""The count with which the operation `notify` wakes every waiter."""
+
+
+class SharedCondition(AsyncWithBlock):
+    """The methods of a shared Condition.
+
+    `wait` is a single call, in which the group releases the lock, waits for a notification and grants the lock again
+    with a new fence. However `wait` ends, it leaves a hold on record for the release at the end of `async with`.
+    """
+
+    _lock: SharedLock
+
+    @property
+    def _proxy_record(self) -> HoldRecord:
+        return self._lock._proxy_granted
+
+    @coroutine_function
+    def acquire(self, *arguments: Any, **keywords: Any) -> Coroutine[Any, Any, bool]:
+        return self._lock.acquire(*arguments, **keywords)
+
+    def release(self) -> SentCall:
+        return self._lock.release()
+
+    def locked(self) -> bool:
+        return self._lock.locked()
+
+    async def wait(self) -> bool:
+        hold = self._require_held("cannot wait on un-acquired lock")
+        grants = self._lock._proxy_granted
+        lock = self._lock._shared_target
+        arguments = (lock, hold.token, hold.fence)
+        request = Request(self._shared_target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
+        async_call = event_loops.AsyncCall(
+            fencing.prepare(request), functools.partial(self._proxy_release_abandoned, hold)
+        )
+        grants.forget(hold)
+        try:
+            _, fence = (await async_call.answer()).value
+            grants.note(hold._replace(fence=fence))
+        except asyncio.CancelledError:
+            # As in asyncio, the cancellation is raised only when the lock has been reacquired.
+            with contextlib.suppress(Exception):  # the hold is lost, which its release will report
+                answer = await async_call.outcome()
+                if answer is not None:
+                    hold = self._finish_cancelled_wait(hold, answer)
+            grants.note(hold)
+            raise
+        except Exception:
+            grants.note(hold)  # the wait never began; or the hold is lost, which must stay on record
+            raise
+        except GeneratorExit:
+            # The coroutine is being destroyed. `_proxy_release_abandoned` will release the lock, so the release that
+            # follows gets a placeholder. Without one, it could end another task's hold.
+            grants.note(TaskGrant(task_token(), hold.ticket, NO_SESSION))
+            raise
+        finally:
+            async_call.leave()
+        return True
+
+    def _finish_cancelled_wait(self, hold: TaskGrant, answer: Answer) -> TaskGrant:
+        """Passes a cancelled wait's notification on to the next waiter. Returns the hold that it has reacquired."""
+        notified, fence = answer.value
+        hold = hold._replace(fence=fence)
+        if notified:
+            self._notify_under(hold, 1)
+        return hold
+
+    def _proxy_release_abandoned(self, hold: TaskGrant, answer: Answer) -> None:
+        """Releases the lock for a waiter whose event loop has closed."""
+        self._lock._proxy_release(self._finish_cancelled_wait(hold, answer))
+
+    def notify(self, n: int = 1) -> SentCall:
+        return self._notify_under(self._require_held("cannot notify on un-acquired lock"), max(0, n))
+
+    def notify_all(self) -> SentCall:
+        return self._notify_under(self._require_held("cannot notify on un-acquired lock"), _ALL_WAITERS)
+
+    def _notify_under(self, hold: TaskGrant, n: int) -> SentCall:
+        lock = self._lock._shared_target
+        arguments = (lock, hold.token, n, hold.fence)
+        return event_loops.send_call(
+            Request(self._shared_target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self
+        )
+
+    def _require_held(self, message: str) -> TaskGrant:
+        """Returns the hold of the lock. Raises RuntimeError with `message` if there is none, LockLost if it is lost."""
+        hold = self._lock._proxy_granted.latest(task_token())
+        if hold is None:
+            raise RuntimeError(message)
+        self._lock._proxy._check_valid(hold)
+        return hold
+
+
+class SharedEvent(AsyncProxy):
+    """The methods of a shared Event."""
+
+    async def wait(self) -> bool:
+        ticket = new_ticket()
+        await event_loops.await_call(self._proxy_request("wait", calls.WAIT_EVENT, ticket.token))
+        return True
+
+    def is_set(self) -> bool:
+        return bool(self._proxy_read("is_set"))
+
+    def set(self) -> SentCall:
+        return self._proxy_change("set")
+
+    def clear(self) -> SentCall:
+        return self._proxy_change("clear")
+
+
+class SharedBarrier(AsyncProxy):
+    """The methods of a shared Barrier."""
+
+    async def wait(self) -> int:
+        ticket = new_ticket()
+        meet = self._proxy_request("meet", calls.WAIT_BARRIER, ticket.token)
+        with as_asyncio():
+            # With `on_late_answer`, a cancelled call is only withdrawn. Undoing it would break the barrier.
+            answer = await event_loops.await_call(meet, on_late_answer=lambda _: None)
+        index, _ = answer.value
+        return int(index)
+
+    async def reset(self) -> None:
+        await event_loops.send_call(self._proxy_request("reset", calls.CHANGE_IN_ORDER), self)
+
+    async def abort(self) -> None:
+        await event_loops.send_call(self._proxy_request("abort", calls.CHANGE_IN_ORDER), self)
+
+    @property
+    def parties(self) -> int:
+        return int(self._proxy.parties)
+
+    @property
+    def n_waiting(self) -> int:
+        return BarrierState(*self._proxy_read("state")).waiting
+
+    @property
+    def broken(self) -> bool:
+        return BarrierState(*self._proxy_read("state")).broken
