@@ -25,7 +25,7 @@ AGAIN_US = 100_000
 ANSWER_US = 1_500_000
 """The timeout for one replica. The real one is longer, but real replicas that are down usually refuse at once."""
 IN_VAIN_MAX = 12
-"""The unanswered queries (`members.TIMEOUT_S`) after which the operator looks up the current members."""
+"""The unanswered queries (`group_client.TIMEOUT_S`) after which the operator looks up the current members."""
 INTERRUPTED = 0.3
 """The probability that a command is interrupted and repeated."""
 
