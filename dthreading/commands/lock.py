@@ -8,10 +8,10 @@ import math
 import os
 import signal
 import sys
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
-import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.settings import client_file, config, projects
 from dthreading._system.platforms import IS_POSIX
@@ -21,7 +21,7 @@ from dthreading.commands.held_lock import acquire
 from dthreading.commands.printing import print_error
 from dthreading.commands.queries import configure_client
 from dthreading.commands.subcommands import Subcommands
-from dthreading.errors import DThreadingError
+from dthreading.errors import DThreadingError, ObjectMismatch
 from dthreading.wire.admin.listing import LOCK_LABEL
 
 __all__ = ["add_parser"]
@@ -46,6 +46,12 @@ FENCE_VARIABLE: Final = "DTHREADING_FENCE"
 
 KILL_AFTER_S: Final = 10.0
 """How long the command may clean up after its lock is lost. Short, since another process may hold it meanwhile."""
+
+
+class _Runner(Protocol):
+    """The supervisor of either platform."""
+
+    def run(self, command: list[str], environment: dict[str, str], may_continue: Callable[[], bool], /) -> int: ...
 
 
 def add_parser(commands: Subcommands, connection_options: argparse.ArgumentParser) -> None:
@@ -90,7 +96,7 @@ def seconds(text: str) -> float:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    """Takes the lock, runs the command under it, and returns one of the exit codes in `HELP`."""
+    """Sets up the client and the supervisor, runs the command, and returns one of the exit codes in `HELP`."""
     _check_arguments(arguments)
     if sys.platform == "win32":  # each module can be imported only on its own systems
         from dthreading.commands.windows_supervisor import WindowsSupervisor as Supervisor  # noqa: PLC0415
@@ -103,29 +109,33 @@ def _run(arguments: argparse.Namespace) -> int:
     sys.argv[0] = _label(arguments.command)  # the client labels its session with this
     grace_s = None if arguments.keep_running else arguments.kill_after
     with Supervisor(grace_s) as supervisor:
-        try:
-            hold = acquire(arguments.name, arguments.shared, arguments.wait)
-        except DThreadingError as error:
-            print_error(f"dthreading: {error}")
-            if isinstance(error, dthreading.ObjectMismatch):
-                return REFUSED
-            return UNAVAILABLE
-        if hold is None:
-            print_error(f"dthreading: {arguments.name!r} is taken; `dthreading why` says by whom")
-            return TAKEN
-        if hold.fence is not None:
-            environment[FENCE_VARIABLE] = str(hold.fence)
-        try:
-            status = supervisor.run(arguments.command, environment, hold.check)
-        except OSError as error:
-            print_error(f"dthreading: {arguments.command[0]}: {error.strerror}")
-            status = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
-        was_held_throughout = hold.release()
-        if not was_held_throughout and not arguments.keep_running:
-            return LOST
+        status = _run_under_lock(supervisor, arguments, environment)
     ended_by_ctrl_c = IS_POSIX and status == INTERRUPTED and supervisor.was_interrupted
     if ended_by_ctrl_c:
         _exit_by_sigint()
+    return status
+
+
+def _run_under_lock(supervisor: _Runner, arguments: argparse.Namespace, environment: dict[str, str]) -> int:
+    """Acquires the lock, runs the command, and releases the lock. Returns the exit code."""
+    try:
+        hold = acquire(arguments.name, arguments.shared, arguments.wait)
+    except DThreadingError as error:
+        print_error(f"dthreading: {error}")
+        return REFUSED if isinstance(error, ObjectMismatch) else UNAVAILABLE
+    if hold is None:
+        print_error(f"dthreading: {arguments.name!r} is taken; `dthreading why` says by whom")
+        return TAKEN
+    if hold.fence is not None:
+        environment = environment | {FENCE_VARIABLE: str(hold.fence)}
+    try:
+        status = supervisor.run(arguments.command, environment, hold.check)
+    except OSError as error:
+        print_error(f"dthreading: {arguments.command[0]}: {error.strerror}")
+        status = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
+    was_held_throughout = hold.release()
+    if not was_held_throughout and not arguments.keep_running:
+        return LOST
     return status
 
 

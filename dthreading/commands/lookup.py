@@ -61,25 +61,28 @@ def find_one(
 
     """
     name = arguments.name
-    namespace = arguments.namespace
+    place = arguments.namespace
     status, listed = list_objects(settings, name)
     named = _entries_named(listed, name, or_failed=or_failed)
-    objects = preferring(in_place(named, namespace), own)
-    if len(objects) == 1:
-        return status, objects[0]
-    if objects:
-        why = (
-            f"there are {len(objects)} objects of the name {name!r}: say with --namespace which one is meant:"
-            f" {_list_places(objects)}"
+    if not named:
+        raise CommandRefused(_why_not_found(settings, status["asked"], name, listed))
+    matches = preferring(in_place(named, place), own)
+    if not matches:
+        raise CommandRefused(f"there is no object of the name {name!r} in {place!r}, but in: {_list_places(named)}")
+    if len(matches) > 1:
+        raise CommandRefused(
+            f"there are {len(matches)} objects of the name {name!r}: say with --namespace which one is meant:"
+            f" {_list_places(matches)}"
         )
-    elif named:
-        why = f"there is no object of the name {name!r} in {namespace!r}, but in: {_list_places(named)}"
-    elif len(listed) == OBJECTS_LISTED_MAX:
-        why = f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs no search"
-    else:
-        hint = similar_name_hint(settings, status["asked"], name) or "; `dthreading locks` lists all objects"
-        why = f"there is no object of the name {name!r} (an empty queue that nobody uses is forgotten){hint}"
-    raise CommandRefused(why)
+    return status, matches[0]
+
+
+def _why_not_found(settings: Settings, server: str, name: str, listed: list[ShownObject]) -> str:
+    """The message for a name that none of the `listed` objects has. May ask the server for similar names."""
+    if len(listed) == OBJECTS_LISTED_MAX:  # the list may have been cut short
+        return f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs no search"
+    hint = similar_name_hint(settings, server, name) or "; `dthreading locks` lists all objects"
+    return f"there is no object of the name {name!r} (an empty queue that nobody uses is forgotten){hint}"
 
 
 def in_place(entries: list[ShownObject], place: str | None) -> list[ShownObject]:
@@ -95,7 +98,7 @@ def preferring(entries: list[ShownObject], place: str | None) -> list[ShownObjec
 
 
 def _entries_named(listed: list[ShownObject], name: str, *, or_failed: bool) -> list[ShownObject]:
-    """The entries with exactly that name. `or_failed` adds the queues of failed items in the other namespaces."""
+    """The entries with exactly that name. With `or_failed`, a queue of failed items replaces a missing one."""
     named = [entry for entry in listed if entry["name"] == name]
     if or_failed:
         covered = {entry["namespace"] for entry in named}

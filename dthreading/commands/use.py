@@ -77,7 +77,10 @@ def _save(path: Path, options: dict[str, str], *, is_system: bool) -> None:
 
 
 def _with_variables(typed: dict[str, str | None]) -> dict[str, str]:
-    """The options that were typed, completed from the environment. After --secret-file, no credential is added."""
+    """The options that were typed, completed from the environment.
+
+    If --secret-file was typed, the environment's credentials are ignored.
+    """
     ignored = CREDENTIALS if typed["secret"] else ()
     variables = {name: os.environ.get(config.VARIABLES[name]) for name in SAVED if name not in ignored}
     options = {name: value for name, value in variables.items() if value}
@@ -108,11 +111,9 @@ def _file_to_write(*, is_system: bool) -> Path:
 def _values_to_write(options: dict[str, str], settings: config.Settings) -> dict[str, str | None]:
     """The new values by key. None removes a key: new credentials replace all the old ones."""
     values: dict[str, str | None] = {**options, "servers": ",".join(settings.servers)}
-    if any(options.get(name) for name in CREDENTIALS):
-        for name in CREDENTIALS:
-            values[name] = None
-            if file := options.get(name):
-                values[name] = str(Path(expanded(file)).absolute())
+    credentials = {name: str(Path(expanded(options[name])).absolute()) for name in CREDENTIALS if options.get(name)}
+    if credentials:
+        values |= {name: credentials.get(name) for name in CREDENTIALS}
     return {key: values[name] for name, key in client_file.KEYS.items() if name in values}
 
 
@@ -148,9 +149,9 @@ def _credential_warnings(path: Path, settings: config.Settings) -> list[str]:
 
 def _secret_warnings(path: Path, settings: config.Settings, files: dict[str, str]) -> list[str]:
     """Checks the secret that programs will use, if any. `files` has the paths of the credentials that `path` names."""
-    is_system = str(path) == client_file.SYSTEM_FILE
+    is_system_file = str(path) == client_file.SYSTEM_FILE
     is_tcp = not settings.servers[0].startswith("unix:")
-    has_system_file = is_system or os.path.lexists(client_file.SYSTEM_FILE)
+    has_system_file = is_system_file or os.path.lexists(client_file.SYSTEM_FILE)
     # A Unix socket needs no secret, and the system's file may name other credentials.
     uses_default_secret = is_tcp and not files and not has_system_file
     if "secret" not in files and not uses_default_secret:
@@ -159,6 +160,7 @@ def _secret_warnings(path: Path, settings: config.Settings, files: dict[str, str
         read_key(files.get("secret"))  # None reads the default secret
     except NotAuthenticated as error:
         return [str(error)]
-    if is_system and not Path(files["secret"]).stat().st_mode & stat.S_IRGRP:
+    # The system's file never counts as using the default secret, so it names one here.
+    if is_system_file and not Path(files["secret"]).stat().st_mode & stat.S_IRGRP:
         return [f"only its owner may read {files['secret']}: give it a group of the programs' users, and mode 640"]
     return []

@@ -37,6 +37,9 @@ _TIMES: Final[dict[str, Callable[..., object]]] = {
 _DAMAGED: Final = (TypeError, ValueError, IndexError, OverflowError)
 """What a truncated or malformed pickle can raise here. The outline then has what was read until that point."""
 
+_GLOBAL: Final = "type"
+"""The kind of a node that stands for a class or function. Its value is the name."""
+
 _NO_VALUE: Final = ...
 """The value of a node that consists of parts. None cannot serve, since a pickle may contain it."""
 
@@ -46,7 +49,7 @@ class _Node:
     """Stands for an object on the unpickler's stack."""
 
     kind: str
-    """The name of the object's class; "type" if the object is itself a class or function."""
+    """The name of the object's class; `_GLOBAL` if the object is itself a class or function."""
     parts: list[_Node] = field(default_factory=list)
     """Its elements, or its constructor's arguments and its state. A dict's keys and values alternate."""
     value: object = _NO_VALUE
@@ -56,7 +59,7 @@ class _Node:
 def outline(pickle: bytes) -> tuple[str, str]:
     """Returns the class of the outermost object, and its readable contents."""
     root = _parse(pickle)
-    if root.kind == "type":
+    if root.kind == _GLOBAL:
         return str(root.value), ""
     text = ""
     with suppress(*_DAMAGED):
@@ -73,61 +76,69 @@ def _parse(pickle: bytes) -> _Node:
     memo: list[_Node] = []
     marks: list[int] = []  # the size of the stack at each open MARK
     with suppress(*_DAMAGED):
-        for code, argument, _ in pickletools.genops(pickle):
-            if code.name == "STOP":
+        for opcode, argument, _ in pickletools.genops(pickle):
+            if opcode.name == "STOP":
                 return stack[0]
-            if code.name == "MARK":
+            if opcode.name == "MARK":
                 marks.append(len(stack))
-            elif code.name == "MEMOIZE":
+            elif opcode.name == "MEMOIZE":
                 memo.append(stack[-1])
-            elif code.name in {"BINGET", "LONG_BINGET"}:
+            elif opcode.name in {"BINGET", "LONG_BINGET"}:
                 stack.append(memo[argument or 0])  # these opcodes always have an argument, though its type allows None
             else:
-                _apply(code, argument, stack, marks)
+                _apply(opcode, argument, stack, marks)
     return _class_of_truncated(stack, marks)
 
 
-def _apply(code: pickletools.OpcodeInfo, argument: object, stack: list[_Node], marks: list[int]) -> None:
+def _apply(opcode: pickletools.OpcodeInfo, argument: object, stack: list[_Node], marks: list[int]) -> None:
     """Replaces the opcode's operands, which may include a mark, with its results, as `pickletools` describes them."""
-    if pickletools.markobject in code.stack_before:
-        operands_below_mark = code.stack_before.index(pickletools.markobject)
+    if pickletools.markobject in opcode.stack_before:
+        operands_below_mark = opcode.stack_before.index(pickletools.markobject)
         start = marks.pop() - operands_below_mark
     else:
-        start = len(stack) - len(code.stack_before)
-    stack[start:] = [_result(code.name, after.name, argument, stack[start:]) for after in code.stack_after]
+        start = len(stack) - len(opcode.stack_before)
+    stack[start:] = [_result(opcode.name, after.name, argument, stack[start:]) for after in opcode.stack_after]
 
 
 def _class_of_truncated(stack: list[_Node], marks: list[int]) -> _Node:
     """The class of the outermost object of a pickle that ends early: replicas send only the start of a large value.
 
-    The object or its class is at the bottom of the stack, unless a mark is there: a long tuple follows its elements.
+    The object or its class is normally at the bottom of the stack. If a mark is there, the object would only have been
+    made after its elements, as a long tuple is, so its class is unknown.
     """
-    if not stack or 0 in marks:
-        return _Node("type", value="object")
-    if stack[0].kind == "type":
+    is_mark_at_bottom = 0 in marks
+    if not stack or is_mark_at_bottom:
+        return _Node(_GLOBAL, value="object")
+    if stack[0].kind == _GLOBAL:
         return stack[0]
-    return _Node("type", value=stack[0].kind)
+    return _Node(_GLOBAL, value=stack[0].kind)
 
 
-def _result(code: str, kind: str, argument: object, operands: list[_Node]) -> _Node:
+def _result(opcode_name: str, kind: str, argument: object, operands: list[_Node]) -> _Node:
     """The node that an opcode leaves on the stack. `kind` is its type according to `pickletools`."""
-    if code in _CHANGING:
+    if opcode_name in _CHANGING:
         changed, *added = operands
         changed.parts += added
         return changed
-    if code == "STACK_GLOBAL":
+    if opcode_name == "STACK_GLOBAL":
         module, name = operands
-        return _Node("type", value=f"{module.value}.{name.value}"[:TEXT_MAX])
-    if code in _CALLING:
+        return _Node(_GLOBAL, value=f"{module.value}.{name.value}"[:TEXT_MAX])
+    if opcode_name in _CALLING:
         called, arguments, *_ = operands
-        parts = arguments.parts[:TEXT_MAX]  # more could not be shown, since each takes a character at least
-        is_factory = str(called.value).startswith(_FACTORIES)
-        if is_factory and parts and isinstance(parts[0].value, str):
-            called, *parts = parts
-        return _Node(str(called.value), parts)
+        return _call_result(called, arguments)
     if argument is not None:
         return _Node(type(argument).__name__, value=argument)
-    return _Node(kind, operands, _CONSTANTS.get(code, _NO_VALUE))
+    return _Node(kind, operands, _CONSTANTS.get(opcode_name, _NO_VALUE))
+
+
+def _call_result(called: _Node, arguments: _Node) -> _Node:
+    """The node of the object that a class or factory would make from the tuple `arguments`."""
+    parts = arguments.parts[:TEXT_MAX]  # more could not be shown, since each takes a character at least
+    is_factory = str(called.value).startswith(_FACTORIES)
+    starts_with_name = bool(parts) and isinstance(parts[0].value, str)
+    if is_factory and starts_with_name:
+        return _Node(str(parts[0].value), parts[1:])
+    return _Node(str(called.value), parts)
 
 
 def _pieces(node: _Node, depth: int) -> Iterator[str]:

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import heapq
+import itertools
 import json
 import time
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from dthreading.commands.failures import CannotWrite
 from dthreading.commands.phrases import moment_of
@@ -32,6 +33,10 @@ _COUNTER: Final = "C"
 _GLOBAL_SCOPE: Final = "g"
 """Draws an instant event across all rows."""
 
+_FIRST_ROW: Final = 1
+
+_Category: TypeAlias = Literal["hold", "wait"]
+
 _DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
 """The fields of a holder or waiter that are shown with its span."""
 
@@ -39,6 +44,27 @@ _DETAILS: Final = ("session", "thread", "operation", "fence", "or_longer")
 class _OpenSpan(NamedTuple):
     start: SpanStart
     row: int
+
+
+class _Rows:
+    """Assigns rows to spans. A row has the spans of one category, and at most one of them is open."""
+
+    def __init__(self, file: _EventFile) -> None:
+        self._file = file
+        self._unused = itertools.count(_FIRST_ROW)
+        self._free: dict[_Category, list[int]] = {"hold": [], "wait": []}
+        """Heaps of the rows whose span has ended, so that the topmost is reused first."""
+
+    def take(self, category: _Category) -> int:
+        """Returns a free row. If there is none, adds one to the file."""
+        if self._free[category]:
+            return heapq.heappop(self._free[category])
+        row = next(self._unused)
+        self._file.write(ph=_METADATA, name="thread_name", tid=row, args={"name": f"{category}s"})
+        return row
+
+    def give_back(self, category: _Category, row: int) -> None:
+        heapq.heappush(self._free[category], row)
 
 
 class TraceWriter:
@@ -56,16 +82,16 @@ class TraceWriter:
         self._file = _EventFile(path)
         self._open_spans: dict[int, _OpenSpan] = {}
         """The open spans by number, each with its row."""
-        self._free_rows: dict[str, list[int]] = {"hold": [], "wait": []}
-        """By category, a heap of the rows without an open span, so that the topmost is reused first."""
-        self._row_count = 0
-        self._waiting = 0
-        """The number of open waits."""
+        self._rows = _Rows(self._file)
+        self._open_waits = 0
         self._now_us = 0
         """The time at which events are written, counted from `_zero_us`."""
+
+        # How many of each have been written.
         self.holds = 0
         self.waits = 0
         self.gaps = 0
+
         changes = _backdate(first)
         self._zero_us = changes[0]["at_us"] if changes else first["now_us"]
         """The replica's time at the beginning of the trace."""
@@ -85,7 +111,7 @@ class TraceWriter:
         if answer["has_gap"]:
             self.gaps += 1
             self._file.write(
-                ph=_INSTANT, s=_GLOBAL_SCOPE, name="changes are missing from here on", tid=1, ts=self._now_us
+                ph=_INSTANT, s=_GLOBAL_SCOPE, name="changes are missing from here on", tid=_FIRST_ROW, ts=self._now_us
             )
         self._now_us = answer["now_us"] - self._zero_us
 
@@ -97,13 +123,7 @@ class TraceWriter:
         self._file.close()
 
     def _begin(self, start: SpanStart) -> None:
-        category = _category_of(start)
-        if self._free_rows[category]:
-            row = heapq.heappop(self._free_rows[category])
-        else:
-            self._row_count += 1
-            row = self._row_count
-            self._file.write(ph=_METADATA, name="thread_name", tid=row, args={"name": f"{category}s"})
+        row = self._rows.take(_category_of(start))
         self._open_spans[start["span"]] = _OpenSpan(start, row)
         if start["waits"]:
             self._update_counter(change=1)
@@ -112,7 +132,7 @@ class TraceWriter:
         """Writes a span and frees its row. `goes_on` says that only the recording has ended."""
         start, row = self._open_spans.pop(span)
         category = _category_of(start)
-        heapq.heappush(self._free_rows[category], row)
+        self._rows.give_back(category, row)
         if start["waits"]:
             self.waits += 1
         else:
@@ -129,11 +149,11 @@ class TraceWriter:
             self._update_counter(change=-1)
 
     def _update_counter(self, *, change: int) -> None:
-        self._waiting += change
-        self._file.write(ph=_COUNTER, name="waiting", ts=self._now_us, args={"calls": self._waiting})
+        self._open_waits += change
+        self._file.write(ph=_COUNTER, name="waiting", ts=self._now_us, args={"calls": self._open_waits})
 
 
-def _category_of(start: SpanStart) -> str:
+def _category_of(start: SpanStart) -> _Category:
     if start["waits"]:
         return "wait"
     return "hold"
