@@ -70,7 +70,7 @@ class SharedCondition(AsyncWithBlock):
         )
         grants.forget(hold)
         try:
-            _, fence = (await async_call.answer()).value
+            _notified, fence = (await async_call.answer()).value
             grants.note(hold._replace(fence=fence))
         except asyncio.CancelledError:
             # As in asyncio, the cancellation is raised only when the lock has been reacquired.

@@ -48,8 +48,10 @@ def note_acquiring(record: HoldRecord, task: int) -> None:
     for (other_record, other_task), state in states.items():
         if state.lost_session != NO_SESSION:
             is_kept = other_record != record  # a new hold replaces an inherited one that is lost
+        elif len(states) < FENCES_BEFORE_PRUNING:
+            is_kept = True
         else:
-            is_kept = len(states) < FENCES_BEFORE_PRUNING or other_record.session_of(other_task) != NO_SESSION
+            is_kept = other_record.session_of(other_task) != NO_SESSION
         if is_kept:
             kept[other_record, other_task] = state
     kept[record, task] = _FenceState()
@@ -76,6 +78,7 @@ def release_lost(record: HoldRecord, holder: HoldingTask, release: Callable[[], 
     try:
         return acting_as(record, holder, release)
     finally:
+        # If the holder has released its last hold, `note_released` has removed the entry from its context.
         if state is not None and holder.task == task_token():
             was_last_hold = (record, holder.task) not in _fencing_holds.get()
             if was_last_hold:  # only the contexts that have inherited the state still see it
