@@ -43,11 +43,12 @@ def test_backup_starts_over_at_next_replica_if_connection_breaks(command, fake_g
     assert file.read_bytes() == WHOLE
 
 
-def test_unwritable_file_fails_without_asking_other_replicas(command, fake_group, file):
+@pytest.mark.parametrize(("folder", "reason"), [("missing", "No such file"), ("last", "Not a directory")])
+def test_unwritable_file_fails_without_asking_other_replicas(command, fake_group, file, folder, reason):
     fake_group.answer("backup.next", WHOLE, b"")
-    result = command("backup", file.parent / "missing" / "last")
+    result = command("backup", file.parent / folder / "last")
     assert result.code == 1
-    assert "cannot be written: No such file" in result.err
+    assert f"cannot be written: {reason}" in result.err
     assert {server for server, _ in fake_group.queries} == {LEADER}
 
 
