@@ -88,6 +88,30 @@ def test_migration_interrupted_at_any_line_preserves_state(make, late_group, bac
     assert step > 20
 
 
+def share_with_handler(thing, handler, monkeypatch):
+    """Shares the object, and calls `handler` as a signal handler might be called: just before the class changes."""
+    fill = type(thing)._local_fill
+
+    def fill_then_handle(*arguments):
+        fill(*arguments)
+        handler()
+
+    monkeypatch.setattr(type(thing), "_local_fill", fill_then_handle)
+    local.share(thing)
+
+
+def test_signal_handler_reads_property_during_migration(late_group, monkeypatch):
+    barrier, seen = dthreading.Barrier(2), []
+    share_with_handler(barrier, lambda: seen.append(barrier.n_waiting), monkeypatch)
+    assert seen == [0]
+
+
+def test_signal_handler_sets_property_during_migration(late_group, monkeypatch):
+    queue = dthreading.queue.Queue(3)
+    share_with_handler(queue, lambda: setattr(queue, "maxsize", 5), monkeypatch)
+    assert queue.maxsize == 5
+
+
 def test_new_object_reusing_id_is_not_treated_as_migrated(late_group):
     """Python reuses the memory of a freed object, and so its id."""
     step, place = 0, "somewhere"
