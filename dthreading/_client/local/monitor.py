@@ -16,7 +16,6 @@ move begins that thread's call in the group, before anybody else can reach the o
 from __future__ import annotations
 
 import _thread
-import functools
 import itertools
 import operator
 import threading as _threading
@@ -422,15 +421,22 @@ def moved_to(proxy: T) -> T:
             proxy._local_first_use()
         elif moving_counterpart(proxy) is not None:
             # The caller is a finalizer or signal handler, and its own thread is moving the object.
-            return cast("T", _SharedMethods(proxy))
+            return cast("T", _SharedView(proxy))
         return proxy
 
 
-class _SharedMethods:
-    """Gives the shared class's methods to an object that does not have that class yet."""
+class _SharedView:
+    """Gives the shared class's methods and properties to an object that does not have that class yet."""
+
+    _proxy: Monitored
 
     def __init__(self, proxy: Monitored) -> None:
-        self._proxy = proxy
+        object.__setattr__(self, "_proxy", proxy)
 
-    def __getattr__(self, name: str) -> Callable[..., object]:
-        return functools.partial(getattr(self._proxy._local_shared, name), self._proxy)
+    def __getattr__(self, name: str) -> object:
+        descriptor = getattr(self._proxy._local_shared, name)
+        return descriptor.__get__(self._proxy)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        descriptor = getattr(self._proxy._local_shared, name)
+        descriptor.__set__(self._proxy, value)
