@@ -123,7 +123,8 @@ def _replacing(path: Path) -> Iterator[int]:
         with _reporting_write_errors(path):
             temporary.replace(path)
     finally:
-        temporary.unlink(missing_ok=True)
+        with contextlib.suppress(OSError):  # it may not exist, and this must not hide the reason for that
+            temporary.unlink()
 
 
 def _write_all(descriptor: int, part: bytes) -> None:
