@@ -105,7 +105,7 @@ def test_ballot_in_force_never_decreases(older: Ballot) -> None:
     paxos = core()
     values = (encode_ballot(Ballot(5, 2)), encode_ballot(older))
     paxos.step(2, Accept(Ballot(6, 2), 1, 1, bytes([leads, leads]), values, 2, 0, 0))
-    paxos._chain_check = (0, 0)
+    paxos._leader_commit = paxos._leader_chain = 0
     drain(paxos)
     assert paxos.chosen == 2
     assert paxos.ballot_in_force == Ballot(5, 2)

@@ -108,7 +108,7 @@ class Replica(Process):
                 follower.heard_ms = 0
             core.tick(core._now_ms + 1)
             assert core._leadership is None
-        core._deadline_ms = core._election.deadline_ms = core._now_ms + 1
+        core._candidacy_deadline_ms = core._election.deadline_ms = core._now_ms + 1
         core.tick(core._now_ms + 1)
         candidacy = core._candidacy
         if candidacy is not None and not self.scope.pre_votes:
@@ -181,7 +181,9 @@ class Replica(Process):
     def _stop_the_clock(self, core: Paxos) -> None:
         """Reset the clock and the timers. Only the followers' replies still count as recently heard."""
         core._now_ms = NOW
-        core._beat_ms = core._deadline_ms = NOW + TIMING.heartbeat_ms
+        core._beat_ms = core._candidacy_deadline_ms = NOW + TIMING.heartbeat_ms
+        if core._transfer is not None:
+            core._transfer.deadline_ms = NOW + TIMING.heartbeat_ms
         election = core._election
         election.leader, election._heard_ms, election._timeout_ms = None, 0, TIMING.election_ms
         election.deadline_ms = NOW + TIMING.election_ms
@@ -268,14 +270,14 @@ class Replica(Process):
         elif (self.number in scope.standing or not scope.standing) and (core._others() or core._leadership is None):
             yield Event("stand"), inbox  # a group of one never loses its leader
         leadership = core._leadership
-        free = core.ready and leadership is not None and leadership.last < scope.slots and not core._transferring
+        free = core.ready and leadership is not None and leadership.last < scope.slots and not core._transfer
         if free:
             yield Event("propose"), inbox
             for members in scope.changes if core.configuration.epoch == 1 and not core.changing else ():
                 yield Event("change", message=members), inbox
         if leadership is not None and 0 < leadership.heartbeat < scope.beats:
             yield Event("beat"), inbox
-        if scope.hand_overs and leadership is not None and not core._transferring:
+        if scope.hand_overs and leadership is not None and not core._transfer:
             yield Event("hand over"), inbox
         if live.unsynced:
             yield Event("sync"), inbox

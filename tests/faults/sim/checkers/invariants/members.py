@@ -321,7 +321,7 @@ class Members:
 def _state(core: Replica) -> tuple[Any, ...]:
     """Return the state that a request could change."""
     paxos = core.paxos
-    return paxos.changing, paxos._transferring, len(core._to_propose), len(core.clients.pending), paxos._log.last
+    return paxos.changing, bool(paxos._transfer), len(core._to_propose), len(core.clients.pending), paxos._log.last
 
 
 class MembersMonitor(LogMonitor):
