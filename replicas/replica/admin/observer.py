@@ -26,8 +26,10 @@ from replicas.replica.leases.leader_tasks import LeaderTasks
 
 __all__ = ["Observer"]
 
+# The names on the wire of the queries whose reports have times.
+_OBJECTS_QUERY: Final = "locks"
+_SESSIONS_QUERY: Final = "sessions"
 _JEOPARDY_QUERY: Final = "endangered"
-"""The name on the wire of the query for the sessions in jeopardy."""
 
 COUNTED_AT_ONCE: Final = 500
 """How many sessions `counts_in_jeopardy` examines in one step, which takes a quarter of a millisecond."""
@@ -45,22 +47,24 @@ class Observer(NamedTuple):
 
     def answer(self, machine: Machine, query: Query) -> QueryAnswer:
         """Answers a query about the replicated state. Raises ProtocolError if its name or arguments are wrong."""
-        value: Any  # its type depends on the query
+        report = self._run_query(machine, query)
+        if query.name == _OBJECTS_QUERY:
+            self._complete_objects(machine, report)
+        elif query.name in {_SESSIONS_QUERY, _JEOPARDY_QUERY}:
+            self.add_times(report)
+        return QueryAnswer(query.number, report)
+
+    def _run_query(self, machine: Machine, query: Query) -> Any:
+        """Returns the report without any times. Its type depends on the query."""
         try:
             if query.name == _JEOPARDY_QUERY:
-                value = self.sessions_in_jeopardy(machine, *query.arguments)
-            else:
-                value = machine.describe(query.name, query.arguments)
+                return self.sessions_in_jeopardy(machine, *query.arguments)
+            return machine.describe(query.name, query.arguments)
         except (KeyError, TypeError):
             # The query is the client's, unchecked. An unknown name raises KeyError, and a wrong argument raises
             # TypeError wherever the report first uses it. Reports only read, so nothing is left half done.
             count = len(query.arguments)
             raise ProtocolError(f"no question {query.name!r} with {count} arguments is known") from None
-        if query.name == "locks":
-            self._complete_objects(machine, value)
-        elif query.name in {"sessions", _JEOPARDY_QUERY}:
-            self.add_times(value)
-        return QueryAnswer(query.number, value)
 
     def _complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
         """Adds the ages of holders, waiters and backlogs, and any slow method that is running."""
@@ -76,7 +80,7 @@ class Observer(NamedTuple):
             obj = machine.registry.objects.get(key)
             if isinstance(obj, SimpleQueue):
                 self._add_backlog_ages(obj, shown)
-                self._list_blocks(machine, obj, shown)
+                self._add_blocks(machine, obj, shown)
 
     def _add_backlog_ages(self, queue: SimpleQueue, shown: ShownObject) -> None:
         if queue.contents.size:
@@ -85,7 +89,7 @@ class Observer(NamedTuple):
         if stalled_ms := self.ages.stalled_ms(queue, self.now_ms):
             shown["stalled_s"] = stalled_ms / 1000
 
-    def _list_blocks(self, machine: Machine, queue: SimpleQueue, shown: ShownObject) -> None:
+    def _add_blocks(self, machine: Machine, queue: SimpleQueue, shown: ShownObject) -> None:
         """Lists each open `task()` block among the holders in the place of its session, the oldest first."""
         # Stopping at the last block saves a search through the remaining deliveries.
         count = min(queue.contents.deliveries.in_blocks, WAITERS_MAX)
@@ -118,7 +122,7 @@ class Observer(NamedTuple):
         in_jeopardy = [
             session
             for session in machine.sessions.values()
-            if self._lease_left_ms(session.id) is not None and not rights.forbids_namespace(session.namespace)
+            if self._jeopardy_ms(session.id) is not None and not rights.forbids_namespace(session.namespace)
         ]
         return [session_of(session) for session in in_jeopardy[: min(most, OBJECTS_LISTED_MAX)]]
 
@@ -128,7 +132,7 @@ class Observer(NamedTuple):
             slot = party.pop("slot", None)
             fence = party.pop("fence", None)
             self._add_age(party, slot, fence)
-            left_ms = self._lease_left_ms(party["session"])
+            left_ms = self._jeopardy_ms(party["session"])
             if left_ms is not None:
                 party["lease_left_s"] = left_ms / 1000
 
@@ -138,7 +142,7 @@ class Observer(NamedTuple):
         elif fence is not None:
             party.update(self.ages.of_fence(fence, self.now_ms).shown())
 
-    def _lease_left_ms(self, session: int) -> int | None:
+    def _jeopardy_ms(self, session: int) -> int | None:
         """The rest of the session's lease if this replica leads and the session is in jeopardy; otherwise None."""
         if self.leadership is None:
             return None

@@ -4,13 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
 from dthreading.wire.versions import CLASSES_SINCE, MACHINE_VERSION
 from replicas.machine.core import Machine
+from replicas.machine.log_commands import Logged
 from replicas.machine.reports.inspection import totals_of
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.consensus import Consensus, Role
@@ -78,18 +79,22 @@ class _DelayedQuery(NamedTuple):
     query: Query
 
 
+class _Submit(Protocol):
+    def __call__(self, *commands: Logged) -> None:
+        """Puts the commands into the log."""
+
+
 class Queries:
     """Routes operators' queries to the part of the replica that answers them.
 
-    `submit` puts any number of commands into the log. `read_status` and `observer` return the replica's present status
-    and `Observer`.
+    `read_status` and `observer` return the replica's present status and `Observer`.
     """
 
     def __init__(
         self,
         clients: ClientTable,
         members: Membership,
-        submit: Callable[..., None],
+        submit: _Submit,
         read_status: Callable[[], ReplicaStatus],
         observer: Callable[[], Observer],
     ) -> None:
@@ -121,6 +126,7 @@ class Queries:
         elif query.name == "status":
             output.to_clients.append((connection, QueryAnswer(query.number, self._read_status())))
         elif releases is not None and releases.last in self._clients.pending:
+            # A release has been answered early, and the state does not show it yet.
             releases.flush()
             self.delayed.append(_DelayedQuery(releases.last, connection, query))
         else:
