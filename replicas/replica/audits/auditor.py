@@ -25,6 +25,7 @@ from replicas.machine.log_commands import Audit
 from replicas.paxos.consensus import Consensus
 from replicas.replica.audits.divergence import Divergence
 from replicas.replica.audits.schedule import AuditSchedule
+from replicas.replica.audits.texts import names_of, own_divergence_text, peer_divergence_text, undecided_text
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import AuditDigests
 
@@ -41,9 +42,6 @@ AUDITS_KEPT: Final = 8
 
 ACCOUNT_TIMEOUT_MS: Final = 5_000
 """How long missing accounts are waited for."""
-
-NAMED_MAX: Final = 3
-"""The most parts that one message names."""
 
 
 class Findings(NamedTuple):
@@ -138,18 +136,22 @@ class Auditor:
         # A diverged replica may exit: it has sent its account earlier, so the others see the divergence too.
         output.exit_reason = self._exit_reason
         if self._open and self._open[0].step(SLICE_BYTES):
-            digester = self._open.popleft()
-            self.schedule.note_weight(digester.weight, self._now_ms)
-            account = AuditDigests(digester.slot, FORM, digester.parts)
-            comparison = self._ensure_comparison(digester.slot)
-            comparison.digester = digester
-            comparison.due_ms = self._now_ms + ACCOUNT_TIMEOUT_MS
-            self.on_account(self._paxos.replica, account)
+            account = self._record_own_account(self._open.popleft())
             output.send_now += [(other, account) for other in others]
         if self._notices:
             output.notices += self._notices
             self._notices = []
         self.busy = bool(self._open or self._exit_reason)
+
+    def _record_own_account(self, digester: AuditDigester) -> AuditDigests:
+        """Records and returns the account of a finished digester, and starts to wait for the other accounts."""
+        self.schedule.note_weight(digester.weight, self._now_ms)
+        account = AuditDigests(digester.slot, FORM, digester.parts)
+        comparison = self._ensure_comparison(digester.slot)
+        comparison.digester = digester
+        comparison.due_ms = self._now_ms + ACCOUNT_TIMEOUT_MS
+        self.on_account(self._paxos.replica, account)
+        return account
 
     def on_account(self, source: int, account: AuditDigests) -> None:
         """Records the account of a replica, which may be this one."""
@@ -190,8 +192,10 @@ class Auditor:
         more are awaited.
         """
         digester = comparison.digester
-        if digester is None or len(set(comparison.accounts.values())) == 1:
-            return
+        if digester is None:
+            return  # the parts cannot be named until our own account is done
+        if len(set(comparison.accounts.values())) == 1:
+            return  # all agree, so nothing needs unpacking
         accounts = {replica: digests(parts) for replica, parts in comparison.accounts.items() if parts is not None}
         members = self._paxos.configuration.ids
         findings = compare(members, accounts)
@@ -201,17 +205,17 @@ class Auditor:
         is_complete = final or set(comparison.accounts) >= set(members)
         if undecided and is_complete and undecided not in self._reported_parts:
             self._reported_parts.add(undecided)
-            self._notice(_undecided_text(sorted(accounts), len(members), findings.undecided, digester))
+            self._notice(undecided_text(sorted(accounts), len(members), findings.undecided, digester))
 
     def _on_divergence(self, replica: int, parts: list[int], digester: AuditDigester) -> None:
         """Handles a replica that differs from the majority in these parts."""
-        names = _names_of(parts, digester)
+        names = names_of(parts, digester)
         # Only objects have keys above HEAD. If this audit covered all objects, a hunt would find nothing more.
         is_located = max(parts) > HEAD or digester.is_whole
         if not is_located:
             self.schedule.start_hunt(replica, self._now_ms)
         if replica == self._paxos.replica:
-            reason = _own_divergence_text(replica, names, digester.slot)
+            reason = own_divergence_text(replica, names, digester.slot)
             if self.divergence is None:
                 self.divergence = Divergence(reason, self._now_ms)
                 self._notice(f"this replica serves nobody any more: it differs from the majority in {names}")
@@ -219,46 +223,8 @@ class Auditor:
                 self.divergence.locate(reason, self._now_ms)
         elif is_located and replica not in self._reported:
             self._reported.add(replica)
-            self._notice(_peer_divergence_text(replica, names, digester.slot))
+            self._notice(peer_divergence_text(replica, names, digester.slot))
 
     def _notice(self, text: str) -> None:
         self._notices.append(text)
         self.busy = True
-
-
-def _names_of(parts: list[int], digester: AuditDigester) -> str:
-    # Objects come first: the head and the sessions usually differ only because an object does.
-    names = [digester.name(part) for part in sorted(parts, key=lambda part: (part <= HEAD, part))]
-    text = ", ".join(names[:NAMED_MAX])
-    if len(names) > NAMED_MAX:
-        text += f" and {len(names) - NAMED_MAX} more"
-    return text
-
-
-def _replicas_text(replicas: list[int]) -> str:
-    noun = "replicas" if len(replicas) > 1 else "replica"
-    return f"{noun} {' and '.join(map(str, replicas))}"
-
-
-def _own_divergence_text(replica: int, names: str, slot: int) -> str:
-    return (
-        f"the state of this replica, {replica}, differs from that of the majority in {names}, as it was in slot {slot}:"
-        " its memory has gone bad, or its program, so it takes no further part; let a learner on an empty data"
-        f" directory take its place (dthreading members replace {replica} ADDRESS), and test the machine's memory"
-    )
-
-
-def _peer_divergence_text(replica: int, names: str, slot: int) -> str:
-    return (
-        f"the state of replica {replica} differs from that of the majority in {names}, as it was in slot {slot}: it"
-        f" stops by itself; let a learner take its place (dthreading members replace {replica} ADDRESS)"
-    )
-
-
-def _undecided_text(replicas: list[int], member_count: int, parts: list[int], digester: AuditDigester) -> str:
-    names = _names_of(parts, digester)
-    return (
-        f"the states of {_replicas_text(replicas)} differ in {names}, as it was in slot {digester.slot},"
-        f" and no majority of the {member_count} members says which one is right: they go on; start the members that"
-        " are down, or restart these one after the other, so that each makes its state anew from its disk"
-    )
