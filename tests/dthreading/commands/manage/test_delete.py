@@ -14,6 +14,7 @@ import dthreading
 from dthreading.objects import named
 from dthreading.objects.ready import Claim
 from dthreading.wire.messages import Close
+from replicas.objects.kinds.claims import NO_TAKER
 from tests.cluster import Cluster
 from tests.dthreading.commands.harness import ask, entry
 
@@ -91,7 +92,7 @@ def test_taken_claim_is_shown_and_deleted_only_by_force(command, shop, seconds, 
         shop.lose(program)
     assert command("why", "export").out.startswith(f"Claim 'export' of shop is taken by first.py until {until}")
     claim = shop.machine.registry.objects["shop", "export"]
-    rows, claim.taker = list(claim.dump_rows()), ""
+    rows, claim.taker = list(claim.dump_rows()), NO_TAKER
     claim.load_row(rows[-1])  # as from a snapshot
     assert "is in use (taken by first.py until " in command("delete", "export").err
     assert command("delete", "export", "--force").code == 0
