@@ -57,17 +57,24 @@ class Redelivery:
             entries = contents.deliveries.take_back_latest(session, thread)
             contents.uncount_bytes(entries)
         else:
-            # The queue has forgotten these items, so they become new entries, as if this session had put them.
-            entries = [
-                QueueEntry(contents.check_priority(priority), serial, item, session)
-                for serial, (priority, item) in enumerate(zip(priorities, items, strict=True), contents.serial + 1)
-            ]
-            contents.serial += len(items)
+            entries = self._new_entries(session, items, priorities)
             if session in contents.deliveries.takers and contents.deliveries.mode == COUNT:
                 # This only takes the tasks off the session's count. They stay unfinished in the queue.
                 contents.deliveries.mark_done(session, thread, len(items))
         self._requeue(entries, retries=[], cause=_UNDONE)
         contents.release_if_done(session)
+
+    def _new_entries(
+        self, session: int, items: tuple[bytes, ...], priorities: tuple[Priority, ...]
+    ) -> list[QueueEntry]:
+        """Gives new serials to items that the queue has forgotten, as if the session had put them."""
+        contents = self._contents
+        entries = [
+            QueueEntry(contents.check_priority(priority), serial, item, session)
+            for serial, (priority, item) in enumerate(zip(priorities, items, strict=True), contents.serial + 1)
+        ]
+        contents.serial += len(items)  # only now, since `check_priority` may refuse the call
+        return entries
 
     def retry(self, entries: Entries, cause: ReturnCause) -> None:
         """Takes back the items of a `with task()` block that has failed."""
@@ -83,25 +90,33 @@ class Redelivery:
         tasks.
         """
         contents = self._contents
+        # The delivered tasks of all sessions that await `task_done`. This must be read before the session is removed.
         open_tasks = max(0, contents.unfinished - contents.occupied - contents.deliveries.in_blocks)
         deliveries, counted_tasks = contents.deliveries.end_session(session)
         outside_blocks = sum(len(delivery.entries) for delivery in deliveries if not delivery.is_block)
         done_elsewhere = 0
         if contents.options.redeliver:
             done_elsewhere = max(0, outside_blocks - open_tasks)
-
-        retries: list[QueueEntry] = []
         for delivery in deliveries:
             self._uncount_kept(delivery)
-            if delivery.has_arrived and contents.machine.limits.machine_version >= BATCHES_SINCE:
-                contents.history.count_returns(delivery.entries)
-                retries += delivery.entries
+        retries = self._record_retries(deliveries)
         returning = self._drop_oldest(deliveries, done_elsewhere)
         self._requeue(returning, retries, ReturnCause("the worker's session ended", session))
         contents.large_items.drop(*contents.large_items.held_by(session))
         # Tasks that were only counted have no items to return. They are lost, unless other sessions have ended them.
         still_open = max(0, open_tasks - outside_blocks)
         return min(counted_tasks, still_open)
+
+    def _record_retries(self, deliveries: list[Delivery]) -> list[QueueEntry]:
+        """Counts a return for each entry that has reached its getter, and returns those entries."""
+        if self._contents.machine.limits.machine_version < BATCHES_SINCE:
+            return []  # these versions do not count deliveries
+        retries: list[QueueEntry] = []
+        for delivery in deliveries:
+            if delivery.has_arrived:
+                self._contents.history.count_returns(delivery.entries)
+                retries += delivery.entries
+        return retries
 
     def _drop_oldest(self, deliveries: list[Delivery], n: int) -> list[QueueEntry]:
         """Forgets the first `n` entries that are outside blocks, and returns all others in their order."""

@@ -33,6 +33,9 @@ __all__ = ["Sorted"]
 BLOCK_MAX: Final = 1024
 """The longest block: inserting moves at most this many pointers, and a million entries are 2000 blocks."""
 
+_UNKNOWN: Final = math.inf
+"""The bound of serials that have not been examined. No entry counts as the newest under it."""
+
 
 class _PackedRow(NamedTuple):
     """A packed block in a snapshot."""
@@ -53,12 +56,12 @@ class Sorted:
     """A `Store` that hands out the smallest entry first. `Fifo` documents the methods that all stores have."""
 
     def __init__(self) -> None:
-        # Invariants: no block is empty, and their concatenation is ascending once each is in order. The block
+        # Invariants: no block is empty, and all entries of a block are smaller than those of the next. The block
         # boundaries decide which comparisons an insertion makes, so they are part of the state.
         self._blocks: list[_Block] = []
         self._greatest: list[SortKey] = []  # of each block
         self._serial_bound: float = 0
-        """An upper bound of all serials, or infinity if none is known. It is not part of the replicated state.
+        """An upper bound of all serials, or `_UNKNOWN`. It is not part of the replicated state.
 
         `reinsert` uses it to tell whether an entry is the newest. If so, its packed block stays in the order of the
         serials, and a snapshot need not repack the block. A put makes the bound exact, since serials only grow; entries
@@ -165,6 +168,7 @@ class Sorted:
         return entries
 
     def peek(self, n: int) -> Iterable[QueueEntry]:
+        # The blocks that are reached stay unpacked, as `pop_many` needs them. Their entries do not change.
         return islice(chain.from_iterable(map(self._unpack, range(len(self._blocks)))), n)
 
     def peek_sizes(self, n: int) -> Sequence[int]:
@@ -181,6 +185,7 @@ class Sorted:
             rejected = self.reinsert([entry])
             if rejected:
                 self._add_block(0, [entry], sort_key_of(entry))
+                self._serial_bound = _UNKNOWN
 
     def take_out(self, priority: Priority, serial: int) -> QueueEntry | None:
         """Removes and returns the entry with this priority and serial, or returns None if it is gone."""
@@ -213,8 +218,7 @@ class Sorted:
         return block
 
     def _add_block(self, index: int, block: _Block, greatest: SortKey) -> None:
-        if block:  # its serials are not looked at; an empty block is filled by the caller
-            self._serial_bound = math.inf
+        """Inserts a block. If it is empty, the caller must fill it at once."""
         self._blocks.insert(index, block)
         self._greatest.insert(index, greatest)
         self.size += len(block)
@@ -234,10 +238,11 @@ class Sorted:
         # The rows are made later, while the store changes, so the keys are copied now, like the blocks.
         return chain.from_iterable(map(_rows, self._capture_blocks(), self._greatest[:]))
 
-    def load_run(self, row: Any) -> int:
+    def load_run(self, row: Sequence[Any]) -> int:
         if len(row) == len(_PackedRow._fields):  # the two kinds of rows differ in their number of fields
             packed = _PackedRow(*row)
             self._add_block(len(self._blocks), PackedBlock.load(*packed), packed.greatest)
+            self._serial_bound = _UNKNOWN
             return packed.item_bytes
         run = RunRow(*row)
         entries = run.run().with_priorities(unpack_state(run.priorities))
@@ -262,7 +267,7 @@ class Sorted:
         if begins_block:
             self._add_block(len(self._blocks), [], sort_key_of(entries[-1]))
         self._unpack(-1).extend(entries)
-        self._serial_bound = math.inf
+        self._serial_bound = _UNKNOWN
         self._greatest[-1] = sort_key_of(entries[-1])
         self.size += len(entries)
 
