@@ -2,41 +2,30 @@
 """`dthreading-server install` and `uninstall`: turns the arguments and this host's state into steps, and runs them.
 
 All checks come before the first step. Below, `root` is the prefix of all paths that `--root` gives, or "" for the
-running system. Dictionaries of options hold parsed values by `Option.key`.
+running system.
 """
 
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import os
-import secrets
 import sys
 import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading._system.text import rows_of
-from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth.certificates import NEEDED
-from dthreading.wire.auth.keys import FILE_BYTES_MAX, SECRET_BYTES, read_keys
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
-from replicas.daemon.settings.placement import for_rejoining
 from replicas.installing import systemd_service
+from replicas.installing.service_options import check_options, is_hidden, make_request
+from replicas.installing.service_secret import secret_to_write
 from replicas.installing.steps import InstallStep, StepFailed, perform, run_locally
 from replicas.installing.systemd_service import CONFIG, DATA, SECRET, UNIT, SystemdService
-from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["run"]
-
-HIDDEN_FOLDERS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")  # noqa: S108 - named, not used
-"""The unit's sandbox hides these from the service."""
-
-UNSAFE_CHARACTERS: Final = frozenset("\\'*?[")
-"""systemd would take these in a path for escapes or patterns."""
 
 PRIVILEGED_PORTS: Final = range(1, 1024)
 
@@ -58,17 +47,6 @@ class _InstallPlan(NamedTuple):
     """The message to print after the last step."""
     programs: tuple[str, ...] = ()
     """The paths that the service will execute."""
-
-
-class _Request(NamedTuple):
-    """What the operator asks `install` for."""
-
-    values: dict[str, Any]
-    """The options for the service's file."""
-    secret_source: str | None
-    """The file to copy the secret from, if any."""
-    backup: str
-    """The absolute path of a backup to restore, or "" for none."""
 
 
 def run(verb: str, words: Sequence[str]) -> None:
@@ -142,7 +120,7 @@ def _check_host(programs: Sequence[str]) -> None:
     if not Path("/run/systemd/system").is_dir():
         raise BadOptions("systemd does not run here, so nothing was done; `--root /` prepares an image for it")
     for path in programs:
-        if _is_hidden(path) or _is_hidden(os.path.realpath(path)):
+        if is_hidden(path) or is_hidden(os.path.realpath(path)):
             raise BadOptions(
                 f"the service could not see {os.path.realpath(path)}, so nothing was done: install dthreading with the"
                 " system's Python, as by `/usr/bin/python3 -m venv /opt/dthreading`"
@@ -155,15 +133,15 @@ def _plan_install(server_words: Sequence[str], root: str) -> _InstallPlan:
     installed_values = {}
     if Path(root + CONFIG).exists():
         installed_values = option_table.read_file(root + CONFIG)
-    request = _make_request(namespace, installed_values)
+    request = make_request(namespace, installed_values)
     values = request.values
     parsed = systemd_service.parse_options(values)
-    _check_options(parsed, values, root)
+    check_options(parsed, values, root)
 
     uses_secret = "secret_file" in values
     secret = None
     if uses_secret:
-        secret = _secret_to_write(request.secret_source, parsed, Path(root + SECRET))
+        secret = secret_to_write(request.secret_source, parsed, Path(root + SECRET))
     new_values = None if values == installed_values else values  # None leaves the installed file as it is
     service = SystemdService(
         _program(),
@@ -178,38 +156,6 @@ def _plan_install(server_words: Sequence[str], root: str) -> _InstallPlan:
     return _InstallPlan(
         list(systemd_service.install(service, root)), closing, programs=(service.program, sys.executable)
     )
-
-
-def _make_request(namespace: argparse.Namespace, installed_values: dict[str, Any]) -> _Request:
-    """Adds the server's arguments to the options of `--config`, or else the installed ones, and fills in defaults."""
-    arguments = {key: value for key, value in vars(namespace).items() if value is not None}
-    secret_source = arguments.pop("secret_file", None)
-    backup = arguments.pop("restore", "")
-    if backup:
-        backup = str(Path(backup).absolute())
-    base = installed_values
-    if "config" in arguments:
-        base = option_table.read_file(arguments.pop("config"))
-    values = _merge_options(base, arguments)
-
-    # The service reads its secret only from SECRET. Any other secret file is the source of a copy.
-    if secret_source is None and values.get("secret_file", SECRET) != SECRET:
-        secret_source = values["secret_file"]
-    needs_secret = "tls_cert" not in values
-    if secret_source is not None or needs_secret:
-        values["secret_file"] = SECRET
-    if "database" in values:
-        _check_database(values["database"], backup)
-    elif not values.get("memory"):
-        values.setdefault("data_dir", DATA)
-    return _Request(values, secret_source, backup)
-
-
-def _check_database(url: str, backup: str) -> None:
-    if options.PASSWORD.search(url):
-        raise BadOptions(f"--database has a password, and all may read {CONFIG}: put it in {DATA}/.pgpass")
-    if backup:
-        raise BadOptions("a database is restored once: run `dthreading-server --restore FILE --database URL` first")
 
 
 def _next_steps(parsed: options.Options, root: str, *, uses_secret: bool, is_new_secret: bool) -> str:
@@ -227,81 +173,6 @@ def _next_steps(parsed: options.Options, root: str, *, uses_secret: bool, is_new
     else:
         use += " --tls-cert CERTIFICATE --tls-ca AUTHORITY"
     return f"{summary} On each host that runs programs:\n    {use}\nTo see its group:\n    {status}"
-
-
-def _merge_options(from_file: dict[str, Any], arguments: dict[str, Any]) -> dict[str, Any]:
-    """The options for the service's file, with absolute paths. The command line overrides the existing file.
-
-    `cluster` and `join` exclude each other, so giving one removes the other from the file.
-    """
-    for option in option_table.OPTIONS:
-        if option.key in arguments and not option.in_file:
-            raise BadOptions(f"--{option.name} is no option of a service")
-    if "cluster" in arguments:
-        from_file = {key: value for key, value in from_file.items() if key not in {"join", "replace"}}
-    elif "join" in arguments and "cluster" in from_file:
-        from_file = for_rejoining(from_file)
-    values = {**from_file, **arguments}
-    return values | {key: str(Path(values[key]).absolute()) for key in options.PATHS if values.get(key)}
-
-
-def _check_options(parsed: options.Options, values: dict[str, Any], root: str) -> None:
-    """Refuses options that would keep the service from starting, or do harm."""
-    for key in options.PATHS:
-        if key in values and not _service_can_use(values[key]):
-            raise BadOptions(f"{options.flag(key)} {values[key]!r} is a place that the service cannot have")
-    if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
-        raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")
-    if not parsed.address.is_local and importlib.util.find_spec("cryptography") is None:
-        raise BadOptions(NEEDED)
-    if parsed.metrics and importlib.util.find_spec("prometheus_client") is None:
-        raise BadOptions("--metrics needs one more package: pip install prometheus_client")
-    data = Path(root + values.get("data_dir", DATA))
-    if data != Path(root + DATA) and _has_foreign_files(data):
-        raise BadOptions(f"{data} holds other files, which the service's user would be given: name an empty folder")
-
-
-def _has_foreign_files(folder: Path) -> bool:
-    """Whether the folder exists, and is neither empty nor a replica's data directory."""
-    if not folder.exists():
-        return False
-    names = {path.name for path in folder.iterdir()} - {"lost+found"}
-    return bool(names) and IDENTITY_NAME not in names
-
-
-def _secret_to_write(secret_source: str | None, parsed: options.Options, path: Path) -> bytes | None:
-    """The text for the secret file at `path`; None if the right one is there already."""
-    if secret_source is not None:
-        return _copy_of_secret(secret_source, path)
-    if path.exists():
-        return None
-    # Only the first member generates the secret; all members need the same one.
-    if parsed.replica != 1:
-        whose = parsed.join[0] if parsed.join else f"the first member, {parsed.cluster[0]}"
-        raise BadOptions(f"this replica needs the group's secret: give --secret-file a copy of {SECRET} of {whose}")
-    return f"{secrets.token_hex(SECRET_BYTES)}\n".encode()
-
-
-def _copy_of_secret(secret_source: str, path: Path) -> bytes | None:
-    """Returns the checked text of `secret_source`; None if the file at `path` has the same secret."""
-    with Path(secret_source).open("rb") as file:
-        text = file.read(FILE_BYTES_MAX + 1)  # one more, so that `read_keys` notices a file that is too long
-    try:
-        keys = read_keys(text, secret_source)
-        installed = read_keys(path.read_bytes(), str(path)) if path.exists() else None
-    except NotAuthenticated as error:
-        raise BadOptions(str(error)) from None
-    if any(key.grant for key in keys.all):
-        raise BadOptions(
-            f"{secret_source} holds a grant, which is for clients: a replica needs the group's secret itself"
-        )
-    if installed is None:
-        return text
-    if installed != keys:
-        raise BadOptions(
-            f"{path} holds another secret than {secret_source}: remove it first, if no group needs it any more"
-        )
-    return None
 
 
 def _plan_uninstall(root: str, *, purge: bool) -> _InstallPlan:
@@ -331,11 +202,3 @@ def _program() -> str:
     if started.name == "dthreading-server":
         return str(started)
     return str(Path(sysconfig.get_path("scripts"), "dthreading-server"))
-
-
-def _service_can_use(path: str) -> bool:
-    return path.isprintable() and UNSAFE_CHARACTERS.isdisjoint(path) and not _is_hidden(path)
-
-
-def _is_hidden(path: str) -> bool:
-    return any(Path(path).is_relative_to(folder) for folder in HIDDEN_FOLDERS)
