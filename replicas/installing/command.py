@@ -43,7 +43,7 @@ class _InstallPlan(NamedTuple):
     """What `install` or `uninstall` will do."""
 
     steps: list[InstallStep]
-    closing: str
+    final_message: str
     """The message to print after the last step."""
     programs: tuple[str, ...] = ()
     """The paths that the service will execute."""
@@ -76,7 +76,7 @@ def run(verb: str, words: Sequence[str]) -> None:
 
 
 def _carry_out(plan: _InstallPlan, root: str) -> None:
-    if not root:
+    if not root:  # below `--root` nothing is started, so this host need not be able to run the service
         _check_host(plan.programs)
     try:
         perform(plan.steps, run_locally)
@@ -84,7 +84,7 @@ def _carry_out(plan: _InstallPlan, root: str) -> None:
         raise FatalError(
             ExitCode.FAILED, f"{error}\nThe steps before it are done; the command can be repeated"
         ) from None
-    print(plan.closing)
+    print(plan.final_message)
 
 
 def _common_parser(verb: str, description: str) -> argparse.ArgumentParser:
@@ -152,13 +152,12 @@ def _plan_install(server_words: Sequence[str], root: str) -> _InstallPlan:
         backup=request.backup,
     )
     is_new_secret = secret is not None and request.secret_source is None
-    closing = _next_steps(parsed, root, uses_secret=uses_secret, is_new_secret=is_new_secret)
-    return _InstallPlan(
-        list(systemd_service.install(service, root)), closing, programs=(service.program, sys.executable)
-    )
+    final_message = _usage_message(parsed, root, uses_secret=uses_secret, is_new_secret=is_new_secret)
+    steps = list(systemd_service.install(service, root))
+    return _InstallPlan(steps, final_message, programs=(service.program, sys.executable))
 
 
-def _next_steps(parsed: options.Options, root: str, *, uses_secret: bool, is_new_secret: bool) -> str:
+def _usage_message(parsed: options.Options, root: str, *, uses_secret: bool, is_new_secret: bool) -> str:
     """The message after an installation, which tells the operator how to use the group."""
     state = "will start with that system" if root else "runs"
     summary = f"The replica at {parsed.address} {state}."

@@ -39,7 +39,10 @@ class InstallRequest(NamedTuple):
 
 
 def make_request(namespace: argparse.Namespace, installed_values: dict[str, Any]) -> InstallRequest:
-    """Adds the server's arguments to the options of `--config`, or else the installed ones, and fills in defaults."""
+    """Combines the server's command line with a file of options, and fills in the defaults.
+
+    The file is the one that `--config` names, or else the installed one.
+    """
     arguments = {key: value for key, value in vars(namespace).items() if value is not None}
     secret_source = arguments.pop("secret_file", None)
     backup = arguments.pop("restore", "")
@@ -87,7 +90,10 @@ def _check_database(url: str, backup: str) -> None:
 
 
 def check_options(parsed: options.Options, values: dict[str, Any], root: str) -> None:
-    """Refuses options that would keep the service from starting, or do harm."""
+    """Refuses options that would keep the service from starting, or do harm.
+
+    `parsed` is `values` as a replica parses them. `root` is the prefix of all paths, or "" for the running system.
+    """
     for key in options.PATHS:
         if key in values and not _service_can_use(values[key]):
             raise BadOptions(f"{options.flag(key)} {values[key]!r} is a place that the service cannot have")
@@ -115,4 +121,5 @@ def _service_can_use(path: str) -> bool:
 
 
 def is_hidden(path: str) -> bool:
+    """Whether the unit's sandbox hides the path from the service."""
     return any(Path(path).is_relative_to(folder) for folder in HIDDEN_FOLDERS)

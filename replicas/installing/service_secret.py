@@ -16,7 +16,14 @@ __all__ = ["secret_to_write"]
 
 
 def secret_to_write(secret_source: str | None, parsed: options.Options, path: Path) -> bytes | None:
-    """The text for the secret file at `path`; None if the right one is there already."""
+    """The text for the secret file at `path`; None if the right one is there already.
+
+    `secret_source` is the file to copy the secret from, if the operator has named one.
+
+    Raises:
+        BadOptions: the source is needed but not named, is invalid, or differs from the installed secret.
+
+    """
     if secret_source is not None:
         return _copy_of_secret(secret_source, path)
     if path.exists():
