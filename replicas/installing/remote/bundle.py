@@ -12,17 +12,16 @@ import functools
 import hashlib
 import importlib.util
 import io
-import re
 import sys
 import tempfile
 import zipfile
 from collections.abc import Container, Iterator
-from importlib import metadata
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from replicas import __version__
 from replicas.daemon.settings.address import BadOptions
+from replicas.installing.remote.local_libraries import CannotCopy, installed_files, requirements
 from replicas.installing.remote.survey import platform_tags
 from replicas.installing.steps import output_of, run_locally
 
@@ -35,10 +34,6 @@ LIBRARY_BY_OPTION: Final = {"metrics": "prometheus_client", "route53": "boto3"}
 
 GLIBC_MINOR_MIN: Final = 17
 """No wheel that we need is built for an older glibc."""
-
-
-class _CannotCopy(Exception):
-    """A library is not installed here, or its files would not work elsewhere."""
 
 
 class Bundle(NamedTuple):
@@ -58,7 +53,7 @@ class Bundle(NamedTuple):
     @property
     def name(self) -> str:
         """A name that changes whenever the contents do."""
-        contents = (version(), _digest(self.modules), _requirements(self.libraries), self.abi, self.machine)
+        contents = (version(), _digest(self.modules), requirements(self.libraries), self.abi, self.machine)
         return f"dthreading-{hashlib.sha256(repr(contents).encode()).hexdigest()[:12]}"
 
 
@@ -91,8 +86,8 @@ def archive(bundle: Bundle) -> bytes:
 def _library_files(bundle: Bundle, folder: Path) -> dict[str, Path]:
     """The files of the bundle's libraries: those installed here if they fit, or else fetched into `folder`."""
     if _matches_this_machine(bundle):
-        with contextlib.suppress(_CannotCopy):
-            return _installed_files(bundle.libraries)
+        with contextlib.suppress(CannotCopy):
+            return installed_files(bundle.libraries)
     return _fetch_libraries(bundle, folder)
 
 
@@ -144,61 +139,6 @@ def _glibc_minor(glibc: str) -> int:
     return int(minor)
 
 
-def _installed_files(libraries: tuple[str, ...]) -> dict[str, Path]:
-    """The files of these libraries and their dependencies, by their names in the archive. Raises `_CannotCopy`."""
-    files: dict[str, Path] = {}
-    pending = list(libraries)
-    seen = set(libraries)
-    while pending:
-        name = pending.pop()
-        try:
-            distribution = metadata.distribution(name)
-        except metadata.PackageNotFoundError:
-            if name in libraries:
-                raise _CannotCopy(name) from None
-            continue  # a dependency for other platforms
-        if not _is_self_contained(distribution):
-            raise _CannotCopy(name)
-        files.update(_files_of(distribution))
-        needed = set(_dependencies(distribution))
-        pending += needed - seen
-        seen |= needed
-    return files
-
-
-def _is_self_contained(distribution: metadata.Distribution) -> bool:
-    """Whether copying its files is enough. Packages from conda or the system depend on files outside of them."""
-    installer = distribution.read_text("INSTALLER") or ""
-    return bool(distribution.files) and installer.strip() in {"pip", "uv"}
-
-
-def _files_of(distribution: metadata.Distribution) -> Iterator[tuple[str, Path]]:
-    """Yields the name and the path of each of its files, except for caches and scripts."""
-    for file in distribution.files or ():
-        if ".." not in file.parts and "__pycache__" not in file.parts:  # ".." leads to its scripts
-            yield str(file), Path(file.locate())
-
-
-def _dependencies(distribution: metadata.Distribution) -> Iterator[str]:
-    """The names of the distributions that it requires, without those of its extras."""
-    for line in distribution.requires or ():
-        requirement, _, marker = line.partition(";")
-        if "extra" not in marker:
-            name, *_ = re.split(r"[^\w.-]", requirement)
-            yield name
-
-
-def _requirements(libraries: tuple[str, ...]) -> list[str]:
-    """The requirements for pip. A library that is installed here is pinned to that version."""
-    pins = []
-    for name in libraries:
-        try:
-            pins.append(f"{name}=={metadata.version(name)}")
-        except metadata.PackageNotFoundError:
-            pins.append(name)
-    return pins
-
-
 def _wheel_platforms(bundle: Bundle) -> list[str]:
     """The platform tags of the wheels that run on the bundle's platform, the newest first."""
     systems = ["musllinux_1_2", "musllinux_1_1"]
@@ -214,7 +154,7 @@ def _fetch_libraries(bundle: Bundle, folder: Path) -> dict[str, Path]:
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--only-binary=:all:"]
     command += [f"--target={folder}", f"--python-version={bundle.python_version}", f"--abi={bundle.abi}"]
     command += [f"--platform={tag}" for tag in _wheel_platforms(bundle)]
-    result = run_locally([*command, *_requirements(bundle.libraries)], stdin=b"")
+    result = run_locally([*command, *requirements(bundle.libraries)], stdin=b"")
     if result.returncode:
         raise BadOptions(
             f"pip on this machine cannot fetch {', '.join(bundle.libraries)} for Python {bundle.python_version} on"
