@@ -67,32 +67,45 @@ def zone_of(
         private: hosts whose names look fully qualified, but resolve only locally.
 
     """
-    names: dict[Name, _Records] = {domain: {}}
-
-    def add(name: Name, kind: RdataType, texts: Iterable[str]) -> None:
-        distinct = list(dict.fromkeys(texts))
-        if distinct:
-            names.setdefault(name, {})[kind] = dns.rrset.from_text_list(name, TTL_S, "IN", kind, distinct)
-
-    def add_addresses(name: Name, hosts: Iterable[str]) -> None:
-        parsed = [ipaddress.ip_address(address) for host in hosts for address in addresses(host)]
-        add(name, RdataType.A, (str(address) for address in parsed if address.version == 4))
-        add(name, RdataType.AAAA, (str(address) for address in parsed if address.version == 6))
-
+    zone = Zone(domain, {domain: {}})
     targets = {node: _target_name(node, domain, private) for node in view.nodes}
     for node, target in targets.items():
         if target.is_subdomain(domain):
-            add_addresses(target, [node.host])
-    add_addresses(domain, [node.host for node in view.nodes])
-    add(domain, RdataType.NS, map(str, targets.values()))
-    primary = next(iter(targets.values()), domain)
-    add(domain, RdataType.SOA, [f"{primary} {_subdomain(domain, 'hostmaster')} {view.epoch} {SOA_TIMERS} {TTL_S}"])
-    names[domain][RdataType.TXT] = _texts(domain, view)
-    names[_subdomain(domain, "_tcp")] = {}  # NXDOMAIN for this name would deny the names below it too
+            _add_addresses(zone, target, addresses(node.host))
+    _add_addresses(zone, domain, [address for node in view.nodes for address in addresses(node.host)])
+    _add_authority(zone, list(targets.values()), serial=view.epoch)
+    zone.names[domain][RdataType.TXT] = _texts(domain, view)
+    _add_services(zone, targets)
+    return zone
+
+
+def _add(zone: Zone, name: Name, kind: RdataType, values: Iterable[str]) -> None:
+    """Sets the records of that name and type, unless there are no `values`. They have the syntax of a zone file."""
+    distinct = list(dict.fromkeys(values))
+    if distinct:
+        zone.names.setdefault(name, {})[kind] = dns.rrset.from_text_list(name, TTL_S, "IN", kind, distinct)
+
+
+def _add_addresses(zone: Zone, name: Name, addresses: Iterable[str]) -> None:
+    parsed = [ipaddress.ip_address(address) for address in addresses]
+    _add(zone, name, RdataType.A, (str(address) for address in parsed if address.version == 4))
+    _add(zone, name, RdataType.AAAA, (str(address) for address in parsed if address.version == 6))
+
+
+def _add_authority(zone: Zone, name_servers: list[Name], serial: int) -> None:
+    """Adds the NS and SOA records."""
+    _add(zone, zone.domain, RdataType.NS, map(str, name_servers))
+    primary = name_servers[0] if name_servers else zone.domain
+    mailbox = _subdomain(zone.domain, "hostmaster")
+    _add(zone, zone.domain, RdataType.SOA, [f"{primary} {mailbox} {serial} {SOA_TIMERS} {TTL_S}"])
+
+
+def _add_services(zone: Zone, targets: dict[ReachableMember, Name]) -> None:
+    """Adds the SRV records."""
+    zone.names[_subdomain(zone.domain, "_tcp")] = {}  # NXDOMAIN for this name would deny the names below it too
     endpoints = [f"0 0 {node.port} {target}" for node, target in targets.items()]  # equal priorities and weights
     for service in SERVICES:
-        add(_subdomain(domain, service, "_tcp"), RdataType.SRV, endpoints)
-    return Zone(domain, names)
+        _add(zone, _subdomain(zone.domain, service, "_tcp"), RdataType.SRV, endpoints)
 
 
 def _target_name(node: ReachableMember, domain: Name, private: Container[str]) -> Name:
