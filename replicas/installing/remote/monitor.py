@@ -36,6 +36,7 @@ class GroupStatus(NamedTuple):
     answers: dict[str, ReplicaStatus]
     """The statuses of the replicas that answered, by address."""
     problems: list[str]
+    """What `dthreading status` finds wrong with the group."""
 
     @property
     def members(self) -> dict[str, int]:
@@ -49,14 +50,8 @@ class GroupStatus(NamedTuple):
     @property
     def serving(self) -> set[str]:
         """The members that have a leader, and have caught up."""
-        members = self.members
-        serving = set()
-        for address, answer in self.answers.items():
-            is_current = answer["leader"] and answer["behind"] <= BEHIND_MAX
-            # The ids are compared, since a member's successor may have the same address.
-            if is_current and answer["replica"] == members.get(address):
-                serving.add(address)
-        return serving
+        answers = self._member_answers()
+        return {address for address, answer in answers.items() if answer["leader"] and answer["behind"] <= BEHIND_MAX}
 
     def is_electing(self, running: set[str]) -> bool:
         """Whether a majority of the members runs, but has yet to agree on a leader that answers.
@@ -64,32 +59,33 @@ class GroupStatus(NamedTuple):
         `running` has the addresses of the replicas whose processes run, even if they have not answered.
         """
         members = self.members
-        voters = [
-            answer
-            for address, answer in self.answers.items()
-            if answer["cluster"] and answer["replica"] == members.get(address)
-        ]
+        voters = [answer for answer in self._member_answers().values() if answer["cluster"]]
         unanswered = (running & members.keys()) - self.answers.keys()
         majority_runs = len(voters) + len(unanswered) > len(members) // 2
         if not majority_runs:
             return False
-        if unanswered:
+        if unanswered:  # these members may still be starting
             return True
         voter_ids = {voter["replica"] for voter in voters}
         return any(voter["leader"] not in voter_ids for voter in voters)
 
-    def is_healthy(self, members: list[str]) -> bool:
-        """Whether these members all serve, reach each other, and agree on the membership."""
-        if not self.serving.issuperset(members):
+    def is_healthy(self, addresses: list[str]) -> bool:
+        """Whether the members at these addresses all serve, reach each other, and agree on the membership."""
+        if not self.serving.issuperset(addresses):
             return False
-        for member in members:
+        for member in addresses:
             answer = self.answers[member]
             if set(answer["servers"]) != self.members.keys():
                 return False
             unreachable = [address for _, address in answer.get("silent", ())]
-            if any(address in members for address in unreachable):
+            if any(address in addresses for address in unreachable):
                 return False
         return True
+
+    def _member_answers(self) -> dict[str, ReplicaStatus]:
+        """The answers that come from members. Ids are compared, since a successor may have a member's address."""
+        ids = self.members
+        return {address: answer for address, answer in self.answers.items() if answer["replica"] == ids.get(address)}
 
 
 class GroupMonitor:
@@ -134,10 +130,7 @@ class GroupMonitor:
                 return status
             in_parallel(RemoteHost.refresh, self.silent(status))  # finds out whether they have exited
             for host in needed:
-                if host.error:
-                    raise StepFailed(f"{host.name}: {host.error}")
-                if not host.facts.is_running:
-                    raise StepFailed(f"the replica of {host.name} has ended:\n{host.read_log(EXIT_LOG_LINES)}")
+                _check_running(host)
         raise StepFailed("\n".join([f"the group is not healthy after {TIMEOUT_S:.0f} s; see `logs`", *status.problems]))
 
     def _poll_status(self, addresses: list[str], timeout_s: float) -> Iterator[GroupStatus]:
@@ -147,3 +140,11 @@ class GroupMonitor:
         while time.monotonic() < deadline:
             time.sleep(POLL_S)
             yield self.fetch_status(addresses)
+
+
+def _check_running(host: RemoteHost) -> None:
+    """Raises StepFailed unless the host's replica ran at its last `refresh`."""
+    if host.error:
+        raise StepFailed(f"{host.name}: {host.error}")
+    if not host.facts.is_running:
+        raise StepFailed(f"the replica of {host.name} has ended:\n{host.read_log(EXIT_LOG_LINES)}")
