@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The keys of the hosts file, and the checks that each value has to pass by itself.
+
+`where` names the file or the host's table, and begins each error message. All errors are BadOptions.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from dthreading._system.spellings import NOT_A_PATH, is_secret
+from replicas.daemon.settings.address import BadOptions
+from replicas.daemon.settings.option_table import OPTIONS, OptionType
+from replicas.daemon.settings.options import PATHS
+
+__all__ = ["DEFAULT_KEYS", "GROUP_KEYS", "HOST_KEYS", "REPLICA_KEYS", "parse_environment", "parse_table"]
+
+GROUP_KEYS: Final = {"replicas": OptionType.WHOLE, "secret_file": OptionType.TEXT, "modules": OptionType.LIST}
+"""The keys that stand above the first host, with their types."""
+DEFAULT_KEYS: Final = {"python": OptionType.TEXT, "folder": OptionType.TEXT}
+"""The keys of a host that may also stand above the first host, as defaults for all."""
+HOST_KEYS: Final = {"ssh": OptionType.TEXT, "address": OptionType.TEXT, **DEFAULT_KEYS}
+"""The keys of a host's table."""
+RESERVED: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", "database", *PATHS})
+"""The options of a replica that `up` sets itself, or that would conflict with what it sets."""
+REPLICA_KEYS: Final = {
+    option.name.replace("-", "_"): option.kind for option in OPTIONS if option.in_file and option.key not in RESERVED
+}
+"""The other options of a replica. They may be set for one host or for all."""
+
+
+def parse_table(table: dict[str, object], types: dict[str, OptionType], where: str) -> dict[str, Any]:
+    """The table's values, each parsed as the type of its key. `where` begins each error message."""
+    values = {}
+    for spelling, value in table.items():
+        key = spelling.replace("-", "_")
+        if isinstance(value, dict):
+            raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
+        if isinstance(value, list) and any(isinstance(item, dict) for item in value):
+            raise BadOptions(f"{where} has a list [[{spelling}]]: each host is a table of its own name, as [one]")
+        _check_key(key, spelling, types, where)
+        if key in {"secret_file", "tls_key"} and is_secret(str(value)):
+            raise BadOptions(f"{where} {spelling} {NOT_A_PATH}")
+        values[key] = types[key].check(f"{where} {spelling}", value)
+        if isinstance(value, str) and not _is_clean_text(value):
+            raise BadOptions(
+                f"{where} {spelling} = {value!a} is empty, or has blanks around it or invisible characters"
+            )
+    return values
+
+
+def _is_clean_text(text: str) -> bool:
+    """Whether the text is printable and not empty, and has no blanks around it."""
+    return bool(text) and text.isprintable() and text == text.strip()
+
+
+def _check_key(key: str, spelling: str, types: dict[str, OptionType], where: str) -> None:
+    """Refuses a key that is not in `types`, with advice. `spelling` is the key as the file has it."""
+    if key == "database":
+        raise BadOptions(
+            f"{where} has a database, but `up` sets up replicas with disks only: run"
+            " `dthreading-server install --database URL` on each host instead"
+        )
+    if key not in types:
+        if key in GROUP_KEYS:
+            raise BadOptions(f"{where} {spelling} belongs above the first host")
+        if key in HOST_KEYS:
+            raise BadOptions(f"{where} {spelling} belongs in the table of a host, as below [one]")
+        names = ", ".join(sorted(types)).replace("_", "-")
+        raise BadOptions(f"{where} has an unknown key {spelling!r}; known are {names}")
+
+
+def parse_environment(table: object, where: str) -> dict[str, str]:
+    if not isinstance(table, dict) or not all(_is_variable(name, value) for name, value in table.items()):
+        raise BadOptions(f'{where} environment must be a table of strings, as {{ NAME = "value" }}')
+    if "PYTHONPATH" in table:
+        raise BadOptions(f"{where} environment cannot set PYTHONPATH: `modules` copies your code to the hosts")
+    return table
+
+
+def _is_variable(name: str, value: object) -> bool:
+    """Whether a shell can export an environment variable with this name and value."""
+    if not (name.isascii() and name.isidentifier()):
+        return False
+    return isinstance(value, str) and "\0" not in value
