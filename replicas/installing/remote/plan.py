@@ -6,19 +6,18 @@ from __future__ import annotations
 import shlex
 import tomllib
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading._system.text import family_of, text_of
 from dthreading.wire.auth.keys import default_secret_path
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_wildcard
 from replicas.installing.remote.plan_keys import (
-    DEFAULT_KEYS,
-    GROUP_KEYS,
-    HOST_KEYS,
     REPLICA_KEYS,
-    parse_environment,
-    parse_table,
+    PlanSection,
+    host_tables,
+    parse_host_table,
+    parse_top_level,
 )
 from replicas.installing.systemd_service import parse_options
 
@@ -69,33 +68,26 @@ def read_plan(file: str) -> Plan:
         BadOptions: with the one sentence that says what to change.
 
     """
-    table = _read_toml(file)
-    environment = parse_environment(table.pop("environment", {}), f"{file}:")
-    host_tables = {name: value for name, value in table.items() if isinstance(value, dict)}
-    top_level = {key: value for key, value in table.items() if key not in host_tables}
-    common = parse_table(top_level, GROUP_KEYS | DEFAULT_KEYS | REPLICA_KEYS, f"{file}:")
-    if not host_tables:
+    document = _read_toml(file)
+    common = parse_top_level(document, f"{file}:")
+    hosts = [_read_host(name, table, common, file) for name, table in host_tables(document).items()]
+    if not hosts:
         raise BadOptions(f"{file} names no host: each is a table, as [one]")
-    hosts = [
-        _read_host(name, host_table, common, environment, f"{file}: [{name}]")
-        for name, host_table in host_tables.items()
-    ]
     _check_conflicts(hosts, file)
     _check_loopback(hosts, file)
-    replicas = _replica_count(common.get("replicas"), len(hosts), file)
-    secret_file = _resolve_path(common.get("secret_file") or default_secret_path(), Path(file).absolute().parent)
-    modules = common.get("modules", "").replace(",", " ").split()
+    replicas = _replica_count(common.values.get("replicas"), len(hosts), file)
+    secret_path = common.values.get("secret_file") or default_secret_path()
+    secret_file = _resolve_path(secret_path, base=Path(file).absolute().parent)
+    modules = common.values.get("modules", "").replace(",", " ").split()
     return Plan(file, tuple(hosts), replicas, secret_file, tuple(modules))
 
 
-def _read_host(
-    name: str, table: dict[str, object], common: dict[str, Any], environment: dict[str, str], where: str
-) -> HostEntry:
-    """Parses a host's table, which overrides the `common` settings and `environment`."""
-    variables = environment | parse_environment(table.pop("environment", {}), where)
-    own = parse_table(table, HOST_KEYS | REPLICA_KEYS, where)
+def _read_host(name: str, table: dict[str, object], common: PlanSection, file: str) -> HostEntry:
+    """Parses a host's table, which overrides the `common` settings."""
+    where = f"{file}: [{name}]"
+    settings = parse_host_table(table, where).with_defaults(common)
     try:
-        return _host_entry(name, common | own, variables)
+        return _host_entry(name, settings)
     except BadOptions as error:
         raise BadOptions(f"{where} {error}") from None
 
@@ -121,8 +113,9 @@ def _read_toml(file: str) -> dict[str, object]:
         raise BadOptions(f"{file} {error}") from None
 
 
-def _host_entry(name: str, values: dict[str, Any], environment: dict[str, str]) -> HostEntry:
+def _host_entry(name: str, settings: PlanSection) -> HostEntry:
     """Makes a host's entry from its parsed settings, and fills in the defaults."""
+    values = settings.values
     ssh = [name]
     if "ssh" in values:
         try:
@@ -143,7 +136,7 @@ def _host_entry(name: str, values: dict[str, Any], environment: dict[str, str]) 
         address=str(address),
         python=values.get("python", ""),
         folder=folder,
-        environment=environment,
+        environment=settings.environment,
         options=options,
         ports=(Address.parse(str(options["listen"])), *services),
     )
@@ -200,5 +193,6 @@ def _check_loopback(hosts: list[HostEntry], file: str) -> None:
     if not local:
         return
     first = local[0]
-    if local != hosts or any(host.ssh != first.ssh for host in hosts):
+    is_one_machine = all(host.ssh == first.ssh for host in hosts)
+    if len(local) < len(hosts) or not is_one_machine:
         raise BadOptions(f"{file}: [{first.name}] is at {first.address}, where the other hosts cannot reach it")

@@ -6,14 +6,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dthreading._system.spellings import NOT_A_PATH, is_secret
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, OptionType
 from replicas.daemon.settings.options import PATHS
 
-__all__ = ["DEFAULT_KEYS", "GROUP_KEYS", "HOST_KEYS", "REPLICA_KEYS", "parse_environment", "parse_table"]
+__all__ = ["REPLICA_KEYS", "PlanSection", "host_tables", "parse_host_table", "parse_top_level"]
 
 GROUP_KEYS: Final = {"replicas": OptionType.WHOLE, "secret_file": OptionType.TEXT, "modules": OptionType.LIST}
 """The keys that stand above the first host, with their types."""
@@ -29,16 +29,45 @@ REPLICA_KEYS: Final = {
 """The other options of a replica. They may be set for one host or for all."""
 
 
-def parse_table(table: dict[str, object], types: dict[str, OptionType], where: str) -> dict[str, Any]:
-    """The table's values, each parsed as the type of its key. `where` begins each error message."""
+class PlanSection(NamedTuple):
+    """The settings above the first host, or those of one host."""
+
+    values: dict[str, Any]
+    """By key, with "_" for "-". Each has the type that the tables of keys give."""
+    environment: dict[str, str]
+
+    def with_defaults(self, defaults: PlanSection) -> PlanSection:
+        """These settings, and those of `defaults` that they do not override."""
+        return PlanSection(defaults.values | self.values, defaults.environment | self.environment)
+
+
+def host_tables(document: dict[str, object]) -> dict[str, dict[str, object]]:
+    """The table of each host, by name."""
+    return {name: value for name, value in document.items() if isinstance(value, dict) and name != "environment"}
+
+
+def parse_top_level(document: dict[str, object], where: str) -> PlanSection:
+    """Parses all that is outside the hosts' tables."""
+    hosts = host_tables(document)
+    top_level = {key: value for key, value in document.items() if key not in hosts}
+    return _parse_section(top_level, GROUP_KEYS | DEFAULT_KEYS | REPLICA_KEYS, where)
+
+
+def parse_host_table(table: dict[str, object], where: str) -> PlanSection:
+    """Parses one of the `host_tables`."""
+    return _parse_section(table, HOST_KEYS | REPLICA_KEYS, where)
+
+
+def _parse_section(table: dict[str, object], types: dict[str, OptionType], where: str) -> PlanSection:
+    environment = _parse_environment(table.get("environment", {}), where)
     values = {}
     for spelling, value in table.items():
+        if spelling == "environment":
+            continue
         key = spelling.replace("-", "_")
-        if isinstance(value, dict):
-            raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
-        if isinstance(value, list) and any(isinstance(item, dict) for item in value):
-            raise BadOptions(f"{where} has a list [[{spelling}]]: each host is a table of its own name, as [one]")
+        _check_not_table(spelling, value, where)
         _check_key(key, spelling, types, where)
+        # This check precedes those that quote the value, so that no message shows a secret.
         if key in {"secret_file", "tls_key"} and is_secret(str(value)):
             raise BadOptions(f"{where} {spelling} {NOT_A_PATH}")
         values[key] = types[key].check(f"{where} {spelling}", value)
@@ -46,7 +75,15 @@ def parse_table(table: dict[str, object], types: dict[str, OptionType], where: s
             raise BadOptions(
                 f"{where} {spelling} = {value!a} is empty, or has blanks around it or invisible characters"
             )
-    return values
+    return PlanSection(values, environment)
+
+
+def _check_not_table(spelling: str, value: object, where: str) -> None:
+    """Refuses the nested tables that come of a wrongly written header of a host."""
+    if isinstance(value, dict):
+        raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
+    if isinstance(value, list) and any(isinstance(item, dict) for item in value):
+        raise BadOptions(f"{where} has a list [[{spelling}]]: each host is a table of its own name, as [one]")
 
 
 def _is_clean_text(text: str) -> bool:
@@ -70,7 +107,7 @@ def _check_key(key: str, spelling: str, types: dict[str, OptionType], where: str
         raise BadOptions(f"{where} has an unknown key {spelling!r}; known are {names}")
 
 
-def parse_environment(table: object, where: str) -> dict[str, str]:
+def _parse_environment(table: object, where: str) -> dict[str, str]:
     if not isinstance(table, dict) or not all(_is_variable(name, value) for name, value in table.items()):
         raise BadOptions(f'{where} environment must be a table of strings, as {{ NAME = "value" }}')
     if "PYTHONPATH" in table:
