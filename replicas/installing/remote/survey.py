@@ -91,6 +91,16 @@ class ProblemReport(TypedDict):
     """The host's time, which the caller compares with its own."""
 
 
+class _UnitState(NamedTuple):
+    """What `systemd --user` reports about a unit. The defaults stand for a replica that does without systemd."""
+
+    has_systemd: bool = False
+    is_loaded: bool = False
+    is_active: bool = False
+    exec_start: str = ""
+    """The unit's command, in the form "{ path=PROGRAM ; ... }"."""
+
+
 def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
     """Returns the `Facts` as a dict, for JSON.
 
@@ -102,15 +112,12 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
     """
     root = Path.home() / Path(folder).expanduser()
     files = _read_files(root, unit)
-    properties = {}
-    if not (root / "pid").exists():  # a replica that was started without systemd is also stopped without it
-        properties = _properties("systemctl", "--user", "show", unit)
-    is_loaded = properties.get("LoadState") == "loaded"
-    runs_without_systemd = _is_locked(root / "pid")
-    is_running = runs_without_systemd or (is_loaded and _is_active(properties))
-    has_systemd = bool(properties)
+    pid_file = root / "pid"
+    # A replica that was started without systemd is also stopped without it.
+    state = _UnitState() if pid_file.exists() else _unit_state(unit)
+    is_running = _is_locked(pid_file) or state.is_active
     # A unit is named after its port alone, so it may be that of a replica in another folder.
-    is_own_unit = "version" in files or f"={root}/bin/" in properties.get("ExecStart", "")
+    is_own_unit = "version" in files or f"={root}/bin/" in state.exec_start
     abi, machine, glibc = platform_tags()
     return Facts(
         folder=str(root),
@@ -124,11 +131,11 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
         version=files.get("version", b"").decode().strip(),
         options=tomllib.loads(files.get("server.toml", b"").decode()),
         has_data=(root / "data" / identity).exists(),
-        has_systemd=has_systemd,
-        lingers=has_systemd and _lingers(),
-        is_started=is_loaded or is_running,
+        has_systemd=state.has_systemd,
+        lingers=state.has_systemd and _lingers(),
+        is_started=state.is_loaded or is_running,
         is_running=is_running,
-        is_elsewhere=is_loaded and not is_own_unit,
+        is_elsewhere=state.is_loaded and not is_own_unit,
     )._asdict()
 
 
@@ -141,6 +148,17 @@ def _read_files(root: Path, unit: str) -> dict[str, bytes]:
     return files
 
 
+def _unit_state(unit: str) -> _UnitState:
+    properties = _properties("systemctl", "--user", "show", unit)
+    is_loaded = properties.get("LoadState") == "loaded"
+    return _UnitState(
+        has_systemd=bool(properties),
+        is_loaded=is_loaded,
+        is_active=is_loaded and _is_active(properties),
+        exec_start=properties.get("ExecStart", ""),
+    )
+
+
 def _lingers() -> bool:
     return _properties("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes"
 
@@ -151,23 +169,6 @@ def _is_active(properties: dict[str, str]) -> bool:
     if state == "dead":
         return "Job" in properties  # its start is queued
     return state in {"start", "running"}
-
-
-def platform_tags() -> PlatformTags:
-    """The `abi`, `machine` and `glibc` of this Python."""
-    abi = f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}"
-    library, version = platform.libc_ver()
-    glibc = version if library == "glibc" else ""
-    return PlatformTags(abi, f"{sys.platform} {platform.machine()}", glibc)
-
-
-def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> ProblemReport:
-    """Checks that a replica could use `folder`, listen at `ports` and reach `peers`, both lists of (host, port)."""
-    if sys.platform != "linux":
-        return {"problems": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
-    with ThreadPoolExecutor() as pool:
-        messages = [*_disk_problems(Path(folder)), *map(_port_problem, ports), *pool.map(_route_problem, peers)]
-    return {"problems": [message for message in messages if message], "time": time.time()}
 
 
 def _properties(*command: str) -> dict[str, str]:
@@ -193,6 +194,23 @@ def _is_locked(path: Path) -> bool:
     return False
 
 
+def platform_tags() -> PlatformTags:
+    """The `abi`, `machine` and `glibc` of this Python."""
+    abi = f"cp{sys.version_info.major}{sys.version_info.minor}{sys.abiflags}"
+    library, version = platform.libc_ver()
+    glibc = version if library == "glibc" else ""
+    return PlatformTags(abi, f"{sys.platform} {platform.machine()}", glibc)
+
+
+def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, int]]) -> ProblemReport:
+    """Checks that a replica could use `folder`, listen at `ports` and reach `peers`, both lists of (host, port)."""
+    if sys.platform != "linux":
+        return {"problems": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
+    with ThreadPoolExecutor() as pool:  # each unreachable peer may take CONNECT_TIMEOUT_S
+        messages = [*_disk_problems(Path(folder)), *map(_port_problem, ports), *pool.map(_route_problem, peers)]
+    return {"problems": [message for message in messages if message], "time": time.time()}
+
+
 def _mount_type_and_options(folder: Path) -> set[str]:
     """The type and the options of the file system that has this folder."""
     mounts = {}
@@ -210,7 +228,7 @@ def _disk_problems(folder: Path) -> Iterator[str]:
     """Yields the reasons why a replica cannot use the folder. If it does not exist, checks its nearest parent."""
     existing = next(path for path in (folder, *folder.parents) if path.exists()).resolve()
     has_files = any(path.name != "lost+found" for path in folder.glob("*"))
-    if has_files and not any(folder.glob(BUNDLES)):
+    if has_files and not any(folder.glob(BUNDLES)):  # a bundle is the first thing that `up` puts there
         yield f"{folder} holds other files: name an empty `folder`"
     mount = _mount_type_and_options(existing)
     if not_durable := mount & NOT_DURABLE:
@@ -228,8 +246,8 @@ def _disk_problems(folder: Path) -> Iterator[str]:
         yield f"{existing} has {free // 10**6} MB left, and a replica needs {FREE_BYTES_MIN // 10**6}"
 
 
-def _port_problem(endpoint: tuple[str, int]) -> str:
-    """Why a replica could not listen at that host and port; "" if it could."""
+def _port_problem(endpoint: tuple[str, int]) -> str | None:
+    """Why a replica could not listen at that host and port; None if it could."""
     host, port = endpoint
     try:
         family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
@@ -243,11 +261,11 @@ def _port_problem(endpoint: tuple[str, int]) -> str:
     except OSError as error:
         why = os.strerror(error.errno or 0)
         return f"it cannot listen at {host}:{port} ({why}): correct its `address`, or set `listen`"
-    return ""
+    return None
 
 
-def _route_problem(endpoint: tuple[str, int]) -> str:
-    """Why that host and port cannot be reached from here; "" if they can."""
+def _route_problem(endpoint: tuple[str, int]) -> str | None:
+    """Why that host and port cannot be reached from here; None if they can."""
     try:
         socket.create_connection(endpoint, CONNECT_TIMEOUT_S).close()
     except ConnectionRefusedError:  # reachable, though nothing listens there yet
@@ -255,4 +273,4 @@ def _route_problem(endpoint: tuple[str, int]) -> str:
     except OSError as error:
         host, port = endpoint
         return f"it does not reach {host}:{port} ({error.strerror or error}): check the address and the firewall"
-    return ""
+    return None
