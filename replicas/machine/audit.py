@@ -15,7 +15,7 @@ import struct
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVarTuple
 
 from dthreading.wire.codec import pack_state
 from replicas.machine.log_commands import Audit
@@ -51,7 +51,9 @@ _PART: Final = struct.Struct(f">q{_DIGEST_BYTES}s")
 """The key and the digest of one part, as they are sent."""
 PART_BYTES: Final = _PART.size
 
-_SessionPiece: TypeAlias = tuple[int, tuple[int, ...]]
+_Arguments = TypeVarTuple("_Arguments")
+
+_SessionHandles: TypeAlias = tuple[int, tuple[int, ...]]
 """A session's id and some of its handles, as in `Audit.sessions`."""
 
 
@@ -67,27 +69,33 @@ class AuditDigester:
         self.slot = machine.applied
         self.is_whole = len(audit.objects) >= len(machine.registry.numbers)
         """Whether the audit covers all objects."""
-        self._labels: dict[int, str] = {}
+        self._session_labels: dict[int, str] = {}
         """The labels of the sessions, by id."""
-        self._names: dict[int, tuple[str, str, str]] = {}
+        self._object_names: dict[int, tuple[str, str, str]] = {}
         """The kind, name and namespace of each object, by number. They are formatted only if a digest differs."""
-        self._images: dict[int, Image] = {HEAD: _try_image(_head_image, machine)}
+        self._images: dict[int, Image] = {}
         """The parts that are not hashed yet, by key (see HEAD). Each is an iterator, which `step` can resume."""
+        self.weight = 0
+        """The `weight` of all records that were hashed so far."""
+        self._parts: list[bytes] = []
+        """The key and digest of each part that has left `_images`, packed."""
+        self._hash = blake2b(digest_size=_DIGEST_BYTES)
+        """The hash of the part in progress, which is the first of `_images`."""
+        self._take_images(machine, audit)
+
+    def _take_images(self, machine: Machine, audit: Audit) -> None:
+        """Takes the image of the head, and of each part of the audit that still exists."""
+        self._images[HEAD] = _try_image(_head_image, machine)
         for session_id, handles in audit.sessions:
             session = machine.sessions.get(session_id)
             if session is not None:
                 self._images[-session_id] = _try_image(_session_image, machine, session, handles)
-                self._labels[session_id] = session.label
+                self._session_labels[session_id] = session.label
         for number in audit.objects:
             obj = machine.registry.numbers.get(number)
             if obj is not None:
                 self._images[number] = _try_image(image_of_object, obj)
-                self._names[number] = (obj.kind, obj.name, obj.namespace)
-        self.weight = 0
-        """The `weight` of all records that were hashed so far."""
-        self._parts: list[bytes] = []
-        self._hash = blake2b(digest_size=_DIGEST_BYTES)
-        """The hash of the part in progress, which is the first of `_images`."""
+                self._object_names[number] = (obj.kind, obj.name, obj.namespace)
 
     def step(self, budget: int) -> bool:
         """Hashes records until their `weight` reaches `budget`. Returns whether all parts are done."""
@@ -122,12 +130,12 @@ class AuditDigester:
             return "the counters, the members, or the answers that it has given so far"
         if key < HEAD:
             session = -key
-            if label := self._labels.get(session):
+            if label := self._session_labels.get(session):
                 return f"session {session} ({label})"
             return f"session {session}"
-        if key not in self._names:
+        if key not in self._object_names:
             return f"object number {key}"
-        kind, name, namespace = self._names[key]
+        kind, name, namespace = self._object_names[key]
         return f"{kind} {name!r} of namespace {namespace!r}"
 
 
@@ -136,7 +144,7 @@ def digests(parts: bytes) -> dict[int, bytes]:
     return dict(_PART.iter_unpack(parts))
 
 
-def _try_image(take_image: Callable[..., Image], *arguments: object) -> Image:
+def _try_image(take_image: Callable[[*_Arguments], Image], *arguments: *_Arguments) -> Image:
     """Calls `take_image`. If the part is too corrupt to read, its image is the name of the error."""
     try:
         return take_image(*arguments)
@@ -174,35 +182,38 @@ class AuditCursor:
 
     def __init__(self) -> None:
         # What is left of the current pass, or None between passes. Sessions and objects wrap around independently.
-        self._sessions: Iterator[_SessionPiece] | None = None
+        self._sessions: Iterator[_SessionHandles] | None = None
         self._objects: Iterator[int] | None = None
 
-    def next(self, machine: Machine, piece: int = PIECE) -> Audit:
-        """The next piece. Parts that ended during this pass are skipped; new ones wait for the next pass."""
-        return Audit(tuple(self._next_sessions(machine, piece)), self._next_objects(machine, piece))
+    def next(self, machine: Machine, piece_size: int = PIECE) -> Audit:
+        """Advances by one piece, and returns it. `piece_size` is measured like PIECE.
 
-    def _next_sessions(self, machine: Machine, piece: int) -> Iterator[_SessionPiece]:
+        Parts that ended during this pass are skipped; new ones wait for the next pass.
+        """
+        return Audit(tuple(self._next_sessions(machine, piece_size)), self._next_objects(machine, piece_size))
+
+    def _next_sessions(self, machine: Machine, piece_size: int) -> Iterator[_SessionHandles]:
         if self._sessions is None:
-            self._sessions = _session_pieces(machine)
+            self._sessions = _sessions_with_handles(machine)
         size = 0
         for session_id, handles in self._sessions:
             yield session_id, handles
             size += 1 + len(handles)
-            if size >= piece:
+            if size >= piece_size:
                 return
         self._sessions = None
 
-    def _next_objects(self, machine: Machine, piece: int) -> tuple[int, ...]:
+    def _next_objects(self, machine: Machine, piece_size: int) -> tuple[int, ...]:
         live = machine.registry.numbers
         if self._objects is None:
             self._objects = iter(list(live))
-        numbers = tuple(islice((number for number in self._objects if number in live), piece))
-        if len(numbers) < piece:
+        numbers = tuple(islice((number for number in self._objects if number in live), piece_size))
+        if len(numbers) < piece_size:
             self._objects = None
         return numbers
 
 
-def _session_pieces(machine: Machine) -> Iterator[_SessionPiece]:
+def _sessions_with_handles(machine: Machine) -> Iterator[_SessionHandles]:
     """Each session with its handles, repeated if it has more than PIECE."""
     for session_id in list(machine.sessions):
         session = machine.sessions.get(session_id)

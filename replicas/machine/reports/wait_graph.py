@@ -40,6 +40,7 @@ class BlockedCall(NamedTuple):
     """A parked call without a timeout. Such calls sort by age, the youngest last, alike on all replicas."""
 
     slot: int
+    """The slot of the log in which it parked."""
     session: int
     wait: Wait
 
@@ -72,6 +73,8 @@ class Graph:
 
     def __init__(self, state: MachineState) -> None:
         self._state = state
+
+        # What clients have reported. Only `add` changes these.
         self.members: dict[Waiter, BlockedCall] = {}
         """The reported calls that were still parked when they were added."""
         self._calls: dict[Party, list[Waiter]] = {}
@@ -79,9 +82,11 @@ class Graph:
         self._takers: dict[int, dict[Party, int]] = {}
         """By the number of an object: how many of its permits or tasks each thread has taken."""
         self._signalling: dict[Waiter, list[Party]] = {}
-        """By call, the threads that may be waiting for another thread to release their own hold, as a signal."""
+        """By call, the callers that may expect another thread to release what they hold (`Wait.may_signal`)."""
+
+        # The graph as `deadlocks` has found it. The state may have changed since.
         self._edges: dict[Node, list[Node]] = {}
-        """The successors of each node, as they were when `deadlocks` collected them."""
+        """The successors of each node."""
         self._one_will_do: dict[Node, bool] = {}
         """Whether a wait queue is stuck only when all its successors are, since any one of them can free it."""
 
@@ -118,7 +123,10 @@ class Graph:
         return deadlocks
 
     def persists(self, deadlock: Collection[Node]) -> bool:
-        """Whether the deadlock still exists: the state changes during the search and after it."""
+        """Whether the deadlock still exists: the state changes during the search and after it.
+
+        It checks that the first CHECKED_MAX nodes have kept their edges within the deadlock.
+        """
         for node in islice(deadlock, CHECKED_MAX):
             successors = dict.fromkeys(self._successors(node))
             if any(old in deadlock and old not in successors for old in self._edges[node]):
@@ -171,17 +179,20 @@ class Graph:
     def _takers_at(self, queue: WaitQueue) -> list[Node]:
         """The waiting threads that have taken permits or tasks of the queue's object."""
         blockers = _blockers_at(queue)
-        taken = blockers.takers or {}
+        taken_by_session = blockers.takers or {}
         reported = self._takers.get(queue.owner.number, {})
-        counts: Counter[int] = Counter()
+        reported_by_session: Counter[int] = Counter()
         for (session, _), count in reported.items():
-            counts[session] += count
-        if blockers.one_will_do and counts != Counter(taken):
+            reported_by_session[session] += count
+        if blockers.one_will_do and reported_by_session != Counter(taken_by_session):
             return []  # a permit is held by a thread that is not known to wait
-        return [(session, thread) for session, thread in reported if session in taken]
+        return [(session, thread) for session, thread in reported if session in taken_by_session]
 
     def _stuck(self, nodes: Collection[Node]) -> Steps[dict[Node, list[Node]]]:
-        """The nodes that stay stuck even if all nodes outside the set proceed, each with its predecessors."""
+        """The nodes that stay stuck even if all nodes outside the set proceed, each with its predecessors.
+
+        As in a topological sort, it removes each node that waits for nothing, which may free its predecessors in turn.
+        """
         predecessors: dict[Node, list[Node]] = {}
         remaining: dict[Node, int] = {}  # how many more of its successors must proceed
         free = []
@@ -190,11 +201,7 @@ class Graph:
             predecessors.setdefault(node, [])
             for successor in inside:
                 predecessors.setdefault(successor, []).append(node)
-            remaining[node] = len(inside)
-            if inside and self._one_will_do.get(node):
-                # Any one successor frees it, and one outside the set is assumed to proceed.
-                has_outside = len(inside) < len(self._edges[node])
-                remaining[node] = 0 if has_outside else 1
+            remaining[node] = self._needed_to_free(node, len(inside))
             if not remaining[node]:
                 free.append(node)
             yield
@@ -205,3 +212,10 @@ class Graph:
                     free.append(predecessor)
             yield
         return predecessors
+
+    def _needed_to_free(self, node: Node, inside_count: int) -> int:
+        """How many of the node's `inside_count` successors within a set must proceed, given that all others do."""
+        if not inside_count or not self._one_will_do.get(node):
+            return inside_count
+        has_outside = inside_count < len(self._edges[node])
+        return 0 if has_outside else 1
