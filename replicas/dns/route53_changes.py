@@ -66,8 +66,8 @@ def plan_changes(listed: Iterable[RecordSet], zone: Zone, view: View) -> list[Re
     for group, epoch in existing.claims:
         _check_group(existing.domain, group, view)
         if group == view.group and epoch > view.epoch:
-            return []
-    wanted = _record_sets(zone)
+            return []  # our view is outdated
+    wanted = _wanted_records(zone)
     if existing.has_foreign_alias():
         wanted.pop(existing.alias_key, None)
     ours = existing.select_ours(wanted.keys())
@@ -75,7 +75,7 @@ def plan_changes(listed: Iterable[RecordSet], zone: Zone, view: View) -> list[Re
         # All TXT records of a name form one set, so ours are written together with the foreign ones.
         key = existing.texts_key
         wanted[key] = _record_set(key.name, key.kind, ours[key]["TTL"], _values(wanted[key]) | foreign)
-    return list(_changes(ours, wanted))
+    return list(_differences(ours, wanted))
 
 
 class _ExistingRecords:
@@ -163,7 +163,7 @@ def _check_group(domain: str, group: str, view: View) -> None:
         )
 
 
-def _record_sets(zone: Zone) -> dict[_Key, RecordSet]:
+def _wanted_records(zone: Zone) -> dict[_Key, RecordSet]:
     """The zone's records of the types that we manage."""
     entries = {}
     for dns_name, kinds in zone.names.items():
@@ -175,7 +175,7 @@ def _record_sets(zone: Zone) -> dict[_Key, RecordSet]:
     return entries
 
 
-def _changes(ours: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet]) -> Iterator[RecordChange]:
+def _differences(ours: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet]) -> Iterator[RecordChange]:
     """Yields the deletions and creations that turn `ours` into `wanted`."""
     for key in sorted(ours.keys() | wanted.keys()):
         old = ours.get(key, {})

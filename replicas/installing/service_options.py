@@ -11,7 +11,7 @@ import importlib.util
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.auth.certificates import NEEDED
+from dthreading.wire.auth import certificates
 from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import for_rejoining
@@ -97,10 +97,11 @@ def check_options(parsed: options.Options, values: dict[str, Any], root: str) ->
     for key in options.PATHS:
         if key in values and not _service_can_use(values[key]):
             raise BadOptions(f"{options.flag(key)} {values[key]!r} is a place that the service cannot have")
+    # The sandbox lets the service write to its data directory, so a Unix socket has to be there.
     if parsed.listen.path and not parsed.listen.path.startswith(f"{parsed.data_dir}/"):
         raise BadOptions(f"the service cannot make the socket {parsed.listen.path}: let it listen at HOST:PORT")
     if not parsed.address.is_local and importlib.util.find_spec("cryptography") is None:
-        raise BadOptions(NEEDED)
+        raise BadOptions(certificates.NEEDED)
     if parsed.metrics and importlib.util.find_spec("prometheus_client") is None:
         raise BadOptions("--metrics needs one more package: pip install prometheus_client")
     data = Path(root + values.get("data_dir", DATA))

@@ -27,7 +27,7 @@ def requirements(libraries: tuple[str, ...]) -> list[str]:
 
 
 def installed_files(libraries: tuple[str, ...]) -> dict[str, Path]:
-    """The files of these libraries and their dependencies, by their names in the archive. Raises `CannotCopy`."""
+    """The files of these libraries and their dependencies, by their paths in site-packages. Raises `CannotCopy`."""
     files: dict[str, Path] = {}
     pending = list(libraries)
     seen = set(libraries)

@@ -94,7 +94,7 @@ class GroupMonitor:
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
 
-    def silent(self, status: GroupStatus) -> list[RemoteHost]:
+    def unanswered_hosts(self, status: GroupStatus) -> list[RemoteHost]:
         """Returns the hosts whose replicas run, but have not answered."""
         return [host for host in self._hosts.running if host.address not in status.answers]
 
@@ -128,7 +128,7 @@ class GroupMonitor:
         for status in self._poll_status(addresses, TIMEOUT_S):
             if condition(status):
                 return status
-            in_parallel(RemoteHost.refresh, self.silent(status))  # finds out whether they have exited
+            in_parallel(RemoteHost.refresh, self.unanswered_hosts(status))  # finds out whether they have exited
             for host in needed:
                 _check_running(host)
         raise StepFailed("\n".join([f"the group is not healthy after {TIMEOUT_S:.0f} s; see `logs`", *status.problems]))

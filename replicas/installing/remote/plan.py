@@ -76,8 +76,8 @@ def read_plan(file: str) -> Plan:
     _check_conflicts(hosts, file)
     _check_loopback(hosts, file)
     replicas = _replica_count(common.values.get("replicas"), len(hosts), file)
-    secret_path = common.values.get("secret_file") or default_secret_path()
-    secret_file = _resolve_path(secret_path, base=Path(file).absolute().parent)
+    secret_setting = common.values.get("secret_file") or default_secret_path()
+    secret_file = _resolve_path(secret_setting, base=Path(file).absolute().parent)
     modules = common.values.get("modules", "").replace(",", " ").split()
     return Plan(file, tuple(hosts), replicas, secret_file, tuple(modules))
 
@@ -116,12 +116,7 @@ def _read_toml(file: str) -> dict[str, object]:
 def _host_entry(name: str, settings: PlanSection) -> HostEntry:
     """Makes a host's entry from its parsed settings, and fills in the defaults."""
     values = settings.values
-    ssh = [name]
-    if "ssh" in values:
-        try:
-            ssh = shlex.split(values["ssh"])
-        except ValueError as error:
-            raise BadOptions(f"ssh cannot be split into arguments: {error}") from None
+    ssh = _split_ssh(values["ssh"]) if "ssh" in values else [name]
     host = _ssh_host(ssh)
     address = _parse_address(values.get("address", host))
     folder = values.get("folder", f"~/.local/share/dthreading/replica-{address.port}")
@@ -140,6 +135,13 @@ def _host_entry(name: str, settings: PlanSection) -> HostEntry:
         options=options,
         ports=(Address.parse(str(options["listen"])), *services),
     )
+
+
+def _split_ssh(text: str) -> list[str]:
+    try:
+        return shlex.split(text)
+    except ValueError as error:
+        raise BadOptions(f"ssh cannot be split into arguments: {error}") from None
 
 
 def _ssh_host(words: list[str]) -> str:

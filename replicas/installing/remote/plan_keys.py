@@ -33,7 +33,7 @@ class PlanSection(NamedTuple):
     """The settings above the first host, or those of one host."""
 
     values: dict[str, Any]
-    """By key, with "_" for "-". Each has the type that the tables of keys give."""
+    """By key, with "_" for "-". Each has the type that GROUP_KEYS, HOST_KEYS or REPLICA_KEYS gives."""
     environment: dict[str, str]
 
     def with_defaults(self, defaults: PlanSection) -> PlanSection:
@@ -79,7 +79,7 @@ def _parse_section(table: dict[str, object], types: dict[str, OptionType], where
 
 
 def _check_not_table(spelling: str, value: object, where: str) -> None:
-    """Refuses the nested tables that come of a wrongly written header of a host."""
+    """Refuses a nested table, which usually means that a host's header is misspelt."""
     if isinstance(value, dict):
         raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
     if isinstance(value, list) and any(isinstance(item, dict) for item in value):

@@ -214,7 +214,10 @@ class Graph:
         return predecessors
 
     def _needed_to_free(self, node: Node, inside_count: int) -> int:
-        """How many of the node's `inside_count` successors within a set must proceed, given that all others do."""
+        """How many successors inside the set of `_stuck` must proceed before the node can.
+
+        The node has `inside_count` successors there. Those outside are assumed to proceed.
+        """
         if not inside_count or not self._one_will_do.get(node):
             return inside_count
         has_outside = inside_count < len(self._edges[node])
