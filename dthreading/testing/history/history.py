@@ -19,12 +19,12 @@ import itertools
 import json
 import os
 from collections.abc import Iterable
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dthreading.testing.history import fairness
 from dthreading.testing.history.journal import read_journal
 from dthreading.testing.history.linearizability import CONFIGURATIONS_MAX, Finding, Verdict, search
+from dthreading.testing.history.merging import assign_positions, renumber
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import SESSION_ENDED, Call, from_plain, from_row, to_plain, to_row
 from dthreading.testing.history.recording import Recording
@@ -43,14 +43,6 @@ VERSION: Final = 1
 
 class Undecided(Exception):
     """The history is neither explained nor refuted: the search gave up. Shorten it, or allow more configurations."""
-
-
-class _CallBoundary(NamedTuple):
-    """The beginning or the end of a call."""
-
-    at: float
-    is_end: bool
-    call: Call
 
 
 class History(Recording):
@@ -227,10 +219,10 @@ class History(Recording):
         for history in histories:
             for name, (kind, arguments) in history.objects.items():
                 merged.declare(name, kind, *arguments)
-            merged.calls += [_renumber(call, offset) for call in history.calls]
+            merged.calls += [renumber(call, offset) for call in history.calls]
             offset += _last_number(history.calls) + 1
         merged._numbers = itertools.count(offset + 1)
-        last_position = _assign_positions(merged.calls)
+        last_position = assign_positions(merged.calls)
         merged._positions = itertools.count(last_position + 1)
         return merged
 
@@ -241,33 +233,3 @@ def _last_number(calls: Iterable[Call]) -> int:
 
 def _last_position(call: Call) -> int:
     return max(call.called, call.returned or 0, call.parked or 0)
-
-
-def _renumber(call: Call, offset: int) -> Call:
-    """Returns a copy of the call for a merged history. `parked` is dropped, since no time is recorded for it."""
-    lacks_end_time = call.is_settled and call.returned_at is None
-    if call.at is None or lacks_end_time:
-        raise ValueError(f"a call without a time cannot be merged: {call}")
-    copy = replace(call, number=call.number + offset, parked=None)
-    if copy.after is not None:
-        copy.after += offset
-    return copy
-
-
-def _assign_positions(calls: Iterable[Call]) -> int:
-    """Numbers the beginnings and ends of the calls in the order of their times, and returns the last position."""
-    boundaries = []
-    for call in calls:
-        assert call.at is not None
-        boundaries.append(_CallBoundary(call.at, is_end=False, call=call))
-        if call.returned is not None:
-            assert call.returned_at is not None
-            boundaries.append(_CallBoundary(call.returned_at, is_end=True, call=call))
-    # At equal times, beginnings come first, so that the calls overlap.
-    boundaries.sort(key=lambda boundary: (boundary.at, boundary.is_end))
-    for position, boundary in enumerate(boundaries, 1):
-        if boundary.is_end:
-            boundary.call.returned = position
-        else:
-            boundary.call.called = position
-    return len(boundaries)

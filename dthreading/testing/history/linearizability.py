@@ -24,7 +24,8 @@ from enum import Enum
 from typing import Final, TypeAlias
 
 from dthreading.testing.history.models.model import Model, State
-from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Outcome
+from dthreading.testing.history.moments import Moment, split_into_moments, unsettled_by_session_end
+from dthreading.testing.history.recorded import SESSION_ENDED, Call, Outcome
 
 __all__ = ["CONFIGURATIONS_MAX", "Finding", "Verdict", "beginning", "search"]
 
@@ -46,30 +47,6 @@ class Verdict(Enum):
     LINEARIZABLE = "linearizable"
     VIOLATION = "not linearizable"
     UNDECIDED = "undecided"
-
-
-@dataclass(frozen=True, slots=True)
-class Moment:
-    """One part of a call, which takes effect atomically."""
-
-    call: Call
-    part: str
-    index: int
-    predecessor: int | None
-    """The moment that must take effect before this one."""
-    session_end: int | None
-    """The end of its session, after which it cannot take effect."""
-    equivalent: int | None
-    """For an unsettled call, an earlier moment with the same effect. Only orders with that moment first are tried."""
-
-    @property
-    def is_inevitable(self) -> bool:
-        """Whether it takes effect sooner or later, although no caller waits for it."""
-        return self.call.operation in {SESSION_ENDED, UNDO}
-
-    def has_lost_session(self, done: int) -> bool:
-        """Whether the end of its session is in the bit set `done`."""
-        return self.session_end is not None and bool(done >> self.session_end & 1)
 
 
 @dataclass(slots=True)
@@ -94,41 +71,6 @@ Configuration: TypeAlias = tuple[int, int, State]
 `passed` counts the ends that are passed, `done` is a bit set of the other moments that have taken effect, and `state`
 is the state of the model.
 """
-
-
-def _split_into_moments(model: Model, calls: Sequence[Call]) -> list[Moment]:
-    """Returns the moments of all calls. The ends of sessions come first, so that the others can refer to them."""
-    moments: list[Moment] = []
-    # Indexes of moments: by the number of a call, by session, and by equivalence key. None is looked up but never
-    # stored, so a call without an `after` or a key gets no such constraint.
-    last_of_call: dict[int | None, int] = {}
-    end_of_session: dict[str, int] = {}
-    last_with_key: dict[object, int] = {}
-    for call in sorted(calls, key=lambda call: (call.operation != SESSION_ENDED, call.called)):
-        previous = last_of_call.get(call.after)
-        key = None if call.is_settled else model.equivalence_key(call)
-        for part in model.parts(call):
-            index = len(moments)
-            session_end = end_of_session.get(call.session)
-            equivalent = last_with_key.get(key)
-            moments.append(Moment(call, part, index, previous, session_end, equivalent))
-            if key is not None:
-                last_with_key[key] = index
-            previous = index
-        last_part = len(moments) - 1
-        if call.operation == SESSION_ENDED:
-            end_of_session[call.session] = last_part
-        last_of_call[call.number] = last_part
-    return moments
-
-
-def _unsettled_by_session_end(moments: Sequence[Moment]) -> dict[int, int]:
-    """Maps the end of each session to the bit set of its unsettled moments, which cannot take effect any later."""
-    unsettled: dict[int, int] = {}
-    for moment in moments:
-        if moment.session_end is not None and not moment.call.is_settled:
-            unsettled[moment.session_end] = unsettled.get(moment.session_end, 0) | (1 << moment.index)
-    return unsettled
 
 
 class _LimitReached(Exception):
@@ -163,8 +105,8 @@ class _Search:
     def __init__(self, model: Model, calls: Sequence[Call]) -> None:
         self.model = model
         model.prepare(calls)
-        self.moments = _split_into_moments(model, calls)
-        self.unsettled_by_session_end = _unsettled_by_session_end(self.moments)
+        self.moments = split_into_moments(model, calls)
+        self.unsettled_by_session_end = unsettled_by_session_end(self.moments)
         self.seen: set[Configuration] = set()
         settled = [moment for moment in self.moments if moment.call.is_settled]
         self.ends = [moment.index for moment in sorted(settled, key=lambda moment: moment.call.end)]
