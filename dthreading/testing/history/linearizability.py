@@ -3,9 +3,11 @@
 
 Each call takes effect at one moment between its beginning and its end; one that did not return may do so at any moment
 after its beginning, or never. The search looks for an order of those moments in which the model gives every answer that
-was seen. It goes along the ends of the calls, and lets something take effect only when the call that ends next needs it
-("just in time"); a configuration (which end is next, which pending calls have taken effect, the state) is tried
-once; and each object is searched by itself, since orders that exist for each exist for all together (Herlihy, Wing).
+was seen. Three things keep it small:
+
+- It follows the ends of the calls, and lets a call take effect only as late as necessary ("just in time").
+- It tries each *configuration* once: which end is next, which pending calls have taken effect, and the model's state.
+- It takes each object by itself, since a history is linearizable if that of each object is (Herlihy and Wing).
 
 A call is *settled* if it has returned or raised. An *end* is the point by which a moment of a settled call must have
 taken effect. The search has *passed* an end once that moment and those of all earlier ends have taken effect.
@@ -98,12 +100,16 @@ class _Furthest:
 class _Search:
     """The search of one history.
 
-    Moments are identified by their indexes in `moments`. A set of moments is an integer with one bit for each, so `done
-    >> index & 1` tests whether a moment is in the set `done`.
+    Moments are identified by their indexes in `moments`. A set of moments is an integer with one bit for each, so
+    `done >> index & 1` tests whether a moment is in the set `done`. Of the attributes, only `seen` ever changes.
+
+    With `ends_idle`, an order counts only if no moment is left that has to take effect, and no call that could go on.
     """
 
-    def __init__(self, model: Model, calls: Sequence[Call]) -> None:
+    def __init__(self, model: Model, calls: Sequence[Call], configurations_max: int, *, ends_idle: bool) -> None:
         self.model = model
+        self.configurations_max = configurations_max
+        self.ends_idle = ends_idle
         model.prepare(calls)
         self.moments = split_into_moments(model, calls)
         self.unsettled_by_session_end = unsettled_by_session_end(self.moments)
@@ -136,7 +142,8 @@ class _Search:
         pending: dict[int, Moment] = {}
         lists = []
         for index in self.ends:
-            while to_begin and to_begin[0].call.called < self.moments[index].call.end:
+            end = self.moments[index].call.end
+            while to_begin and to_begin[0].call.called < end:
                 moment = to_begin.popleft()
                 pending[moment.index] = moment
             lists.append(sorted(pending.values(), key=expected_position))
@@ -173,7 +180,8 @@ class _Search:
         if moment.predecessor is None or done >> moment.predecessor & 1:
             return True
         # The predecessor leaves `done` once its end is passed. An unsettled one has no rank, and is never passed.
-        return self.ranks.get(moment.predecessor, passed) < passed
+        rank = self.ranks.get(moment.predecessor)
+        return rank is not None and rank < passed
 
     def _pass_ends(self, passed: int, done: int, state: State) -> Configuration:
         """Skips the ends whose moments have taken effect, and clears their bits: `passed` implies them."""
@@ -182,19 +190,19 @@ class _Search:
             passed += 1
         return passed, done, state
 
-    def run(self, configurations_max: int, *, ends_idle: bool) -> Finding:
-        """Searches for an order. With `ends_idle`, nothing may be left that could still take effect."""
+    def run(self) -> Finding:
+        """Searches for an order. Call it only once."""
         try:
-            return self._find_order(configurations_max, ends_idle=ends_idle)
+            return self._find_order()
         except _LimitReached:
             return Finding(Verdict.UNDECIDED, len(self.seen))
 
-    def _find_order(self, configurations_max: int, *, ends_idle: bool) -> Finding:
+    def _find_order(self) -> Finding:
         furthest = _Furthest()
         forgotten: tuple[Call, ...] = ()  # the lost wake-ups of the latest order that explains all answers
-        for configuration, path in self._explore(configurations_max):
-            if self._is_complete(configuration, ends_idle=ends_idle):
-                if ends_idle:
+        for configuration, path in self._explore():
+            if self._is_complete(configuration):
+                if self.ends_idle:
                     forgotten = self._lost_wake_ups(configuration)
                 if not forgotten:
                     return Finding(Verdict.LINEARIZABLE, len(self.seen), order=[moment.call for moment in path])
@@ -204,7 +212,7 @@ class _Search:
         culprit = self.moments[self.ends[furthest.passed]].call
         return Finding(Verdict.VIOLATION, len(self.seen), culprit, states=furthest.states)
 
-    def _explore(self, configurations_max: int) -> Iterator[tuple[Configuration, list[Moment]]]:
+    def _explore(self) -> Iterator[tuple[Configuration, list[Moment]]]:
         """Yields each configuration once, with the moments that lead to it. That list is reused.
 
         It goes depth first, since a correct history is usually confirmed on the first path.
@@ -224,23 +232,23 @@ class _Search:
                     path.pop()
                 continue
             configuration, moment = step
-            if tries >= TRIES_PER_CONFIGURATION_MAX * configurations_max:
+            if tries >= TRIES_PER_CONFIGURATION_MAX * self.configurations_max:
                 raise _LimitReached
             if configuration in self.seen:
                 continue
-            if len(self.seen) >= configurations_max:
+            if len(self.seen) >= self.configurations_max:
                 raise _LimitReached
             self.seen.add(configuration)
             stack.append(self.successors(configuration))
             path.append(moment)
             yield configuration, path
 
-    def _is_complete(self, configuration: Configuration, *, ends_idle: bool) -> bool:
+    def _is_complete(self, configuration: Configuration) -> bool:
         """Whether all answers are explained. With `ends_idle`, the inevitable moments must have taken effect too."""
         passed, done, _ = configuration
         if passed < len(self.ends):
             return False
-        if not ends_idle:
+        if not self.ends_idle:
             return True
         return not any(
             moment.is_inevitable and self._is_enabled(moment, passed, done) for moment in self.candidates[passed]
@@ -248,21 +256,19 @@ class _Search:
 
     def _lost_wake_ups(self, configuration: Configuration) -> tuple[Call, ...]:
         """The calls that have not returned although they could go on, or have taken effect."""
+        passed, _, _ = configuration
+        calls = [moment.call for moment in self.candidates[passed] if self._is_forgotten(moment, configuration)]
+        return tuple({call.number: call for call in calls}.values())  # a call may have several moments
+
+    def _is_forgotten(self, moment: Moment, configuration: Configuration) -> bool:
+        """Whether a caller still waits, although this moment has completed its call or could take effect."""
         passed, done, state = configuration
-        forgotten: dict[int, Call] = {}
-        for moment in self.candidates[passed]:
-            call = moment.call
-            if call.outcome is not Outcome.OPEN or call.operation == SESSION_ENDED:
-                continue
-            if moment.has_lost_session(done):
-                continue
-            if done >> moment.index & 1:
-                is_forgotten = self._is_last_part(moment)
-            else:
-                is_forgotten = self._is_enabled(moment, passed, done) and self._has_step(moment, state)
-            if is_forgotten:
-                forgotten[call.number] = call
-        return tuple(forgotten.values())
+        has_waiting_caller = moment.call.outcome is Outcome.OPEN and moment.call.operation != SESSION_ENDED
+        if not has_waiting_caller or moment.has_lost_session(done):
+            return False
+        if done >> moment.index & 1:
+            return self._is_last_part(moment)
+        return self._is_enabled(moment, passed, done) and self._has_step(moment, state)
 
     def _is_last_part(self, moment: Moment) -> bool:
         following = moment.index + 1
@@ -283,7 +289,7 @@ def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MA
             on, or a wake-up was lost.
 
     """
-    finding = _Search(model, calls).run(most, ends_idle=settled)
+    finding = _Search(model, calls, most, ends_idle=settled).run()
     if finding.culprit is None:
         return finding
     return _shorten(model, calls, finding, most)
@@ -298,7 +304,7 @@ def _shorten(model: Model, calls: Sequence[Call], finding: Finding, configuratio
     ends = sorted(call.returned for call in calls if call.is_settled and call.returned is not None)
 
     def judge(end: int) -> Finding:
-        return _Search(model, beginning(calls, end)).run(configurations_max, ends_idle=False)
+        return _Search(model, beginning(calls, end), configurations_max, ends_idle=False).run()
 
     def is_violation(end: int) -> bool:
         return judge(end).verdict is Verdict.VIOLATION
