@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dthreading.testing.history.models.model import Model
+from dthreading.testing.history.models.model import Model, Part
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call
 
 __all__ = ["Moment", "split_into_moments", "unsettled_by_session_end"]
@@ -20,7 +20,7 @@ class Moment:
     """One part of a call, which takes effect atomically."""
 
     call: Call
-    part: str
+    part: Part
     index: int
     predecessor: int | None
     """The moment that must take effect before this one."""

@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple, TypeAlias
 
-from dthreading.testing.history.models.model import Answers, Calls, Estimate, Estimates, Model, has_timeout
+from dthreading.testing.history.models.model import Answers, Calls, Estimate, Estimates, Model, Part, has_timeout
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Barrier"]
@@ -62,7 +62,7 @@ class Barrier(Model):
         self._succeeded = frozenset(call.number for call in calls if call.outcome is Outcome.RETURNED)
         self._must_depart = frozenset(call.number for call in calls if call.outcome is not Outcome.UNKNOWN)
 
-    def parts(self, call: Call) -> tuple[str, ...]:
+    def parts(self, call: Call) -> tuple[Part, ...]:
         if call.operation == "wait":
             return ("arrive", "depart")
         return super().parts(call)

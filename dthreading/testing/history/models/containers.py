@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import combinations
 from typing import Any, Final
 
-from dthreading.testing.history.models.model import Answers, Model
+from dthreading.testing.history.models.model import Answers, Model, Part
 from dthreading.testing.history.recorded import Call, Error, freeze
 
 __all__ = ["Array", "Dict", "List", "Namespace", "Set", "Value"]
@@ -65,95 +65,22 @@ class _Container(Model):
     def initial(self) -> Content:
         return self._content
 
-    def answers(self, state: Content, call: Call, part: str) -> Answers:
-        for remaining in _after_expiry(state, call, part):
-            yield from self._answers_without_expiry(remaining, call, part)
+    def answers(self, state: Content, call: Call, part: Part) -> Answers:
+        for remaining in _after_expiry(state, call):
+            yield from self._answers_without_expiry(remaining, call)
 
-    def _answers_without_expiry(self, state: Content, call: Call, part: str) -> Answers:
+    def _answers_without_expiry(self, state: Content, call: Call) -> Answers:
         """Returns the possible results of the call if no further entry expires."""
-        data = state.data.copy()
         try:
-            if part in _WITH_TTL:
-                return [_apply_with_ttl(data, state.expiring, part, *call.arguments)]
-            if part == "wait_for":
-                return self._wait_for(state, call)
-            if part == "replace":
-                return self._replace(data, state.expiring, *call.arguments)
-            method = f"__{part}__" if part in _SPECIAL_METHODS else part
-            answer = getattr(data, method)(*call.arguments)
+            if call.operation in _WITH_TTL:
+                return [_apply_with_ttl(state, call.operation, *call.arguments)]
+            if call.operation == "wait_for":
+                return _wait_for(state, call)
+            if call.operation == "replace":
+                return _replace(state, *call.arguments)
+            return [_apply_builtin(state, call)]
         except (KeyError, IndexError, ValueError) as error:
             return [(Error(type(error).__name__), state)]
-        expiring = state.expiring
-        if expiring:  # a plain assignment removes the time to live
-            expiring = expiring.difference(_assigned_keys(call, part))
-        return [(answer, Content(data, expiring))]
-
-    def _wait_for(self, state: Content, call: Call) -> Answers:
-        """The predicate is not recorded, so the wait may time out, or go on, in any state."""
-        if not call.is_settled:
-            return []  # a wait changes nothing, and there is no answer to explain
-        if not call.arguments:  # the wait of a List, which returns the whole content
-            return [(Error("TimeoutError"), state), (state.data, state)]
-        values = [(state.data[key], state) for key in call.arguments if key in state.data]
-        return [(Error("TimeoutError"), state), *values]
-
-    def _replace(
-        self, data: Any, expiring: frozenset[object], key: object, old: object, new: object, *default: object
-    ) -> Answers:
-        """A compare-and-set, which can take effect only while the entry, or else the default, equals `old`.
-
-        `data` is a copy of the content, and is changed in place.
-        """
-        current = data.get(key, *default) if default else data[key]
-        if current != old:
-            return []
-        data[key] = new
-        return [(None, Content(data, expiring))]
-
-
-def _assigned_keys(call: Call, part: str) -> Iterable[object]:
-    """Returns the keys that the call overwrites without giving a time to live."""
-    match part, call.arguments:
-        case "update", (entries, *_):
-            return list(entries)
-        case "setitem", (key, *_):
-            return [key]
-    return []
-
-
-def _after_expiry(state: Content, call: Call, part: str) -> Iterator[Content]:
-    """Yields `state`, and then the state after the expiry of each subset of the entries that the call depends on."""
-    yield state
-    keys = list(state.expiring)
-    if part not in _DEPENDING_ON_ALL_KEYS:
-        keys = [key for key in keys if call.arguments[:1] == (key,)]  # only the key that the call names
-    for count in range(1, len(keys) + 1):
-        for expired in combinations(keys, count):
-            yield Content({key: value for key, value in state.data.items() if key not in expired}, state.expiring)
-
-
-def _apply_with_ttl(
-    data: dict[object, Any], expiring: frozenset[object], part: str, key: object, value: object, ttl: float | None
-) -> tuple[object, Content]:
-    """Applies one of the operations with a time to live to `data`, in place. Returns its answer and the next state."""
-    exists = key in data
-    answer: object = None
-    match part:
-        case "set":
-            data[key] = value
-        case "touch":
-            answer = exists
-        case "add":
-            data.setdefault(key, value)
-            answer = not exists
-        case "increment":
-            data[key] = data.get(key, 0) + value
-            answer = data[key]
-    if exists and part in {"add", "increment"}:  # these keep the expiry of an existing entry
-        return answer, Content(data, expiring)
-    if ttl is None:
-        return answer, Content(data, expiring - {key})
-    return answer, Content(data, expiring | {key})
 
 
 class Dict(_Container):
@@ -167,14 +94,14 @@ class Set(_Container):
 
     _type = set
 
-    def _answers_without_expiry(self, state: Content, call: Call, part: str) -> Answers:
-        if part == "add":
+    def _answers_without_expiry(self, state: Content, call: Call) -> Answers:
+        if call.operation == "add":
             (element,) = call.arguments
             is_new = element not in state.data
             return [(is_new, Content(state.data | {element}))]
-        if part == "pop" and state.data:  # it may remove any element
+        if call.operation == "pop" and state.data:  # it may remove any element
             return [(element, Content(state.data - {element})) for element in state.data]
-        return super()._answers_without_expiry(state, call, part)
+        return super()._answers_without_expiry(state, call)
 
 
 class Namespace(Dict):
@@ -193,3 +120,81 @@ class List(_Container):
 
 class Array(List):
     """`dthreading.Array`."""
+
+
+def _apply_builtin(state: Content, call: Call) -> tuple[object, Content]:
+    """Calls the method of the built-in container. Returns its answer and the next state."""
+    data = state.data.copy()
+    method = f"__{call.operation}__" if call.operation in _SPECIAL_METHODS else call.operation
+    answer = getattr(data, method)(*call.arguments)
+    expiring = state.expiring
+    if expiring:  # a plain assignment removes the time to live
+        expiring = expiring.difference(_assigned_keys(call))
+    return answer, Content(data, expiring)
+
+
+def _assigned_keys(call: Call) -> Iterable[object]:
+    """Returns the keys that the call overwrites without giving a time to live."""
+    match call.operation, call.arguments:
+        case "update", (entries, *_):
+            return list(entries)
+        case "setitem", (key, *_):
+            return [key]
+    return []
+
+
+def _after_expiry(state: Content, call: Call) -> Iterator[Content]:
+    """Yields `state`, and then the state after the expiry of each subset of the entries that the call depends on."""
+    yield state
+    keys = list(state.expiring)
+    if call.operation not in _DEPENDING_ON_ALL_KEYS:
+        keys = [key for key in keys if call.arguments[:1] == (key,)]  # only the key that the call names
+    for count in range(1, len(keys) + 1):
+        for expired in combinations(keys, count):
+            yield Content({key: value for key, value in state.data.items() if key not in expired}, state.expiring)
+
+
+def _apply_with_ttl(
+    state: Content, operation: str, key: object, value: object, ttl: float | None
+) -> tuple[object, Content]:
+    """Applies one of a Dict's operations with a time to live. Returns its answer and the next state."""
+    data = state.data.copy()
+    expiring = state.expiring
+    exists = key in data
+    answer: object = None
+    match operation:
+        case "set":
+            data[key] = value
+        case "touch":
+            answer = exists
+        case "add":
+            data.setdefault(key, value)
+            answer = not exists
+        case "increment":
+            data[key] = data.get(key, 0) + value
+            answer = data[key]
+    if exists and operation in {"add", "increment"}:  # these keep the expiry of an existing entry
+        return answer, Content(data, expiring)
+    if ttl is None:
+        return answer, Content(data, expiring - {key})
+    return answer, Content(data, expiring | {key})
+
+
+def _wait_for(state: Content, call: Call) -> Answers:
+    """The predicate is not recorded, so the wait may time out, or go on, in any state."""
+    if not call.is_settled:
+        return []  # a wait changes nothing, and there is no answer to explain
+    if not call.arguments:  # the wait of a List, which returns the whole content
+        return [(Error("TimeoutError"), state), (state.data, state)]
+    values = [(state.data[key], state) for key in call.arguments if key in state.data]
+    return [(Error("TimeoutError"), state), *values]
+
+
+def _replace(state: Content, key: object, old: object, new: object, *default: object) -> Answers:
+    """A compare-and-set, which can take effect only while the entry, or else the default, equals `old`."""
+    data = state.data.copy()
+    current = data.get(key, *default) if default else data[key]
+    if current != old:
+        return []
+    data[key] = new
+    return [(None, Content(data, state.expiring))]

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Final, NamedTuple
 
-from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, has_timeout, ranked
+from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, has_timeout, ranked
 from dthreading.testing.history.recorded import Call, Error, Outcome
 
 __all__ = ["Lock", "RLock", "acquire_may_fail"]
@@ -34,6 +34,12 @@ class Hold(NamedTuple):
     """For a Lock, always ANYONE."""
     depth: int
     fence: int | None
+
+    def released_once(self) -> Hold | None:
+        """The hold with one level less; None if that frees the lock."""
+        if self.depth == 1:
+            return None
+        return self._replace(depth=self.depth - 1)
 
 
 class Waiting(NamedTuple):
@@ -53,13 +59,25 @@ class LockState(NamedTuple):
 
     hold: Hold | None
     fence: int
-    """The highest fence known to have been granted."""
+    """The highest fence known to have been granted; 0 before the first."""
     waiters: tuple[Waiting, ...]
     """The waits that are not notified yet, of all conditions, in order."""
     reacquiring: frozenset[Waiting]
     """The waits that were notified or have timed out, and do not hold the lock yet."""
     woken: frozenset[Waiting]
     """The waits that were notified and got the lock again; kept only for sessions that will end."""
+
+    def without_session(self, session: str) -> LockState:
+        """Returns the state without the hold and the waits of that session."""
+        hold = self.hold
+        if hold is not None and hold.session == session:
+            hold = None
+        return self._replace(
+            hold=hold,
+            waiters=tuple([waiting for waiting in self.waiters if waiting.session != session]),
+            reacquiring=frozenset([waiting for waiting in self.reacquiring if waiting.session != session]),
+            woken=frozenset([waiting for waiting in self.woken if waiting.session != session]),
+        )
 
 
 class Lock(Model):
@@ -71,9 +89,18 @@ class Lock(Model):
     def initial(self) -> LockState:
         return LockState(hold=None, fence=0, waiters=(), reacquiring=frozenset(), woken=frozenset())
 
-    def owns(self, state: LockState, call: Call) -> bool:
-        """Whether a condition takes the caller for the owner. For a Lock it is enough that it is held."""
-        return state.hold is not None
+    def prepare(self, calls: Calls) -> None:
+        super().prepare(calls)
+        self._unanswered = frozenset(call.number for call in calls if call.operation == "wait" and not call.is_settled)
+
+    def estimates(self, calls: Calls) -> Estimates:
+        """Fences tell the order of the grants."""
+        fenced = [call for call in calls if call.fence is not None]
+        return ranked(sorted(fenced, key=lambda call: (call.fence or 0, call.called)))
+
+    def _callers_hold(self, state: LockState, call: Call) -> Hold | None:
+        """The hold, if the caller counts as its owner. A condition takes any caller for the owner of a held Lock."""
+        return state.hold
 
     # --- the lock
 
@@ -109,7 +136,7 @@ class Lock(Model):
 
     # --- the conditions
 
-    def parts(self, call: Call) -> tuple[str, ...]:
+    def parts(self, call: Call) -> tuple[Part, ...]:
         if call.operation != "wait" or call.outcome is Outcome.RAISED:
             return super().parts(call)
         if _may_have_timed_out(call):
@@ -118,12 +145,13 @@ class Lock(Model):
 
     def do_wait(self, state: LockState, call: Call) -> Answers:
         """Handles only a wait that raised. `parts` splits every other wait into the steps below."""
-        if not self.owns(state, call):
+        if self._callers_hold(state, call) is None:
             yield Error("RuntimeError"), state
 
     def do_park(self, state: LockState, call: Call) -> Answers:
-        if self.owns(state, call) and state.hold is not None:
-            waiting = Waiting(call.object, call.number, call.session, state.hold.depth, notified=False)
+        hold = self._callers_hold(state, call)
+        if hold is not None:
+            waiting = Waiting(call.object, call.number, call.session, hold.depth, notified=False)
             yield call.value, state._replace(hold=None, waiters=(*state.waiters, waiting))
 
     def do_time_out(self, state: LockState, call: Call) -> Answers:
@@ -150,7 +178,7 @@ class Lock(Model):
         return self._notify(state, call, len(state.waiters))
 
     def _notify(self, state: LockState, call: Call, n: int) -> Answers:
-        if self.owns(state, call):
+        if self._callers_hold(state, call) is not None:
             yield None, _after_notify(state, call.object, n)
         else:
             yield Error("RuntimeError"), state
@@ -162,51 +190,34 @@ class Lock(Model):
 
         A notification that did reach its caller may be passed on too, since the group need not know that it arrived.
         """
-        hold = state.hold
-        if hold is not None and hold.session == session:
-            hold = None
         notified = [waiting for waiting in state.reacquiring if waiting.session == session and waiting.notified]
         woken = [waiting for waiting in state.woken if waiting.session == session]
         lost = notified + [waiting for waiting in woken if waiting.number in self._unanswered]
         delivered = [waiting for waiting in woken if waiting.number not in self._unanswered]
-        rest = state._replace(
-            hold=hold,
-            waiters=tuple([waiting for waiting in state.waiters if waiting.session != session]),
-            reacquiring=frozenset([waiting for waiting in state.reacquiring if waiting.session != session]),
-            woken=frozenset([waiting for waiting in state.woken if waiting.session != session]),
-        )
-        return _pass_on_notifications(rest, lost, delivered)
+        return _pass_on_notifications(state.without_session(session), lost, delivered)
 
     def undone(self, state: LockState, call: Call) -> Iterator[LockState]:
         hold = state.hold
         if hold is None or hold.session not in {ANYONE, call.session}:
             yield state  # another caller has released it meanwhile
-        elif hold.depth == 1:
-            yield state._replace(hold=None)
         else:
-            yield state._replace(hold=hold._replace(depth=hold.depth - 1))
-
-    def prepare(self, calls: Calls) -> None:
-        super().prepare(calls)
-        self._unanswered = frozenset(call.number for call in calls if call.operation == "wait" and not call.is_settled)
-
-    def estimates(self, calls: Calls) -> Estimates:
-        """Fences tell the order of the grants."""
-        fenced = [call for call in calls if call.fence is not None]
-        return ranked(sorted(fenced, key=lambda call: (call.fence or 0, call.called)))
+            yield state._replace(hold=hold.released_once())
 
 
 class RLock(Lock):
     """`threading.RLock`: the owner may acquire it again, and only the owner may release it."""
 
-    def owns(self, state: LockState, call: Call) -> bool:
-        return state.hold is not None and (state.hold.session, state.hold.thread) == (call.session, call.thread)
+    def _callers_hold(self, state: LockState, call: Call) -> Hold | None:
+        hold = state.hold
+        if hold is not None and (hold.session, hold.thread) == (call.session, call.thread):
+            return hold
+        return None
 
     def do_acquire(self, state: LockState, call: Call) -> Answers:
         hold = state.hold
         if hold is None:
             yield from self._grant(state, call)
-        elif self.owns(state, call):
+        elif self._callers_hold(state, call) is not None:
             if _fences_agree(call.fence, hold.fence):
                 answer = True if call.fence is None else call.fence
                 yield answer, state._replace(hold=hold._replace(depth=hold.depth + 1))
@@ -214,12 +225,11 @@ class RLock(Lock):
             yield False, state
 
     def do_release(self, state: LockState, call: Call) -> Answers:
-        if not self.owns(state, call) or state.hold is None:
+        hold = self._callers_hold(state, call)
+        if hold is None:
             yield Error("RuntimeError"), state
-        elif state.hold.depth > 1:
-            yield None, state._replace(hold=state.hold._replace(depth=state.hold.depth - 1))
         else:
-            yield None, state._replace(hold=None)
+            yield None, state._replace(hold=hold.released_once())
 
     def _new_hold(self, call: Call, depth: int, fence: int | None) -> Hold:
         return Hold(call.session, call.thread, depth, fence)

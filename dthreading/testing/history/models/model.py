@@ -18,10 +18,13 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freeze
 
-__all__ = ["Answers", "Calls", "Estimate", "Estimates", "Model", "State", "has_timeout", "may_fail", "ranked"]
+__all__ = ["Answers", "Calls", "Estimate", "Estimates", "Model", "Part", "State", "has_timeout", "may_fail", "ranked"]
 
 State: TypeAlias = Any
 """A hashable value, whose type each model chooses."""
+
+Part: TypeAlias = Hashable
+"""Identifies one part of a call. It is a name, unless the model overrides `answers` to handle other values."""
 
 Answers: TypeAlias = Iterable[tuple[object, State]]
 """The possible results of a call, as pairs of an answer and the next state."""
@@ -73,18 +76,18 @@ class Model:
         """Returns the state in which the history begins."""
         raise NotImplementedError
 
-    def parts(self, call: Call) -> tuple[str, ...]:
-        """The names of the call's parts, in order."""
+    def parts(self, call: Call) -> tuple[Part, ...]:
+        """The call's parts, in order."""
         return (call.operation,)
 
-    def answers(self, state: State, call: Call, part: str) -> Answers:
+    def answers(self, state: State, call: Call, part: Part) -> Answers:
         """Returns the possible results of one part of the call in `state`."""
         method: Callable[[State, Call], Answers] | None = getattr(self, f"do_{part}", None)
         if method is None:
             raise AssertionError(f"the model of a {type(self).__name__} knows no operation {call.operation!r}")
         return method(state, call)
 
-    def steps(self, state: State, call: Call, part: str) -> Iterator[State]:
+    def steps(self, state: State, call: Call, part: Part) -> Iterator[State]:
         """The states after that part of the call, given what its caller saw."""
         if call.operation == SESSION_ENDED:
             yield from self.ended(state, call.session)

@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
-from itertools import chain, product
+from itertools import chain, groupby, product
 from typing import Final, TypeAlias
 
 from dthreading.testing.history.models.model import Calls
@@ -46,6 +46,15 @@ _Alternatives: TypeAlias = list[list[TakenItem]]
 """The subsets of some adjacent items that may return to the queue, the most likely first."""
 
 
+class _Chance(Enum):
+    """How likely an item is to come back when its session ends."""
+
+    CERTAIN = auto()
+    LIKELY = auto()
+    UNLIKELY = auto()
+    NONE = auto()
+
+
 class _Place(Enum):
     """Where an item goes when it comes back."""
 
@@ -66,7 +75,9 @@ class Gets:
         self.batches = {call.number: [*map(freeze, call.value)] for call in returned if call.operation != "get"}
         """The items that each `get_many` or `tasks` returned."""
         self.unanswered = frozenset(call.number for call in gets if not call.is_settled)
+        """The gets whose callers received neither an item nor an error from the queue."""
         self.abandoned = frozenset(call.after for call in calls if call.operation == UNDO)
+        """The gets whose callers gave up, so that their items are given back."""
         counts = Counter(chain(self.items.values(), *self.batches.values()))
         self.received_again = frozenset(item for item, count in counts.items() if count > 1)
         """The items that several gets returned, and which have therefore probably come back."""
@@ -108,30 +119,39 @@ class ReturnRules:
         return self.order.with_item(taken.entry, Returned(former.item, least, former.most + 1))
 
     def _choices(self, own: list[TakenItem], gets: Gets) -> Iterator[list[TakenItem]]:
-        """Yields each subset of an ended session's items that may return to the queue, the most likely first.
+        """Yields each subset of an ended session's items that may return to the queue, the most likely first."""
+        decisions: list[_Alternatives] = []
+        for chance, run in groupby(own, key=lambda taken: self._chance_of_return(taken, gets)):
+            decisions += self._decisions(chance, list(run))
+        for choice in product(*decisions):
+            yield list(chain.from_iterable(choice))
 
-        Trying all subsets would take exponential time. But items that no get received again are interchangeable, so for
-        a run of adjacent such items only its prefixes are tried.
-        """
-        runs: list[_Alternatives] = []
-        interchangeable: _Alternatives = []  # the latest run of interchangeable items, which grows inside `runs`
-        for taken in own:
-            certainly_returns = self.redelivers or taken.block is not None or taken.number in gets.unanswered
-            follows_that_run = interchangeable and runs[-1] is interchangeable
-            if certainly_returns:
-                runs.append([[taken]])
-            elif taken.arrived:
-                runs.append([[]])  # it certainly does not
-            elif self.order.item_of(taken.entry) in gets.received_again:
-                runs.append([[taken], []])  # it probably does
-            elif self.order.returned_items_stay_adjacent and follows_that_run:
-                longest_prefix = interchangeable[-1]
-                interchangeable.append([*longest_prefix, taken])
-            else:
-                interchangeable = [[], [taken]]
-                runs.append(interchangeable)
-        for choice in product(*runs):
-            yield [taken for run in choice for taken in run]
+    def _chance_of_return(self, taken: TakenItem, gets: Gets) -> _Chance:
+        if self.redelivers or taken.block is not None or taken.number in gets.unanswered:
+            return _Chance.CERTAIN
+        if taken.arrived:
+            return _Chance.NONE
+        if self.order.item_of(taken.entry) in gets.received_again:
+            return _Chance.LIKELY
+        return _Chance.UNLIKELY
+
+    def _decisions(self, chance: _Chance, run: list[TakenItem]) -> Iterator[_Alternatives]:
+        """Yields the independent decisions about a run of adjacent items that have the same chance."""
+        match chance:
+            case _Chance.CERTAIN:
+                yield [run]
+            case _Chance.LIKELY:
+                for taken in run:
+                    yield [[taken], []]
+            case _Chance.UNLIKELY if self.order.returned_items_stay_adjacent:
+                # No get received these items again, so they are interchangeable. Only the prefixes are tried, since
+                # all subsets would take exponential time.
+                yield [run[:length] for length in range(len(run) + 1)]
+            case _Chance.UNLIKELY:
+                for taken in run:
+                    yield [[], [taken]]
+            case _Chance.NONE:
+                yield [[]]
 
     def give_back(self, state: QueueState, entries: list[object], end: Call | None = None) -> Iterator[QueueState]:
         """Yields each possible state after the entries have come back. `end` is the call that ended their block."""
@@ -167,5 +187,7 @@ def _lose_tasks(state: QueueState, lost: int) -> QueueState:
     """The state after `lost` tasks were lost with their session."""
     if not lost:
         return state
-    state = state._replace(unfinished=state.unfinished - lost, has_lost=state.has_lost or not state.joiners)
+    state = state._replace(unfinished=state.unfinished - lost)
+    if not state.joiners:
+        return state._replace(has_lost=True)  # for a later join to report
     return state._replace(joiners=frozenset(), failed_joins=state.failed_joins | state.joiners)

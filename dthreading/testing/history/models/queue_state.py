@@ -2,26 +2,32 @@
 """The state of a queue's model, and the records in it.
 
 An *entry* is an item as a state stores it: hashable, wrapped in `Returned` once it has come back, and with its sort key
-in a PriorityQueue.
+in a PriorityQueue. A *block* is a `with tasks()` statement, whose items come back if it fails.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading.testing.history.recorded import Call
 
-__all__ = ["Delayed", "QueueState", "Returned", "TakenItem", "with_return_count", "without"]
+__all__ = ["BlockId", "Delayed", "QueueState", "Returned", "TakenItem", "with_return_count", "without"]
 
 CLOCK_RATE: Final = 0.98
 """The fraction of a delay that must have passed on a client's clock, which may run slower than the group's."""
 
+BlockId: TypeAlias = tuple[str, int]
+"""The process of a block, and the number of the block in that process."""
+
 
 @dataclass(frozen=True, slots=True)
 class Returned:
-    """An item that has come back, with the bounds of how often the group has counted that."""
+    """An item that has come back. The group has counted between `least` and `most` returns of it.
+
+    The bounds differ because a history does not show whether the end of a session was counted as a return.
+    """
 
     item: object
     least: int = 0
@@ -45,8 +51,8 @@ class TakenItem(NamedTuple):
     entry: object
     arrived: bool = False
     """The group certainly knows that the getter received it."""
-    block: tuple[str, int] | None = None
-    """The process and the number of the block that has it."""
+    block: BlockId | None = None
+    """The block that holds the entry; None after a plain get."""
 
 
 def without(items: Sequence[TakenItem], removed: Sequence[TakenItem]) -> list[TakenItem]:
@@ -55,7 +61,10 @@ def without(items: Sequence[TakenItem], removed: Sequence[TakenItem]) -> list[Ta
 
 
 class Delayed(NamedTuple):
-    """A delayed entry. It is unavailable before the time `until` on the clock of `process`, if these are known."""
+    """A delayed entry. It is unavailable before the time `until` on the clock of `process`.
+
+    The defaults stand for a delay whose start is unknown, so that no get is too early for the entry.
+    """
 
     entry: object
     process: str = ""
@@ -63,7 +72,7 @@ class Delayed(NamedTuple):
 
     @classmethod
     def since(cls, call: Call | None, seconds: float, entry: object) -> Delayed:
-        """The entry with a delay that this call has started."""
+        """The entry with a delay that `call` has started. If no call has, or its time is unknown, so is the start."""
         if call is None or call.at is None:
             return cls(entry)
         return cls(entry, call.process, call.at + seconds * CLOCK_RATE)

@@ -22,20 +22,33 @@ come back.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
-from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, may_fail, ranked
+from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, may_fail, ranked
 from dthreading.testing.history.models.ordering import order_of_items
 from dthreading.testing.history.models.priority_order import priority
 from dthreading.testing.history.models.queue_order import ByPriority, Fifo, Lifo, Order
 from dthreading.testing.history.models.queue_returns import Gets, ReturnRules
-from dthreading.testing.history.models.queue_state import Delayed, QueueState, TakenItem, with_return_count, without
+from dthreading.testing.history.models.queue_state import (
+    BlockId,
+    Delayed,
+    QueueState,
+    TakenItem,
+    with_return_count,
+    without,
+)
 from dthreading.testing.history.recorded import Call, Error, Outcome, freeze
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue", "delay_of"]
 
 _DELAY_POSITION: Final = 3
 """The position of the delay among the arguments of put and put_many."""
+
+
+class _PutOfBatch(NamedTuple):
+    """The part of a `put_many` that puts one of its items."""
+
+    item_index: int
 
 
 class SimpleQueue(Model):
@@ -78,8 +91,8 @@ class SimpleQueue(Model):
         super().prepare(calls)
         self._gets = Gets(calls)
 
-    def parts(self, call: Call) -> tuple[str, ...]:
-        """Splits a `put_many` into one part, "put_many INDEX", for each item that it has tried to put."""
+    def parts(self, call: Call) -> tuple[Part, ...]:
+        """Splits a `put_many` into one part for each item that it has tried to put."""
         if call.operation != "put_many":
             return super().parts(call)
         if call.is_settled:
@@ -90,12 +103,11 @@ class SimpleQueue(Model):
             attempts = len(items)
         if not attempts:
             return ("put_nothing",)
-        return tuple([f"put_many {index}" for index in range(attempts)])
+        return tuple(map(_PutOfBatch, range(attempts)))
 
-    def answers(self, state: QueueState, call: Call, part: str) -> Answers:
-        operation, _, index = part.partition(" ")
-        if operation == "put_many":
-            return self._put_next(state, call, int(index))
+    def answers(self, state: QueueState, call: Call, part: Part) -> Answers:
+        if isinstance(part, _PutOfBatch):
+            return self._put_next(state, call, part.item_index)
         return super().answers(state, call, part)
 
     # --- puts and gets
@@ -137,26 +149,34 @@ class SimpleQueue(Model):
     def do_get(self, state: QueueState, call: Call) -> Answers:
         if not state.size:
             yield from self._errors_when_empty(state, may_give_up=may_fail(call))
+        has_returned = call.number in self._gets.items
         for item, following in self._possible_takes(state, call):
-            has_returned = call.number in self._gets.items
             if not has_returned:
                 yield item, following
             elif self._gets.items[call.number] == item:
                 yield call.value, following
 
     def do_get_many(self, state: QueueState, call: Call) -> Answers:
-        """Takes between one and `max_items` items. If the call has returned, only its actual batch is followed."""
+        """Takes between one and `max_items` items."""
         if not state.size:
             yield from self._errors_when_empty(state, may_give_up=may_fail(call, position=1))
-        max_items, *_ = call.arguments
         received = self._gets.batches.get(call.number)  # None unless the call has returned
+        for items, following in self._possible_batches(state, call, received):
+            if received is None:
+                yield items, following
+            elif received == items:
+                yield call.value, following
+
+    def _possible_batches(
+        self, state: QueueState, call: Call, received: list[object] | None
+    ) -> Iterator[tuple[list[object], QueueState]]:
+        """Each batch that the call may get, and the state without it. If `received` is known, only its prefixes."""
+        max_items, *_ = call.arguments
         stack: list[tuple[list[object], QueueState]] = [([], state)]  # the items taken so far, and the state then
         while stack:
             items, current = stack.pop()
-            if items and received is None:
+            if items:
                 yield items, current
-            elif items and received == items:
-                yield call.value, current
             if len(items) >= max_items:
                 continue
             for item, following in self._possible_takes(current, call):
@@ -187,10 +207,7 @@ class SimpleQueue(Model):
 
     def _take(self, entry: object, state: QueueState, call: Call) -> tuple[object, QueueState]:
         """Returns the item of a removed entry and the next state, which remembers the entry if it may come back."""
-        block_id = None
-        if call.operation == "tasks":
-            _max_items, _blocking, _timeout, number, *_ = call.arguments
-            block_id = (call.process, number)
+        block_id = _block_opened_by(call)
         item = with_return_count(self.order.item_of(entry)).item
         if block_id is None and not self._returns.redelivers:
             entry = self.order.with_item(entry, item)  # drops the count of its returns
@@ -260,7 +277,7 @@ class Queue(SimpleQueue):
         if any(taken.session != call.session for taken in own):
             yield None, state  # a failed block does not report that its session was lost
 
-    def parts(self, call: Call) -> tuple[str, ...]:
+    def parts(self, call: Call) -> tuple[Part, ...]:
         """Splits a join that raised TasksLost in two, since the loss may happen while it waits."""
         if call.operation == "join" and call.outcome is Outcome.RAISED and call.value == "TasksLost":
             return ("begin_join", "fail_join")
@@ -326,6 +343,14 @@ class PriorityQueue(Queue):
             return tuple(super()._put(state, call, item))  # eager, so that its errors are raised in this `try`
         except (TypeError, ValueError) as error:  # raised by the put of an incomparable item, never by a get
             return ((Error(type(error).__name__), state),)
+
+
+def _block_opened_by(get: Call) -> BlockId | None:
+    """The `with tasks()` block that the call begins; None for any other get."""
+    if get.operation != "tasks":
+        return None
+    _max_items, _blocking, _timeout, number, *_ = get.arguments
+    return get.process, number
 
 
 def _without_done(items: tuple[TakenItem, ...], session: str, thread: str, n: int) -> tuple[TakenItem, ...]:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dthreading.testing.history.models import Model
+from dthreading.testing.history.models.model import Model, Part
 from dthreading.testing.history.recorded import SESSION_ENDED, Call
 
 
@@ -16,7 +16,7 @@ class Point:
     """One moment of a call."""
 
     call: Call
-    part: str
+    part: Part
     rank: int
 
 
