@@ -43,6 +43,39 @@ def content_of(kind: str, proxy: Any) -> object:
     return proxy._proxy_run(proxy._proxy_copy())  # noqa: SLF001 - a Namespace has no public methods
 
 
+class _ChangeAttempts:
+    """Records the beginning of one `change` as a single call: `replace(key, old, new, *default)`.
+
+    The container runs the caller's function again after each conflict. Only the last attempt has an effect, so each
+    attempt removes the previous one from the history.
+    """
+
+    def __init__(self, watcher: Watcher, name: str, key: object, default: tuple[object, ...]) -> None:
+        self._watcher = watcher
+        self._name = name
+        self._key = key
+        self._default = default
+        self.latest: Call | None = None
+        """The call of the latest attempt; None until the function has returned in that attempt."""
+        # The arguments are not known until the function runs. So a placeholder is recorded and removed, only to obtain
+        # the position and the time at which the change begins.
+        self._placeholder = watcher.begin(name, "len", ())
+        watcher.history.forget(self._placeholder)
+
+    def run(self, function: _ValueFunction, value: object) -> object:
+        """Makes one attempt, and returns the new value."""
+        if self.latest is not None:
+            conflicted, self.latest = self.latest, None
+            self._watcher.history.forget(conflicted)
+        old = copy.deepcopy(value)
+        new = function(value)
+        self.latest = self._watcher.begin(self._name, "replace", (self._key, old, copy.deepcopy(new), *self._default))
+        # An unchanged value is only read, so the call may have taken effect before this attempt.
+        self.latest.called = self._placeholder.called
+        self.latest.at = self._placeholder.at
+        return new
+
+
 class _Wrapper:
     """The base class of the wrappers. `watched` is the container itself."""
 
@@ -70,38 +103,16 @@ class _Wrapper:
     def _record_change(
         self, key: object, change: Callable[[_ValueFunction], T], function: _ValueFunction, *default: object
     ) -> T:
-        """Calls `change(function)`, and records it as one call: `replace(key, old, new)`.
-
-        The container runs `function` again after each conflict. Only the last attempt has an effect, so earlier
-        attempts are removed from the history. `default` holds the value for a missing key, if the caller gave one.
-        """
-        latest: Call | None = None  # the call of the latest attempt, once `function` has returned in it
-        # The arguments are not known until `function` runs. So a placeholder is recorded and removed, only to obtain
-        # the position and the time at which the change begins.
-        placeholder = self._watcher.begin(self._name, "len", ())
-        self._watcher.history.forget(placeholder)
-
-        def attempt(value: object) -> object:
-            nonlocal latest
-            if latest is not None:
-                conflicted, latest = latest, None
-                self._watcher.history.forget(conflicted)
-            old = copy.deepcopy(value)
-            new = function(value)
-            latest = self._watcher.begin(self._name, "replace", (key, old, copy.deepcopy(new), *default))
-            # An unchanged value is only read, so the call may have taken effect before this attempt.
-            latest.called = placeholder.called
-            latest.at = placeholder.at
-            return new
-
+        """Calls `change(function)`, and records it. `default` holds the value for a missing key, if one was given."""
+        attempts = _ChangeAttempts(self._watcher, self._name, key, default)
         try:
-            value = change(attempt)
+            value = change(lambda current: attempts.run(function, current))
         except BaseException as error:
-            if latest is not None:
-                self._watcher.failed(latest, error)
+            if attempts.latest is not None:
+                self._watcher.failed(attempts.latest, error)
             raise
-        assert latest is not None
-        self._watcher.returned(latest, None)
+        assert attempts.latest is not None
+        self._watcher.returned(attempts.latest, None)
         return copy.deepcopy(value)
 
     def __repr__(self) -> str:

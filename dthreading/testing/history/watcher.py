@@ -6,18 +6,22 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from dthreading._client.calls import runtime
 from dthreading._client.proxies.holding.holds import Hold
+from dthreading._client.proxies.holding.levels import Level
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown
 from dthreading.testing.history.recorded import Call
 from dthreading.testing.history.recording import Recording
 
-__all__ = ["NEVER_RETRIED", "NO_SESSION", "Watcher"]
+__all__ = ["NEVER_RETRIED", "NO_SESSION", "Grant", "Watcher"]
 
 T = TypeVar("T")
+
+Grant: TypeAlias = Hold | Level
+"""The client's record of an acquire, with its fence and session. A ReadWriteLock keeps a `Level`."""
 
 NO_SESSION: Final = 0
 """In place of a session's id: the client has none, or the primitive is one of the standard library."""
@@ -48,13 +52,7 @@ class Watcher:
         self.history = history
         self._proxies: list[tuple[str, object]] = []
         """The watched objects, with their names."""
-        self._session = NO_SESSION
-        """The id of the current session; NO_SESSION once it is lost."""
-        self._latest_session = NO_SESSION
-        """The id of the latest session that was noticed, even if it is lost."""
-        self._session_lock = threading.RLock()  # a finalizer may make a call in the middle of it
-        self._session_names: dict[int, str] = {}
-        """By session id, the session's name in the history."""
+        self._sessions = _SessionTracker(history)
 
     def add(self, name: str, proxy: object) -> None:
         """Registers an object that is watched under `name`."""
@@ -81,23 +79,23 @@ class Watcher:
             self.failed(call, error)
             raise
 
-    def returned(self, call: Call, value: object, hold: Hold | None = None) -> None:
-        """Records the result; `hold` is that of a successful acquire."""
+    def returned(self, call: Call, value: object, grant: Grant | None = None) -> None:
+        """Records the result; `grant` is that of a successful acquire."""
         self._record_session_change()
         if _is_refusal(call, value) and self._may_be_unanswered(call):
             self._record_unanswered(call, time.monotonic())
-        elif hold is None:
+        elif grant is None:
             session_name = call.session if call.operation in NEVER_RETRIED else None  # None: the current session
             self.history.returned(call, value, time.monotonic(), session=session_name)
         else:
-            self.history.returned(call, hold.fence, time.monotonic(), session=self._session_names.get(hold.session))
+            self.history.returned(call, grant.fence, time.monotonic(), session=self._sessions.names.get(grant.session))
 
     def failed(self, call: Call, error: BaseException) -> None:
         """Records an exception."""
         now = time.monotonic()
         if isinstance(error, LockLost | OutcomeUnknown):
-            if self._is_session_lost():  # else the error concerns a former session
-                self._record_lost_session()
+            if self._sessions.is_current_lost():  # else the error concerns a former session
+                self._sessions.record_loss()
             self.history.unknown(call, now, error=type(error).__name__)
         elif isinstance(error, GroupUnreachable):
             self.history.unknown(call, now, error=type(error).__name__)
@@ -111,28 +109,24 @@ class Watcher:
     def _record_raised(self, call: Call, error: Exception, now: float) -> None:
         """Records an exception that is the object's answer, unless it may be a timeout of the client's own."""
         self._record_session_change()
-        with self._session_lock:  # another thread may be about to notice that the session is lost
+        with self._sessions.lock:  # another thread may be about to notice that the session is lost
             if type(error).__name__ in TIMEOUT_ERRORS and self._may_be_unanswered(call):
                 self._record_unanswered(call, now)
             else:
                 self.history.raised(call, error, now)
 
-    def _is_session_lost(self) -> bool:
-        """Whether the client has lost the session that the history takes to be current."""
-        return self._session != NO_SESSION and not runtime.client().holds_are_valid(self._session)
-
     def _may_be_unanswered(self, call: Call) -> bool:
-        """Whether a timeout may be the client's own and not the group's answer: the session was lost meanwhile, or the
-        group was silent for longer than the client's patience.
+        """Whether a timeout may be the client's own and not the group's answer.
+
+        That is possible if the session was lost meanwhile, or the group was silent for longer than the client's
+        patience. A Condition's wait is exempt: its caller holds the lock when it returns, and otherwise gets LockLost.
         """
         if not self._has_group() or self._kind_called(call) == "Condition":
             return False
-        if call.session != self.history.session_of(call.process) or self._is_session_lost():
+        if call.session != self.history.session_of(call.process) or self._sessions.is_current_lost():
             return True
-        timeout = 0.0
-        if call.operation in TIMEOUT_POSITIONS:
-            timeout = call.argument(TIMEOUT_POSITIONS[call.operation], None)
-        if timeout in {None, -1}:  # no timeout
+        timeout = _timeout_of(call)
+        if timeout is None:
             return False
         assert call.at is not None
         return time.monotonic() - call.at >= timeout + runtime.client().settings.patience
@@ -156,25 +150,56 @@ class Watcher:
         return any(isinstance(proxy, Proxy) for _, proxy in self._proxies)
 
     def _record_session_change(self) -> None:
-        """If the process has a new session, records the loss of the former one."""
-        if not self._has_group():
-            return
-        current = runtime.client().session
-        if current <= self._latest_session:  # a new session has a higher id
-            return
-        with self._session_lock:
-            if current > self._latest_session:  # else another thread was faster
-                self._record_lost_session()
-                self._session_names[current] = self.history.session_of(self.history.process)
-                self._session = current
-                self._latest_session = current
+        if self._has_group():  # otherwise, asking for the session would create a client
+            self._sessions.record_change()
 
-    def _record_lost_session(self) -> None:
-        """Records that the session was lost, at an unknown time since its last answer."""
-        with self._session_lock:
-            if self._session != NO_SESSION:
-                self._session = NO_SESSION
-                self.history.session_lost_since()
+
+class _SessionTracker:
+    """Follows the sessions of this process's client, and records the loss of each at most once."""
+
+    def __init__(self, history: Recording) -> None:
+        self._history = history
+        self.lock = threading.RLock()
+        """Held while the attributes below change. It is reentrant, since a finalizer may make a call meanwhile."""
+        self._latest = NO_SESSION
+        """The id of the latest session that was noticed. It only grows."""
+        self._current = NO_SESSION
+        """Equals `_latest` until the loss of that session is recorded, and is NO_SESSION from then on."""
+        self.names: dict[int, str] = {}
+        """By session id, the session's name in the history."""
+
+    def is_current_lost(self) -> bool:
+        """Whether the client has lost the session that the history takes to be current."""
+        return self._current != NO_SESSION and not runtime.client().holds_are_valid(self._current)
+
+    def record_change(self) -> None:
+        """If the client has a new session, records the loss of the former one."""
+        session = runtime.client().session
+        if session <= self._latest:  # a new session has a higher id
+            return
+        with self.lock:
+            if session > self._latest:  # else another thread was faster
+                self.record_loss()
+                self.names[session] = self._history.session_of(self._history.process)
+                self._current = session
+                self._latest = session
+
+    def record_loss(self) -> None:
+        """Records that the current session was lost, at an unknown time since its last answer."""
+        with self.lock:
+            if self._current != NO_SESSION:
+                self._current = NO_SESSION
+                self._history.session_lost_since()
+
+
+def _timeout_of(call: Call) -> float | None:
+    """The call's timeout in seconds; None for no limit."""
+    if call.operation not in TIMEOUT_POSITIONS:
+        return 0.0
+    timeout: float | None = call.argument(TIMEOUT_POSITIONS[call.operation], default=None)
+    if timeout == -1:  # the default of a lock's `acquire`
+        return None
+    return timeout
 
 
 def _is_refusal(call: Call, value: object) -> bool:
