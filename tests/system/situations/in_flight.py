@@ -50,7 +50,7 @@ class Delay:
 
     def __init__(self, group: LocalGroup, place: Place, step: int) -> None:
         self._group, self._place, self._left = group, place, step
-        self._apply = group._apply_and_run_methods
+        self._apply = group._leader.apply
         self._reaction: list[tuple[bytes, int | None]] | None = None
         self.stop: Callable[[], object] = lambda: None
         self.delayed: wire.Call | None = None
@@ -62,7 +62,7 @@ class Delay:
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
-        with mock.patch.object(self._group, "_apply_and_run_methods", self._receive):
+        with mock.patch.object(self._group._leader, "apply", self._receive):
             try:
                 yield
             finally:
@@ -93,12 +93,12 @@ class Delay:
             self._apply(*entry)
 
     def _delay_in_group(self, call: wire.Call, command: bytes) -> None:
-        with mock.patch.object(self._group._workers, "run_until_idle"), self._rival_turn(call):
+        with mock.patch.object(self._group._leader._workers, "run_until_idle"), self._rival_turn(call):
             self._apply(command)
             if self._is_parked(call):
                 for entry in self._stop_if_due(call):
                     self._apply(*entry)
-        self._group._workers.run_until_idle()
+        self._group._leader._workers.run_until_idle()
 
     @contextlib.contextmanager
     def _rival_turn(self, call: wire.Call) -> Iterator[None]:

@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The only replica of the in-process group: it applies entries at once, without consensus, and logs the time.
+
+`dthreading` may import `replicas` only inside functions, so that a client never loads that package.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from dthreading.testing.local.class_workers import PAUSE_MAX_S, LocalWorkers
+from dthreading.testing.local.clients import CLUSTER
+from dthreading.testing.local.clocks import Clock
+from dthreading.wire.versions import MACHINE_VERSION
+
+if TYPE_CHECKING:
+    from replicas.machine.effects import Effects
+
+__all__ = ["LocalLeader"]
+
+
+class LocalLeader:
+    """Owns the state machine, and does what a leader does around each entry.
+
+    Args:
+        clock: the group's clock.
+        deliver: called with the effects of each applied entry.
+
+    """
+
+    def __init__(self, clock: Clock, deliver: Callable[[Effects], None]) -> None:
+        from replicas.machine.core import Machine  # noqa: PLC0415
+        from replicas.objects.machine_limits import Limits  # noqa: PLC0415
+        from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot  # noqa: PLC0415
+
+        # The newest machine version, as a real group has it once all members support it.
+        newest = Limits(machine_version=MACHINE_VERSION).to_settings()
+        self.machine = Machine(Configuration(CLUSTER, epoch=0, members=(), settings=newest))
+        self._clock = clock
+        self._deliver = deliver
+        self._ballot = Ballot(round=1, replica=1)
+        self.encoded_ballot = encode_ballot(self._ballot)
+        """The content of the LEADS entry, with which the log must begin."""
+        # These classes are kept, so that they need not be imported for each entry.
+        self.entry_kinds = EntryKind
+        self._entry_class = Entry
+        self._workers = LocalWorkers(self.machine, clock.time, self._apply_entry)
+
+    # --- any thread
+
+    def encode_expire(self, session: int) -> bytes:
+        """Returns the command that ends a session because its lease has expired."""
+        from replicas.machine.log_commands import Expire, codec  # noqa: PLC0415
+
+        epoch = self.machine.sessions[session].epoch
+        return codec.encode(Expire(session, epoch, *self._ballot))
+
+    def encode_define(self, namespace: str, version: int, program: bytes, replaces: bool) -> bytes:
+        """Returns the command that adds a user's class."""
+        from replicas.machine.log_commands import Define, codec  # noqa: PLC0415
+
+        return codec.encode(Define(namespace, version, program, replaces))
+
+    # --- the group's thread
+
+    def apply(self, command: bytes, kind: int | None = None) -> None:
+        """Applies a command. Before and after it, runs the alarms and the users' methods that are due."""
+        now_us = self._now_us()  # read first: once the command is answered, the caller may advance the clock
+        self._fire_alarms(now_us)
+        self._workers.run_until_idle()
+        self._apply_entry(command, kind)
+        self._workers.run_until_idle()
+        self._fire_alarms(now_us)
+
+    def idle_timeout_s(self) -> float | None:
+        """How long the group's thread may wait for work before it checks what is due; None if nothing will be."""
+        due_us = self.machine.clock.alarms.earliest
+        pause_s = self._workers.pause_s
+        if due_us is None:
+            return pause_s
+        if pause_s is None:
+            pause_s = PAUSE_MAX_S
+        remaining_s = max(0.0, (due_us - self._now_us()) / 1_000_000)
+        return min(remaining_s, pause_s)
+
+    def _now_us(self) -> int:
+        return int(self._clock.now() * 1_000_000)
+
+    def _fire_alarms(self, now_us: int) -> None:
+        """Logs the time, as a leader would, until no object has an alarm that is due."""
+        alarms = self.machine.clock.alarms
+        while alarms.earliest is not None and alarms.earliest <= now_us:
+            self._log_time(now_us)
+
+    def _log_time(self, now_us: int) -> None:
+        from replicas.machine.log_commands import Time, codec  # noqa: PLC0415
+
+        entry = Time(
+            now_us,
+            boot=0,
+            steady_us=now_us,
+            host=1,
+            wall_us=int(self._clock.time() * 1_000_000),
+            round=self._ballot.round,
+            replica=self._ballot.replica,
+            is_leaders=True,
+        )
+        self._apply_entry(codec.encode(entry))
+
+    def _apply_entry(self, command: bytes, kind: int | None = None) -> None:
+        """Applies one log entry, by default a COMMAND, and passes its effects to the workers and to `deliver`."""
+        if kind is None:
+            kind = self.entry_kinds.COMMAND
+        effects = self.machine.apply(self._entry_class(self.machine.applied + 1, self._ballot, kind, command))
+        self._workers.applied(effects)
+        self._deliver(effects)
