@@ -121,6 +121,7 @@ class History(Recording):
 
         """
         for name in self.objects:
+            # A lock and each of its conditions have separate wait queues, but `calls_of` returns the calls of all.
             calls = [call for call in self.calls_of(name) if call.object == name or call.operation == SESSION_ENDED]
             fairness.check(name, self.objects[name].kind, calls)
 

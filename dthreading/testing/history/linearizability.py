@@ -121,6 +121,59 @@ class _Search:
         """The place of each of those moments in `ends`."""
         self.candidates = self._list_candidates()
 
+    def run(self) -> Finding:
+        """Searches for an order. Call it only once."""
+        try:
+            return self._find_order()
+        except _LimitReached:
+            return Finding(Verdict.UNDECIDED, len(self.seen))
+
+    def _find_order(self) -> Finding:
+        furthest = _Furthest()
+        forgotten: tuple[Call, ...] = ()  # the lost wake-ups of the latest order that explains all answers
+        for configuration, path in self._explore():
+            if self._is_complete(configuration):
+                if self.ends_idle:
+                    forgotten = self._lost_wake_ups(configuration)
+                if not forgotten:
+                    return Finding(Verdict.LINEARIZABLE, len(self.seen), order=[moment.call for moment in path])
+            furthest.update(configuration)
+        if furthest.passed == len(self.ends):
+            return Finding(Verdict.VIOLATION, len(self.seen), forgotten=forgotten, states=furthest.states)
+        culprit = self.moments[self.ends[furthest.passed]].call
+        return Finding(Verdict.VIOLATION, len(self.seen), culprit, states=furthest.states)
+
+    def _explore(self) -> Iterator[tuple[Configuration, list[Moment]]]:
+        """Yields each configuration once, with the moments that lead to it. That list is reused.
+
+        It goes depth first, since a correct history is usually confirmed on the first path.
+        """
+        start: Configuration = (0, 0, self.model.initial())
+        self.seen.add(start)
+        path: list[Moment] = []
+        yield start, path
+        stack = [self._successors(start)]  # for the start and each moment of `path`, the steps that are yet to be tried
+        tries = 0
+        while stack:
+            step = next(stack[-1], None)
+            tries += 1
+            if step is None:
+                stack.pop()
+                if path:
+                    path.pop()
+                continue
+            configuration, moment = step
+            if tries >= TRIES_PER_CONFIGURATION_MAX * self.configurations_max:
+                raise _LimitReached
+            if configuration in self.seen:
+                continue
+            if len(self.seen) >= self.configurations_max:
+                raise _LimitReached
+            self.seen.add(configuration)
+            stack.append(self._successors(configuration))
+            path.append(moment)
+            yield configuration, path
+
     def _list_candidates(self) -> list[list[Moment]]:
         """Returns, for each end, the moments that may take effect before it, with the most likely first.
 
@@ -150,7 +203,7 @@ class _Search:
             del pending[index]
         return [*lists, sorted([*pending.values(), *to_begin], key=expected_position)]
 
-    def successors(self, configuration: Configuration) -> Iterator[tuple[Configuration, Moment]]:
+    def _successors(self, configuration: Configuration) -> Iterator[tuple[Configuration, Moment]]:
         """The configurations that are one moment later."""
         passed, done, state = configuration
         ending = None  # the moment that ends next
@@ -189,59 +242,6 @@ class _Search:
             done &= ~(1 << self.ends[passed])
             passed += 1
         return passed, done, state
-
-    def run(self) -> Finding:
-        """Searches for an order. Call it only once."""
-        try:
-            return self._find_order()
-        except _LimitReached:
-            return Finding(Verdict.UNDECIDED, len(self.seen))
-
-    def _find_order(self) -> Finding:
-        furthest = _Furthest()
-        forgotten: tuple[Call, ...] = ()  # the lost wake-ups of the latest order that explains all answers
-        for configuration, path in self._explore():
-            if self._is_complete(configuration):
-                if self.ends_idle:
-                    forgotten = self._lost_wake_ups(configuration)
-                if not forgotten:
-                    return Finding(Verdict.LINEARIZABLE, len(self.seen), order=[moment.call for moment in path])
-            furthest.update(configuration)
-        if furthest.passed == len(self.ends):
-            return Finding(Verdict.VIOLATION, len(self.seen), forgotten=forgotten, states=furthest.states)
-        culprit = self.moments[self.ends[furthest.passed]].call
-        return Finding(Verdict.VIOLATION, len(self.seen), culprit, states=furthest.states)
-
-    def _explore(self) -> Iterator[tuple[Configuration, list[Moment]]]:
-        """Yields each configuration once, with the moments that lead to it. That list is reused.
-
-        It goes depth first, since a correct history is usually confirmed on the first path.
-        """
-        start: Configuration = (0, 0, self.model.initial())
-        self.seen.add(start)
-        path: list[Moment] = []
-        yield start, path
-        stack = [self.successors(start)]  # for the start and each moment of `path`, the steps that are yet to be tried
-        tries = 0
-        while stack:
-            step = next(stack[-1], None)
-            tries += 1
-            if step is None:
-                stack.pop()
-                if path:
-                    path.pop()
-                continue
-            configuration, moment = step
-            if tries >= TRIES_PER_CONFIGURATION_MAX * self.configurations_max:
-                raise _LimitReached
-            if configuration in self.seen:
-                continue
-            if len(self.seen) >= self.configurations_max:
-                raise _LimitReached
-            self.seen.add(configuration)
-            stack.append(self.successors(configuration))
-            path.append(moment)
-            yield configuration, path
 
     def _is_complete(self, configuration: Configuration) -> bool:
         """Whether all answers are explained. With `ends_idle`, the inevitable moments must have taken effect too."""

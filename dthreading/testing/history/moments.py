@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Splits calls into *moments*, the atomic steps that the search for linearizability puts in order.
 
-Moments refer to each other by their indexes. A set of moments is an integer with one bit for each index.
+Moments refer to each other by their indexes. A set of moments is an integer with one bit for each index. A call is
+*settled* if it has returned or raised.
 """
 
 from __future__ import annotations

@@ -91,12 +91,8 @@ class _Wrapper:
 
         The history gets its own copies of the arguments and the result, since the caller may change them later.
         """
-        call = self._watcher.begin(self._name, operation, copy.deepcopy(arguments))
-        try:
-            value = copy.deepcopy(perform())
-        except BaseException as error:
-            self._watcher.failed(call, error)
-            raise
+        arguments = copy.deepcopy(arguments)
+        call, value = self._watcher.run(self._name, operation, arguments, lambda: copy.deepcopy(perform()))
         self._watcher.returned(call, copy.deepcopy(value))
         return value
 
@@ -106,7 +102,7 @@ class _Wrapper:
         """Calls `change(function)`, and records it. `default` holds the value for a missing key, if one was given."""
         attempts = _ChangeAttempts(self._watcher, self._name, key, default)
         try:
-            value = change(lambda current: attempts.run(function, current))
+            value = change(partial(attempts.run, function))
         except BaseException as error:
             if attempts.latest is not None:
                 self._watcher.failed(attempts.latest, error)

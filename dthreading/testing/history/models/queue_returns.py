@@ -113,7 +113,7 @@ class ReturnRules:
     def count_return(self, taken: TakenItem, *, is_certain: bool) -> object:
         """Returns the entry with one more return counted: in both bounds if `is_certain`, else in the upper bound."""
         if taken.block is None and not self.redelivers:
-            return taken.entry
+            return taken.entry  # only the returns from blocks and by redelivery are counted
         former = with_return_count(self.order.item_of(taken.entry))
         least = former.least + 1 if is_certain else former.least
         return self.order.with_item(taken.entry, Returned(former.item, least, former.most + 1))

@@ -72,7 +72,7 @@ class Delayed(NamedTuple):
 
     @classmethod
     def since(cls, call: Call | None, seconds: float, entry: object) -> Delayed:
-        """The entry with a delay that `call` has started. If no call has, or its time is unknown, so is the start."""
+        """The entry with a delay that `call` has started. Without a call and its time, the start is unknown."""
         if call is None or call.at is None:
             return cls(entry)
         return cls(entry, call.process, call.at + seconds * CLOCK_RATE)
