@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import ast
 import sys
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from functools import lru_cache
 from types import CodeType, FunctionType
 from typing import Final, TypeAlias
 
 from dthreading._system.modules.module_names import file_of
-from dthreading.objects.bundling.source_files import FILES_CACHED, cells_of, is_cell, lines_of, parse
-from dthreading.wire.classes.syntax_trees import Refusal, inner_codes
+from dthreading.objects.bundling.edits import is_edited
+from dthreading.objects.bundling.source_files import cells_of, lines_of, parse
+from dthreading.wire.classes.syntax_trees import Refusal
 
 __all__ = ["closed_over", "definition_of", "functions_in", "functions_of"]
 
@@ -91,10 +91,10 @@ def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
     if not lines:
         raise Refusal(f"the text of {name} is not known ({file}): save it in a file, and import or run that")
     statements = _definitions(target, line, ast.parse("".join(lines)))
-    is_edited = _is_edited(target.__module__, codes, file, lines)
-    if statements and not is_edited:
+    has_changed = is_edited(target.__module__, codes, file, lines)
+    if statements and not has_changed:
         return statements[-1], file
-    if target.__name__ == "<lambda>" and not is_edited:
+    if target.__name__ == "<lambda>" and not has_changed:
         raise Refusal(f"the lambda at {file}:{line} cannot be separated from the rest of its line: write it with def")
     raise Refusal(f"{file} has changed since {name} was made: start the program again")
 
@@ -114,14 +114,6 @@ def _definitions(target: type | FunctionType, line: int | None, module: ast.Modu
         return [node for node in assignments if node.value is expression]
     functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
     return [node for node in functions if _defines(node, name, line)]
-
-
-def _is_edited(module: str, codes: list[CodeType], file: str, lines: tuple[str, ...]) -> bool:
-    """Whether the file's present lines no longer compile to these code objects."""
-    if is_cell(file):
-        return False
-    fingerprint = _fingerprint if _is_compiled_by_python(module) else _weak_fingerprint
-    return any(fingerprint(code) not in _fingerprints_in(file, lines) for code in codes if code.co_filename == file)
 
 
 def _defines(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, name: str, line: int | None) -> bool:
@@ -157,12 +149,6 @@ def _makes_class(node: ast.Assign, name: str) -> bool:
     )
 
 
-def _is_compiled_by_python(module: str) -> bool:
-    """Whether the standard loaders compiled the module. pytest, for one, rewrites the asserts of test modules."""
-    loader = getattr(sys.modules.get(module), "__loader__", None)
-    return loader is None or type(loader).__module__.startswith(("importlib", "_frozen_importlib", "zipimport"))
-
-
 def _file_of_class(module: str, name: str) -> str:
     """The file or the notebook's cell of a class that has no functions, such as an enum."""
     names = getattr(sys.modules.get(module), "__dict__", {})
@@ -177,26 +163,3 @@ def _binds_class(node: ast.AST, name: str) -> bool:
     if isinstance(node, ast.ClassDef):
         return node.name == name
     return isinstance(node, ast.Assign) and _makes_class(node, name)
-
-
-@lru_cache(FILES_CACHED)
-def _fingerprints_in(file: str, lines: tuple[str, ...]) -> frozenset[Hashable]:
-    """The fingerprints, of both kinds, of all code objects that these lines compile to."""
-    codes = list(inner_codes(compile("".join(lines), file, "exec", dont_inherit=True)))
-    return frozenset([*map(_fingerprint, codes), *map(_weak_fingerprint, codes)])
-
-
-def _weak_fingerprint(code: CodeType) -> Hashable:
-    """Only the name and line, for code whose loader may have rewritten its contents."""
-    return code.co_name, code.co_firstlineno
-
-
-def _fingerprint(code: CodeType) -> Hashable:
-    """A code object's contents and line, without the file name and flags, which differ between compilations."""
-    constants = []
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            constants.append(_fingerprint(constant))
-        else:
-            constants.append(repr(constant))  # as values, 1, 1.0 and True would be equal
-    return code.co_name, code.co_firstlineno, code.co_code, code.co_names, code.co_varnames, tuple(constants)
