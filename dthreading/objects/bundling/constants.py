@@ -22,9 +22,9 @@ from types import BuiltinFunctionType, FunctionType, NoneType, UnionType
 from typing import Any, Final, TypeAlias, Union, get_args, get_origin
 
 from dthreading._client.proxies.proxy import Proxy
+from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS
 from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
 from dthreading.objects.bundling.statements import is_changed, rebound_in
-from dthreading.objects.bundling.stripped_source import CONSTANT_CONTAINERS
 from dthreading.objects.bundling.validation import MUTABLE
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.syntax_trees import Refusal

@@ -13,9 +13,9 @@ import sys
 from types import FrameType
 from typing import Final, TypeAlias
 
+from dthreading.objects.bundling.globals_rewriter import locals_of
 from dthreading.objects.bundling.source_files import parse
 from dthreading.objects.bundling.statements import changed_by, is_changed
-from dthreading.objects.bundling.stripped_source import locals_of
 
 __all__ = ["WHILE_DEFINED", "filling_statements", "is_registry", "is_running_before"]
 

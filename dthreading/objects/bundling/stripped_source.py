@@ -2,11 +2,9 @@
 """Prepares the source of a replicated class for the *worker*, the process that runs its methods.
 
 It strips what has no effect at run time: annotations, docstrings, type parameters, and `@replicated`. So a class has
-the same digest whether it is annotated or not, on every version of Python. It also rewrites the uses of the user's
-other modules, and of constant containers.
+the same digest whether it is annotated or not, on every version of Python.
 
-Throughout, `names` has the values of the globals that the source uses. A generated name that begins with "$" cannot
-clash with the user's names.
+Throughout, `names` has the values of the globals that the source uses.
 """
 
 from __future__ import annotations
@@ -15,17 +13,12 @@ import ast
 import typing
 from collections.abc import Container, Iterator
 from contextlib import suppress
-from types import ModuleType
-from typing import Final, NamedTuple
+from typing import Final
 
-from dthreading.objects.bundling.own_modules import is_own
-from dthreading.objects.bundling.statements import assigned_names, changed_by
-from dthreading.wire.classes.program import READY
+from dthreading.objects.bundling.globals_rewriter import GlobalsRewriter, resolve
+from dthreading.objects.bundling.statements import changed_by
 
-__all__ = ["CONSTANT_CONTAINERS", "ModuleAttribute", "annotation_values", "locals_of", "replaced_attribute", "strip"]
-
-CONSTANT_CONTAINERS: Final = frozenset({list, dict, set})
-"""The mutable types that a module may use for constants."""
+__all__ = ["annotation_values", "strip"]
 
 _NO_OP_BASES: Final = (typing.Generic, typing.Protocol, object)
 """Bases that change nothing in what an instance does."""
@@ -37,29 +30,6 @@ _FOR_CHECKERS: Final = frozenset({"final", "no_type_check", "override", "runtime
 
 _FIELD_MARKS: Final = frozenset({"InitVar", "KW_ONLY"})
 """Annotations that a dataclass reads."""
-
-
-class ModuleAttribute(NamedTuple):
-    """A name in another module."""
-
-    module: ModuleType
-    name: str
-
-
-def replaced_attribute(name: str, names: dict[str, object]) -> ModuleAttribute | None:
-    """The attribute of a module that `strip` has replaced with `name`; None if `strip` has not added that name."""
-    attribute = names.get(f"${name}")
-    return attribute if isinstance(attribute, ModuleAttribute) else None
-
-
-def resolve(node: ast.AST, names: dict[str, object]) -> object:
-    """The value of a name or dotted name, such as `shop.Order`; None if it is unknown."""
-    match node:
-        case ast.Name(id=name):
-            return names.get(name)
-        case ast.Attribute(value=owner, attr=name):
-            return getattr(resolve(owner, names), name, None)
-    return None
 
 
 def annotation_values(statement: ast.AST, names: dict[str, object]) -> Iterator[object]:
@@ -89,7 +59,7 @@ def strip(
     keeps_annotations: bool = False,
     filled: frozenset[str] = frozenset(),
 ) -> ast.stmt:
-    """Strips the statement in place, and returns it.
+    """Strips the statement and rewrites its globals (see `globals_rewriter`), both in place. Returns the statement.
 
     Args:
         statement: a class or function.
@@ -105,62 +75,12 @@ def strip(
     return stripped
 
 
-def locals_of(statement: ast.AST) -> frozenset[str]:
-    """The names of arguments and local variables, whose values are unknown here."""
-    arguments = {node.arg for node in ast.walk(statement) if isinstance(node, ast.arg)}
-    return frozenset(arguments | {node.id for node in assigned_names(statement)})
-
-
-class _Stripper(ast.NodeTransformer):
-    """Implements `strip`, which describes the arguments."""
+class _Stripper(GlobalsRewriter):
+    """Implements `strip`, which describes the arguments. The base class rewrites globals in the same pass."""
 
     def __init__(self, names: dict[str, object], *, keeps_annotations: bool, filled: frozenset[str]) -> None:
-        self._names = names
+        super().__init__(names, filled)
         self._keeps_annotations = keeps_annotations
-        self._filled = filled
-        self._locals: frozenset[str] = frozenset()
-        """The arguments and local variables of the functions around the node that is being visited."""
-
-    def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
-        """Replaces `helpers.total` with a plain name if `helpers` is bundled, since a worker cannot import it."""
-        name = self._add_name_for(node)
-        if name is not None:
-            return self.visit_Name(ast.copy_location(ast.Name(name, node.ctx), node))
-        self.generic_visit(node)
-        return node
-
-    def _add_name_for(self, node: ast.Attribute) -> str | None:
-        """Adds and returns a name for an attribute of a bundled module; None if the node has to stay."""
-        module = self._resolve(node.value)
-        if not isinstance(node.ctx, ast.Load) or _first_name(node) in self._locals:
-            return None
-        if not isinstance(module, ModuleType):
-            return None
-        is_bundled = is_own(module, self._names) or module.__name__ == READY
-        if not is_bundled or not hasattr(module, node.attr):
-            return None
-        name = f"{module.__name__.replace('.', '_')}_{node.attr}"
-        if node.attr.isupper():  # `visit_Name` recognizes a constant by its capitals
-            name = name.upper()
-        value = getattr(module, node.attr)
-        is_taken = name in self._locals or self._names.get(name, value) is not value
-        if is_taken:
-            return None
-        self._names[name] = value
-        self._names[f"${name}"] = ModuleAttribute(module, node.attr)  # for `replaced_attribute`
-        return name
-
-    def visit_Name(self, node: ast.Name) -> ast.expr:
-        """Wraps each use of a constant list, dict or set in the worker's built-in function `$copy`.
-
-        Otherwise a method could change the constant for all objects, and the group would not keep that change.
-        """
-        is_container = type(self._names.get(node.id)) in CONSTANT_CONTAINERS
-        is_constant = node.id.isupper() and node.id not in self._filled
-        reads_global = isinstance(node.ctx, ast.Load) and node.id not in self._locals
-        if not (is_container and is_constant and reads_global):
-            return node
-        return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 
     def visit_Call(self, node: ast.Call) -> ast.expr:
         """Drops `cast`, which has no effect at run time."""
@@ -180,17 +100,6 @@ class _Stripper(ast.NodeTransformer):
         return self._visit_function(node)
 
     visit_AsyncFunctionDef = visit_FunctionDef  # noqa: N815 - the name in ast
-
-    def visit_Lambda(self, node: ast.Lambda) -> ast.AST:
-        return self._visit_function(node)
-
-    def _visit_function(self, node: ast.AST) -> ast.AST:
-        """Visits a function, whose arguments and local variables shadow the globals of the same name."""
-        outside = self._locals
-        self._locals |= locals_of(node)
-        self.generic_visit(node)
-        self._locals = outside
-        return node
 
     def visit_arg(self, node: ast.arg) -> ast.arg:
         node.annotation = None
@@ -227,9 +136,6 @@ class _Stripper(ast.NodeTransformer):
             decorator = decorator.func
         return getattr(self._resolve(decorator), "__name__", "")
 
-    def _resolve(self, node: ast.expr) -> object:
-        return resolve(node, self._names)
-
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
         """Keeps the annotated name, of which a dataclass makes a field, and drops the type."""
         dotted_name, _, _ = ast.unparse(node.annotation).partition("[")
@@ -263,15 +169,6 @@ def _drop_type_params(node: ast.AST) -> None:
     """Drops type parameters, as in `class Store[T]` from 3.12 on."""
     if hasattr(node, "type_params"):
         node.type_params = []
-
-
-def _first_name(node: ast.expr) -> str | None:
-    """`shop` for `shop.orders.total`; None if the expression does not begin with a name."""
-    while isinstance(node, ast.Attribute):
-        node = node.value
-    if isinstance(node, ast.Name):
-        return node.id
-    return None
 
 
 def _without_type_arguments(base: ast.expr) -> ast.expr:
