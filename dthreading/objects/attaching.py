@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gets the group to accept the proxy of a replicated object, whose class or arguments it may refuse at first.
+
+A proxy *attaches* to its object with the class's name, version and digest, and the constructor's arguments. An
+attachment is a `Target`, which is `known` once the group has accepted it. A refusal is final for that target, so the
+proxy *re-attaches* with a new one, for example after it has registered the class.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import os
+import warnings
+from hashlib import blake2b
+from typing import Any, ClassVar, Final, NoReturn
+
+from dthreading._client.calls import runtime
+from dthreading._client.naming.names import PrivateNameWarning
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import READ, CallPolicy, Target
+from dthreading._client.settings import config
+from dthreading.errors import ClassMismatch, ObjectMismatch
+from dthreading.objects import registration
+from dthreading.objects.class_info import ClassInfo
+from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
+from dthreading.wire.messages import Lifetime
+
+__all__ = ["AttachingProxy"]
+
+_reattach_lock: Final = _thread.RLock()
+"""Held briefly while a proxy re-attaches."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reattach_lock._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
+
+
+class AttachingProxy(Proxy):
+    """A proxy that recovers from refusals. Its members have prefixes, so that they cannot clash with users' names."""
+
+    __slots__ = ()
+
+    _shared_known: ClassVar[ClassInfo]
+    """The class as it was written, with its version, program and codecs."""
+
+    @property
+    def _shared_wants_upgrade(self) -> bool:
+        """Whether the embedded group has yet to be asked to adopt its newest machine version.
+
+        It upgrades only on demand. An old version neither drops an object that is back in its initial state, nor
+        changes the limit of a rate limiter.
+        """
+        if self._shared_known.has_asked_for_upgrade or self._proxy_target.lifetime == Lifetime.PRIVATE:
+            return False
+        # Only the client of an in-process test group has `define`, and such a group needs no upgrade.
+        return config.current().embedded and not hasattr(runtime.client(), "define")
+
+    def _shared_ask(
+        self, operation: str, arguments: tuple[object, ...], policy: CallPolicy, seconds: float | None = None
+    ) -> Any:
+        """Calls an operation. Upgrades the embedded group and registers the class, if that is necessary.
+
+        After a mismatch, each handler either re-attaches for another attempt, or raises if its remedy was tried before.
+        """
+        if not self._proxy_target.known and self._shared_wants_upgrade:
+            self._shared_request_upgrade()
+        if not policy.parks:  # the timeout applies only to waiting at a guard
+            seconds = None
+        has_registered = False
+        while True:
+            # The reference to the pin keeps this attachment alive, even if another thread re-attaches the proxy.
+            pin = self._proxy_pin
+            try:
+                return self._proxy_call(operation, arguments, policy, seconds).value
+            except ObjectMismatch as mismatch:
+                self._shared_on_other_arguments(pin.target, mismatch)
+            except ClassMismatch as mismatch:
+                if has_registered:
+                    self._shared_raise_replaced(pin.target, mismatch)
+                has_registered = self._shared_register(pin.target, mismatch)
+
+    def _shared_request_upgrade(self) -> None:
+        first = self._proxy_target
+        with contextlib.suppress(TypeError, ObjectMismatch):
+            self._proxy_call("machine_version", (), READ)  # asking makes the embedded group upgrade
+        self._shared_known.has_asked_for_upgrade = True
+        if not first.known:  # the attachment was refused, perhaps by the older version
+            self._shared_reattach(first)
+
+    def _shared_raise_replaced(self, former: Target, mismatch: ClassMismatch) -> NoReturn:
+        """Gives up a call whose class the group refuses although it has just been registered."""
+        self._shared_reattach(former)  # for later calls
+        why = f"{registration.constants_hint(self._shared_known, former.namespace)}{mismatch}"
+        raise ClassMismatch(f"{why}: another program has replaced the class since; restart this program") from None
+
+    def _shared_register(self, former: Target, mismatch: ClassMismatch) -> bool:
+        """Registers the class that the group has refused, and re-attaches. Returns whether it was registered.
+
+        If this process may not register it, the group may still have the same class under the digest of version 0.2.0.
+        The proxy then re-attaches with that digest, and raises only if it has tried that already.
+        """
+        info = self._shared_known
+        class_name, encoded_arguments, version, digest = former.arguments
+        attach_with = (class_name, encoded_arguments, version, info.digest)
+        try:
+            registration.define(info, former.namespace, mismatch)
+        except ClassMismatch:
+            can_try_released = not former.known and digest != info.released_digest
+            if can_try_released:
+                self._shared_reattach(former, (class_name, encoded_arguments, version, info.released_digest))
+                return False
+            if not former.known:  # the attachment was refused; a later call may succeed with a new one
+                self._shared_reattach(former, attach_with)
+            raise
+        self._shared_reattach(former, attach_with)
+        return True
+
+    def _shared_on_other_arguments(self, former: Target, mismatch: ObjectMismatch) -> None:
+        """Prepares another attempt after finding that the object exists with other arguments, or raises.
+
+        For a named object that is an error. An unnamed rate limiter imposes this process's limit. Any other unnamed
+        object warns, and moves to a name that ends in a digest of its arguments.
+        """
+        class_name, encoded_arguments, version, digest = former.arguments
+        arguments_digest = blake2b(repr((class_name, encoded_arguments)).encode(), digest_size=4).hexdigest()
+        suffix = f"({arguments_digest})"
+        is_unnamed = bool(self._proxy_named.attribute)  # it is named after its place in a module
+        has_moved = former.name.endswith(suffix)
+        if not is_unnamed or has_moved:
+            self._shared_reattach(former)  # a later call tries again: the limit of a rate limiter may change
+            raise mismatch
+        if class_name == RATE_LIMITER and digest != TAKES_OVER:
+            self._shared_reattach(former, (class_name, encoded_arguments, version, TAKES_OVER))
+            return
+        why = f"{mismatch}, so this process shares its object only with processes that pass the same arguments"
+        warnings.warn(why, PrivateNameWarning, stacklevel=5)  # above `_shared_ask`, `_shared_call` and the stub
+        self._shared_reattach(former, name=former.name + suffix)
+
+    def _shared_reattach(self, former: Target, arguments: tuple[object, ...] = (), name: str = "") -> None:
+        """Replaces the attachment `former`, with other arguments or another name if those are given.
+
+        It does nothing if another thread has replaced `former` already, since that thread may be using the new one.
+        """
+        with _reattach_lock:
+            if self._proxy_target is former:
+                name = name or former.name
+                arguments = arguments or former.arguments
+                self._proxy_point_to(Target(former.namespace, name, former.kind, arguments, former.lifetime))
