@@ -13,7 +13,7 @@ import contextlib
 import os
 import warnings
 from hashlib import blake2b
-from typing import Any, ClassVar, Final, NoReturn
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming.names import PrivateNameWarning
@@ -32,6 +32,20 @@ _reattach_lock: Final = _thread.RLock()
 """Held briefly while a proxy re-attaches."""
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_reattach_lock._at_fork_reinit)  # type: ignore[attr-defined]  # noqa: SLF001
+
+
+class _AttachArguments(NamedTuple):
+    """Names the parts of `Target.arguments`, which is sent as a plain tuple."""
+
+    class_name: str
+    constructor_arguments: bytes
+    version: int
+    digest: str
+
+    def name_suffix(self) -> str:
+        """An ending for the object's name, which is the same in the processes that pass the same arguments."""
+        text = repr((self.class_name, self.constructor_arguments))
+        return f"({blake2b(text.encode(), digest_size=4).hexdigest()})"
 
 
 class AttachingProxy(Proxy):
@@ -99,19 +113,18 @@ class AttachingProxy(Proxy):
         The proxy then re-attaches with that digest, and raises only if it has tried that already.
         """
         info = self._shared_known
-        class_name, encoded_arguments, version, digest = former.arguments
-        attach_with = (class_name, encoded_arguments, version, info.digest)
+        refused = _AttachArguments._make(former.arguments)
         try:
             registration.define(info, former.namespace, mismatch)
         except ClassMismatch:
-            can_try_released = not former.known and digest != info.released_digest
+            can_try_released = not former.known and refused.digest != info.released_digest
             if can_try_released:
-                self._shared_reattach(former, (class_name, encoded_arguments, version, info.released_digest))
+                self._shared_reattach(former, digest=info.released_digest)
                 return False
             if not former.known:  # the attachment was refused; a later call may succeed with a new one
-                self._shared_reattach(former, attach_with)
+                self._shared_reattach(former, digest=info.digest)
             raise
-        self._shared_reattach(former, attach_with)
+        self._shared_reattach(former, digest=info.digest)
         return True
 
     def _shared_on_other_arguments(self, former: Target, mismatch: ObjectMismatch) -> None:
@@ -120,28 +133,29 @@ class AttachingProxy(Proxy):
         For a named object that is an error. An unnamed rate limiter imposes this process's limit. Any other unnamed
         object warns, and moves to a name that ends in a digest of its arguments.
         """
-        class_name, encoded_arguments, version, digest = former.arguments
-        arguments_digest = blake2b(repr((class_name, encoded_arguments)).encode(), digest_size=4).hexdigest()
-        suffix = f"({arguments_digest})"
+        refused = _AttachArguments._make(former.arguments)
+        suffix = refused.name_suffix()
         is_unnamed = bool(self._proxy_named.attribute)  # it is named after its place in a module
         has_moved = former.name.endswith(suffix)
         if not is_unnamed or has_moved:
             self._shared_reattach(former)  # a later call tries again: the limit of a rate limiter may change
             raise mismatch
-        if class_name == RATE_LIMITER and digest != TAKES_OVER:
-            self._shared_reattach(former, (class_name, encoded_arguments, version, TAKES_OVER))
+        if refused.class_name == RATE_LIMITER and refused.digest != TAKES_OVER:
+            self._shared_reattach(former, digest=TAKES_OVER)
             return
         why = f"{mismatch}, so this process shares its object only with processes that pass the same arguments"
         warnings.warn(why, PrivateNameWarning, stacklevel=5)  # above `_shared_ask`, `_shared_call` and the stub
         self._shared_reattach(former, name=former.name + suffix)
 
-    def _shared_reattach(self, former: Target, arguments: tuple[object, ...] = (), name: str = "") -> None:
-        """Replaces the attachment `former`, with other arguments or another name if those are given.
+    def _shared_reattach(self, former: Target, *, digest: str | None = None, name: str | None = None) -> None:
+        """Replaces the attachment `former`, with another digest or another name if those are given.
 
         It does nothing if another thread has replaced `former` already, since that thread may be using the new one.
         """
         with _reattach_lock:
             if self._proxy_target is former:
                 name = name or former.name
-                arguments = arguments or former.arguments
+                arguments = former.arguments
+                if digest is not None:
+                    arguments = tuple(_AttachArguments._make(arguments)._replace(digest=digest))
                 self._proxy_point_to(Target(former.namespace, name, former.kind, arguments, former.lifetime))

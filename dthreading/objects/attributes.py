@@ -87,7 +87,7 @@ def _rebuilt(value: Any, memo: dict[int, object], *, writable: bool) -> object:
     base = value.__class__  # a read-only container reports the plain class
     if base is tuple:
         return tuple([_rebuilt(element, memo, writable=writable) for element in value])
-    if base.__name__ == "ndarray" and arrays.is_numpy(value):
+    if base.__name__ == "ndarray" and arrays.is_numpy(value):  # by name, since NumPy is optional
         array = value.copy() if writable else value.view()
         array.flags.writeable = writable
         return array
@@ -98,21 +98,29 @@ def _rebuilt(value: Any, memo: dict[int, object], *, writable: bool) -> object:
     cls = base if writable else _READ_ONLY[base]
     # The copy is recorded while it is empty, since it may contain itself. It is filled through the methods of `base`,
     # since those of a read-only class raise.
-    copy = base.__new__(cls)
+    copy = _empty_like(value, cls)
     memo[id(value)] = copy
     if issubclass(base, dict):
         for key, element in value.items():
             base.__setitem__(copy, key, _rebuilt(element, memo, writable=writable))
-        if base is defaultdict:
-            copy.default_factory = value.default_factory
         return copy
     elements = [_rebuilt(element, memo, writable=writable) for element in value]
     if base is deque:
-        deque.__init__(copy, (), value.maxlen)
         deque.extend(copy, elements)
     else:
         base.__init__(copy, elements)
     return copy
+
+
+def _empty_like(container: Any, cls: type) -> Any:
+    """An empty instance of `cls` with the container's `default_factory` or `maxlen`, if it has one."""
+    base = container.__class__
+    empty = base.__new__(cls)
+    if base is defaultdict:
+        empty.default_factory = container.default_factory
+    elif base is deque:
+        deque.__init__(empty, (), container.maxlen)
+    return empty
 
 
 def _refuse(self: object, *_: object, **__: object) -> NoReturn:
