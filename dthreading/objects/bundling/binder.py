@@ -18,7 +18,7 @@ import ast
 import builtins
 import contextlib
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sized
 from enum import Enum
 from importlib.util import resolve_name
 from types import ModuleType
@@ -38,7 +38,7 @@ from dthreading.objects.bundling.scopes import (
 )
 from dthreading.objects.bundling.statements import (
     binding_of,
-    cell_binding,
+    file_that_binds,
     is_changed,
     rebound_in,
     set_up_of,
@@ -49,10 +49,13 @@ from dthreading.wire.classes.data import SENTINEL_MEMBER, is_record
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import Refusal, encode_tree
 
-__all__ = ["PLAIN", "ForwardReference", "NameBinder", "check_filled", "in_file", "plain_class"]
+__all__ = ["NO_LINE", "PLAIN", "ForwardReference", "NameBinder", "check_filled", "in_file", "plain_class"]
 
 PLAIN: Final = "__plain__"
 """The attribute in which a replicated class keeps the undecorated class."""
+
+NO_LINE: Final = 0
+"""The line of a `Use` that stands nowhere in the source. A Refusal then names no line."""
 
 _GROUP_FUNCTIONS: Final = frozenset({f"{OBJECTS}.named", f"{OBJECTS}.reset", f"{OBJECTS}.within"})
 """The functions that call the group, and so cannot be used in a method."""
@@ -98,23 +101,17 @@ class NameBinder:
             self._import_submodules(value, use, scope)
         if name in self._draft.bound and earlier is value:
             return
-        if use.name in scope.closure_names:
-            self._draft.closure_names.add(name)
-        if name in self._draft.closure_names and earlier != value:  # a worker has one namespace per module
-            why = "which means something else in another definition: pass it as an argument"
-            raise NotByValue(f"{scope.subject} uses {use.name}, {why}", use.line)
+        self._track_closure_name(value, earlier, use, scope)
         if _is_table(value, use.name, scope):
             self._bind_table(value, use, scope)
             return
         try:
             with self._draft.transaction():
                 self._bind_by_value(value, use, scope)
-        except NotByValue:
+        except NotByValue as refusal:
             if use.name in scope.closure_names:  # no top-level statement binds a closure variable
                 raise
-            has_statement = self._bind_by_statement(value, use, scope)
-            if not has_statement:
-                raise
+            self._bind_by_statement(value, use, scope, refusal)
 
     def bind_constant(self, value: object, use: Use, scope: Scope) -> None:
         """Binds a name to an expression for the value. Raises as `ConstantWriter.write` does."""
@@ -137,7 +134,19 @@ class NameBinder:
             (check,) = ast.parse(f"if len({table.name}) != {size}: raise NameError({why!r})").body
             self._draft.parts.append(Part(table.module, encode_tree(check)))
 
-    def _bind_table(self, table: Any, use: Use, scope: Scope) -> None:
+    def _track_closure_name(self, value: object, earlier: object, use: Use, scope: Scope) -> None:
+        """Records the name if it is a closure variable, and raises NotByValue if such a name gets a second value.
+
+        A worker has one namespace per module, in which closure variables become globals.
+        """
+        name = GlobalName(scope.module, use.name)
+        if use.name in scope.closure_names:
+            self._draft.closure_names.add(name)
+        if name in self._draft.closure_names and earlier != value:
+            why = "which means something else in another definition: pass it as an argument"
+            raise NotByValue(f"{scope.subject} uses {use.name}, {why}", use.line)
+
+    def _bind_table(self, table: Sized, use: Use, scope: Scope) -> None:
         """Bundles a table by value if possible, and otherwise by the statements that fill it."""
         name = GlobalName(scope.module, use.name)
         check_filled(use, scope)
@@ -193,24 +202,23 @@ class NameBinder:
         if original != name:
             self._draft.import_from(name, value, original)
 
-    def _bind_by_statement(self, value: object, use: Use, scope: Scope) -> bool:
-        """Bundles the statement that makes the value (a pattern or a logger, say). Returns whether there is one."""
-        scope = scope._replace(file=cell_binding(use.name, scope.file, scope.names))
+    def _bind_by_statement(self, value: object, use: Use, scope: Scope, refusal: NotByValue) -> None:
+        """Bundles the statement that makes the value, such as a logger. Raises `refusal` if there is none."""
+        scope = scope._replace(file=file_that_binds(use.name, scope.file, scope.names))
         name = GlobalName(scope.module, use.name)
         statement = binding_of(use.name, scope.file)
         imported = replaced_attribute(use.name, scope.names) or _imported_attribute(statement, scope)
         if imported is not None:
             self._bind_imported(value, name, imported, scope)
-            return True
+            return
         if statement is None:
-            return False
+            raise refusal
         self._draft.bound[name] = value
         if isinstance(statement, ast.Assign) and is_own(sys.modules.get(type(value).__module__), scope.names):
             self._bundler.include_annotated(type(value), scope)
         scope = scope._replace(subject=use.name, closure_names=frozenset())
         self._draft.append(self._bundler.bundle_uses(statement, scope))
         self._include_set_up(value, statement, scope)
-        return True
 
     def _bind_imported(self, value: object, name: GlobalName, imported: ModuleAttribute, scope: Scope) -> None:
         """Adds `from module import original as name`. If the module is the user's, `original` is bundled first."""
@@ -220,7 +228,7 @@ class NameBinder:
             defined_in = module_name(vars(module)) or defined_in
             file = file_of(vars(module)) or ""
             with in_file(file):
-                self.bind(Use(original, line=0), Scope(defined_in, {**vars(module)}, file, scope.subject))
+                self.bind(Use(original, NO_LINE), Scope(defined_in, {**vars(module)}, file, scope.subject))
         else:
             self._draft.require(defined_in)
         self._draft.import_from(name, value, GlobalName(defined_in, original))

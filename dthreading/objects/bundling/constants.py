@@ -50,7 +50,7 @@ class ConstantWriter:
         self._reference_to = reference_to
         self._keeps_zone_rules = keeps_zone_rules
 
-    def write(self, value: Any, use: Use, scope: Scope) -> ast.expr:
+    def write(self, value: object, use: Use, scope: Scope) -> ast.expr:
         """Returns an expression for the value.
 
         Raises:
@@ -58,7 +58,7 @@ class ConstantWriter:
             Refusal: the value is not constant.
 
         """
-        what = f"{use.name}, which {scope.subject} uses,"
+        what = _describe(use, scope)
         if use.name in rebound_in(scope.file):
             raise Refusal(f"{what} is set by a `global`, which the group does not keep: keep it on self", use.line)
         expression = self._write_immutable(value, use, scope)
@@ -76,6 +76,39 @@ class ConstantWriter:
         if isinstance(value, Proxy) and value._proxy_kind not in {"Lock", "RLock"}:  # noqa: SLF001
             raise Refusal(f"{what} is another object of the group, and a method cannot call those", use.line)
         raise NotByValue(f"{what} is a {type(value).__name__} that no statement at the top of its file makes", use.line)
+
+    def write_container(self, value: Any, use: Use, scope: Scope, *, is_filled: bool = False) -> ast.expr:
+        """As `write`, for a list, dict or set that no longer changes and may contain functions and classes.
+
+        `is_filled` says that the container was filled while its module was imported. Its tuples may then contain
+        functions and classes too, and each function or class must be a global of its own module.
+        """
+
+        def write_all(elements: Iterable[object]) -> list[ast.expr]:
+            return [self._write_element(element, use, scope, is_filled=is_filled) for element in elements]
+
+        if type(value) is dict:
+            return ast.Dict([*write_all(value)], write_all(value.values()))
+        if type(value) is list:
+            return ast.List(write_all(value), ast.Load())
+        if not value:  # an empty set has no literal
+            return call_of("set")
+        return ast.Set(write_all(sorted(value, key=repr)))
+
+    def _write_element(self, value: object, use: Use, scope: Scope, *, is_filled: bool) -> ast.expr:
+        if type(value) in CONSTANT_CONTAINERS:
+            return self.write_container(value, use, scope, is_filled=is_filled)
+        if is_filled and type(value) is tuple:
+            return ast.Tuple([self._write_element(part, use, scope, is_filled=True) for part in value], ast.Load())
+        if isinstance(value, type | FunctionType | BuiltinFunctionType):
+            if is_filled and not _has_global_name(value):
+                raise NotByValue(f"{_describe(use, scope)} has a function without a global name", use.line)
+            if value.__name__ == "<lambda>":
+                raise NotByValue(f"{_describe(use, scope)} has a lambda in it", use.line)
+            return self._reference_to(value, use, scope)
+        if is_filled:  # under the container's name, `write` would refuse a mutable element as changing
+            use = use._replace(name=f"an entry of {use.name}")
+        return self.write(value, use, scope)
 
     def _write_immutable(self, value: Any, use: Use, scope: Scope) -> ast.expr | None:
         """Writes a literal, enum member, tuple, frozenset, frozen dataclass or type. Returns None for other values."""
@@ -111,13 +144,10 @@ class ConstantWriter:
             return self._write_class(get_origin(value), use, scope)
         return None
 
-    def _write_encoded(self, value: Any) -> ast.expr:
+    def _write_encoded(self, value: object) -> ast.expr:
         """Writes the value as bytes, which the worker decodes with its built-in function `$constant`."""
-        has_zone_rules = type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo"
-        if has_zone_rules and not self._keeps_zone_rules:
-            offset = value.utcoffset()
-            zone = None if offset is None else timezone(offset)
-            value = value.replace(tzinfo=zone)
+        if not self._keeps_zone_rules:
+            value = _without_zone_rules(value)
         return call_of("$constant", ast.Constant(DataCodec({}).dumps(value)))
 
     def _write_class(self, cls: type, use: Use, scope: Scope) -> ast.expr:
@@ -125,42 +155,24 @@ class ConstantWriter:
             return call_of("type", ast.Constant(None))
         return self._reference_to(get_origin(cls) or cls, use, scope)
 
-    def write_container(self, value: Any, use: Use, scope: Scope, *, is_filled: bool = False) -> ast.expr:
-        """As `write`, for a list, dict or set that no longer changes and may contain functions and classes.
-
-        `is_filled` says that its module has filled it while it was imported.
-        """
-
-        def write_all(elements: Iterable[object]) -> list[ast.expr]:
-            return [self._write_element(element, use, scope, is_filled=is_filled) for element in elements]
-
-        if type(value) is dict:
-            return ast.Dict([*write_all(value)], write_all(value.values()))
-        if type(value) is list:
-            return ast.List(write_all(value), ast.Load())
-        if not value:  # an empty set has no literal
-            return call_of("set")
-        return ast.Set(write_all(sorted(value, key=repr)))
-
-    def _write_element(self, value: object, use: Use, scope: Scope, *, is_filled: bool) -> ast.expr:
-        if type(value) in CONSTANT_CONTAINERS:
-            return self.write_container(value, use, scope, is_filled=is_filled)
-        if is_filled and type(value) is tuple:
-            return ast.Tuple([self._write_element(part, use, scope, is_filled=True) for part in value], ast.Load())
-        if not isinstance(value, type | FunctionType | BuiltinFunctionType):
-            if is_filled:  # under the container's name, `write` would refuse it as changing
-                use = use._replace(name=f"an entry of {use.name}")
-            return self.write(value, use, scope)
-        if is_filled and not _has_global_name(value):
-            raise NotByValue(f"{use.name}, which {scope.subject} uses, has a function without a global name", use.line)
-        if value.__name__ == "<lambda>":
-            raise NotByValue(f"{use.name}, which {scope.subject} uses, has a lambda in it", use.line)
-        return self._reference_to(value, use, scope)
-
 
 def call_of(function: str, *arguments: ast.expr) -> ast.expr:
     """An expression that calls the function of that name."""
     return ast.Call(ast.Name(function, ast.Load()), [*arguments], [])
+
+
+def _describe(use: Use, scope: Scope) -> str:
+    """The beginning of a message about the name."""
+    return f"{use.name}, which {scope.subject} uses,"
+
+
+def _without_zone_rules(value: object) -> object:
+    """Replaces the `ZoneInfo` of a time with its fixed offset. Returns any other value unchanged."""
+    # The class is recognized by its name, which saves importing `zoneinfo`.
+    if not isinstance(value, datetime | time) or type(value.tzinfo).__name__ != "ZoneInfo":
+        return value
+    offset = value.utcoffset()
+    return value.replace(tzinfo=None if offset is None else timezone(offset))
 
 
 def _has_global_name(definition: Callable[..., object]) -> bool:

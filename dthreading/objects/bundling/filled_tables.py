@@ -26,8 +26,10 @@ _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def filling_statements(name: str, file: str) -> list[ast.stmt] | None:
-    """The top-level statements that fill the container, directly or through functions of the file; None if anything
-    else may change it. The caller may modify the trees.
+    """The top-level statements that fill the container, directly or through fillers. The caller may modify the trees.
+
+    Returns None if the container is no constant after the import. An empty list means that it is one, and that this
+    file's own import adds nothing.
     """
     body = parse(file).body
     fillers = _fillers(name, body)
@@ -73,27 +75,30 @@ def _fillers(name: str, body: list[ast.stmt]) -> dict[str, ast.stmt] | None:
         before = len(fillers)
         for statement in body:
             filling = [function for function in _outer_functions(statement) if _body_fills(function, name, fillers)]
-            if isinstance(statement, ast.ClassDef) and all(map(_is_hook, filling)):  # also if there are none
-                if filling or _inherits_from(statement, _class_names(fillers)):
-                    fillers[statement.name] = statement
-            elif filling and isinstance(statement, _Function):
-                fillers[statement.name] = statement
-            elif filling:  # an ordinary method, a lambda, or a function inside a block
+            if filling and not _can_be_filler(statement, filling):
                 return None
+            if isinstance(statement, _Function | ast.ClassDef) and (filling or _inherits_hook(statement, fillers)):
+                fillers[statement.name] = statement
         if len(fillers) == before:
             return fillers
 
 
-def _is_hook(function: _Function | ast.Lambda) -> bool:
-    return isinstance(function, _Function) and function.name in WHILE_DEFINED
+def _can_be_filler(statement: ast.stmt, filling: list[_Function | ast.Lambda]) -> bool:
+    """Whether the statement is a function, or a class in which all the `filling` functions are hooks."""
+    if isinstance(statement, ast.ClassDef):
+        return all(isinstance(function, _Function) and function.name in WHILE_DEFINED for function in filling)
+    return isinstance(statement, _Function)
 
 
-def _inherits_from(statement: ast.ClassDef, classes: set[str]) -> bool:
-    return any(classes & _names_in(base) for base in statement.bases)
+def _inherits_hook(statement: ast.stmt, fillers: dict[str, ast.stmt]) -> bool:
+    """Whether the statement defines a subclass of one of the fillers."""
+    if not isinstance(statement, ast.ClassDef):
+        return False
+    return any(_class_names(fillers) & _names_in(base) for base in statement.bases)
 
 
 def _class_names(fillers: dict[str, ast.stmt]) -> set[str]:
-    return {name for name, statement in fillers.items() if isinstance(statement, ast.ClassDef)}
+    return {filler.name for filler in fillers.values() if isinstance(filler, ast.ClassDef)}
 
 
 def _fills_at_import(statement: ast.stmt, name: str, filler_names: set[str]) -> bool:
@@ -148,6 +153,6 @@ def _is_for_importers(filler: ast.stmt) -> bool:
     parameters = {parameter.arg for parameter in filler.args.args}
     inner_functions = {statement.name for statement in filler.body if isinstance(statement, _Function)}
     match filler.body[-1]:
-        case ast.Return(value=ast.Name(id=name)):
-            return name in parameters or name in inner_functions
+        case ast.Return(value=ast.Name(id=returned)):
+            return returned in parameters or returned in inner_functions
     return False

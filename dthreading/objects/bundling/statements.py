@@ -20,8 +20,8 @@ __all__ = [
     "assigned_attributes",
     "assigned_names",
     "binding_of",
-    "cell_binding",
     "changed_by",
+    "file_that_binds",
     "is_changed",
     "rebound_in",
     "registered_with",
@@ -80,7 +80,7 @@ def _discard_other_targets(statement: ast.Assign, name: str) -> ast.Assign | Non
     return statement
 
 
-def cell_binding(name: str, file: str, names: Mapping[str, object]) -> str:
+def file_that_binds(name: str, file: str, names: Mapping[str, object]) -> str:
     """If the file is a notebook's cell, the latest cell that binds the name; else the file."""
     if is_cell(file):
         for cell in cells_of(names):
@@ -102,13 +102,14 @@ def assigned_attributes(*trees: ast.AST) -> set[str]:
 
 
 def registered_with(name: str, file: str) -> list[ast.stmt]:
-    """The functions at the top of that file that are decorated with `@name.register`."""
-    functions = []
+    """The definitions at the top of that file that are decorated with `@name.register`."""
+    definitions: list[ast.stmt] = []
     for statement in _top_level(parse(file).body):
-        decorators = map(ast.unparse, getattr(statement, "decorator_list", ()))
-        if any(decorator.startswith(f"{name}.register") for decorator in decorators):
-            functions.append(statement)
-    return functions
+        if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            decorators = map(ast.unparse, statement.decorator_list)
+            if any(decorator.startswith(f"{name}.register") for decorator in decorators):
+                definitions.append(statement)
+    return definitions
 
 
 def set_up_of(name: str, file: str) -> list[ast.stmt]:
@@ -177,21 +178,21 @@ def _changed_in_lines(lines: tuple[str, ...]) -> frozenset[str]:
 
 def changed_by(tree: ast.AST) -> frozenset[str]:
     """The names of the containers that this code mutates, judged by syntax alone: `n += 1` counts too."""
-    names: set[str] = set()
+    owners = []
     for node in ast.walk(tree):
         match node:
             case ast.Subscript(value=owner, ctx=ast.Store() | ast.Del()) | ast.AugAssign(target=owner):
-                names.add(_last_name(owner))
+                owners.append(owner)
             case ast.Call(func=ast.Attribute(value=owner, attr=method)) if method in _CHANGING_METHODS:
-                names.add(_last_name(owner))
-    return frozenset(names)
+                owners.append(owner)
+    return frozenset(name for name in map(_last_name, owners) if name is not None)
 
 
-def _last_name(node: ast.expr) -> str:
-    """`prices` for `shop.prices[day]`; "" if there is no name."""
+def _last_name(node: ast.expr) -> str | None:
+    """`prices` for `shop.prices[day]`; None if there is no name."""
     while isinstance(node, ast.Subscript):
         node = node.value
     match node:
         case ast.Name(id=name) | ast.Attribute(attr=name):
             return name
-    return ""
+    return None
