@@ -85,10 +85,7 @@ class NamedPool:
         """The pickle of `_reports`. The sending thread sets it before the first batch."""
         self._outbox: SimpleQueue[CallBatch | None] = SimpleQueue()
         """The batches to send. None wakes the sending thread when the pool closes."""
-        self._untaken: dict[int, CallBatch] = {}
-        """By number, the sent batches that no worker has reported yet."""
-        self._empty_checks: Counter[int] = Counter()
-        """For each untaken batch, how many checks have found the queue empty."""
+        self._untaken = _UntakenBatches()
         self._is_closed = False
         self._threads = [
             threading.Thread(target=self._run_thread, args=(work,), name="dthreading-pool", daemon=True)
@@ -140,7 +137,7 @@ class NamedPool:
                 batch = self._outbox.get(timeout=left_s)
                 if batch is None:
                     return
-                self._untaken[batch.number] = batch
+                self._untaken.add(batch)
                 self._put(batch)
 
     def _put(self, batch: CallBatch) -> None:
@@ -161,7 +158,8 @@ class NamedPool:
         """Sends this submitter's purged batches again, and reports the lost batches of all submitters."""
         try:
             with suppress(Empty, ItemUnreadable, LimitExceeded, *_OUTAGE):  # the next check tries again
-                self._resend_purged()
+                for purged in self._untaken.run_check(self._batches):
+                    self._put(purged)
                 for _ in range(self._batches.failed.qsize()):
                     with self._batches.failed.task(block=False) as item:
                         self._report_lost(item)
@@ -186,17 +184,6 @@ class NamedPool:
                 raise
             self._deliver(BatchReport.of_all(batch, RAISED, encode_error(error)))
 
-    def _resend_purged(self) -> None:
-        """Sends batches again that have left the queue without reaching a worker, as when an operator purges it."""
-        untaken = self._untaken.copy()  # the receiving thread removes entries
-        if not untaken or not self._batches.empty():
-            return
-        # A new counter, so that the batches which were taken meanwhile drop out.
-        self._empty_checks = Counter({number: self._empty_checks[number] + 1 for number in untaken})
-        for number, batch in untaken.items():
-            if self._empty_checks[number] % EMPTY_CHECKS_MAX == 0:
-                self._put(batch)
-
     def _receive_reports(self) -> None:
         with suppress(ShutDown):
             while True:
@@ -208,8 +195,37 @@ class NamedPool:
                 self._deliver(BatchReport(*item))
 
     def _deliver(self, report: BatchReport) -> None:
-        self._untaken.pop(report.number, None)
+        self._untaken.discard(report.number)
         self._on_report(report)
+
+
+class _UntakenBatches:
+    """The sent batches that no worker has reported yet.
+
+    One is *purged* if it has left the queue without reaching a worker, as when an operator empties the queue. Any
+    thread may call `discard`; the other methods are for the sending thread.
+    """
+
+    def __init__(self) -> None:
+        self._by_number: dict[int, CallBatch] = {}
+        self._empty_checks: Counter[int] = Counter()
+        """For each batch, how many checks have found the queue empty."""
+
+    def add(self, batch: CallBatch) -> None:
+        self._by_number[batch.number] = batch
+
+    def discard(self, number: int) -> None:
+        self._by_number.pop(number, None)
+
+    def run_check(self, queue: Queue[object]) -> list[CallBatch]:
+        """Counts a check against each batch if `queue` is empty, and returns those that now count as purged."""
+        batches = self._by_number.copy()  # the receiving thread removes entries
+        if not batches or not queue.empty():
+            return []
+        # A new counter, so that the batches which were taken meanwhile drop out.
+        self._empty_checks = Counter({number: self._empty_checks[number] + 1 for number in batches})
+        # A batch that is sent again keeps its count, and may be purged again.
+        return [batch for number, batch in batches.items() if self._empty_checks[number] % EMPTY_CHECKS_MAX == 0]
 
 
 class NamedSource:
