@@ -37,6 +37,7 @@ class Group(Protocol):
 
     def leader(self) -> Replica | None: ...
 
+    # The arguments are `Any`, since each group accepts only its own class of replicas.
     def start(self, replica: Any, /) -> None: ...
 
     def kill(self, replica: Any, /) -> None: ...
@@ -71,7 +72,10 @@ class _ReplacingGroup(Group, Protocol):
 
 
 Strike: TypeAlias = Callable[[Any, random.Random], AbstractContextManager[str]]
-"""Injects a fault on entry, yields a description of it, and undoes it on exit."""
+"""Injects a fault on entry, yields a description of it, and undoes it on exit.
+
+The first argument is a `Group`, of which some faults need further methods. "star" prepares its fault before the entry.
+"""
 
 
 def _kill_leader(group: Group, rng: random.Random) -> AbstractContextManager[str]:
@@ -151,7 +155,7 @@ def _ring(group: Group, rng: random.Random) -> AbstractContextManager[str]:
 def _star(group: Group, rng: random.Random) -> AbstractContextManager[str]:
     """The leader is cut off, and the only replica that can succeed it has missed the latest entries."""
     leader, *others, centre = _leader_first(group, rng)
-    with _disconnected(group, product([centre], [leader, *others]), description=""):
+    with _disconnected(group, product([centre], [leader, *others]), f"{centre.name} falls behind"):
         time.sleep(STALE_S)
     pairs = [(leader, centre), *combinations([leader, *others], 2)]
     description = f"{leader.name}, the leader, is cut off, and the others reach only {centre.name}"
