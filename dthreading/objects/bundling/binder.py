@@ -31,18 +31,8 @@ from dthreading.objects.bundling.filled_tables import filling_statements, is_run
 from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS, ModuleAttribute, replaced_attribute
 from dthreading.objects.bundling.origins import OBJECTS, PUBLIC_MODULES, has_source, origin_of
 from dthreading.objects.bundling.own_modules import is_own
-from dthreading.objects.bundling.scopes import (
-    NotByValue,
-    Scope,
-    Use,
-)
-from dthreading.objects.bundling.statements import (
-    binding_of,
-    file_that_binds,
-    is_changed,
-    rebound_in,
-    set_up_of,
-)
+from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
+from dthreading.objects.bundling.statements import binding_of, file_that_binds, is_changed, rebound_in, set_up_of
 from dthreading.objects.bundling.validation import MUTABLE
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import SENTINEL_MEMBER, is_record
@@ -108,10 +98,12 @@ class NameBinder:
         try:
             with self._draft.transaction():
                 self._bind_by_value(value, use, scope)
-        except NotByValue as refusal:
+        except NotByValue:
             if use.name in scope.closure_names:  # no top-level statement binds a closure variable
                 raise
-            self._bind_by_statement(value, use, scope, refusal)
+            has_statement = self._bind_by_statement(value, use, scope)
+            if not has_statement:
+                raise
 
     def bind_constant(self, value: object, use: Use, scope: Scope) -> None:
         """Binds a name to an expression for the value. Raises as `ConstantWriter.write` does."""
@@ -157,6 +149,11 @@ class NameBinder:
                 self._draft.assign(name, table, call_of(type(table).__name__))
                 self._draft.assign(name, table, self._writer.write_container(table, use, scope, is_filled=True))
                 return
+        self._bind_table_by_statements(table, use, scope)
+
+    def _bind_table_by_statements(self, table: Sized, use: Use, scope: Scope) -> None:
+        """Bundles the table's assignment and the statements that fill it, and notes its size for `add_table_checks`."""
+        name = GlobalName(scope.module, use.name)
         binding = binding_of(use.name, scope.file)
         if not isinstance(binding, ast.Assign):
             why = f"{use.name}, which {scope.subject} uses, is filled in two files: fill it where it is made"
@@ -175,7 +172,7 @@ class NameBinder:
         """Binds a name by an import, a bundled definition or a constant. Raises NotByValue if none of them will do."""
         name = GlobalName(scope.module, use.name)
         if isinstance(value, ModuleType):
-            module = OBJECTS if value is marks else value.__name__
+            module = OBJECTS if value is marks else value.__name__  # `OBJECTS` is the public home of the decorators
             self._draft.require(module)
             self._draft.bind(name, value, ast.Import([ast.alias(module, use.name)]))
         elif (substitute := _substitute_for_type(value)) is not None:
@@ -202,23 +199,24 @@ class NameBinder:
         if original != name:
             self._draft.import_from(name, value, original)
 
-    def _bind_by_statement(self, value: object, use: Use, scope: Scope, refusal: NotByValue) -> None:
-        """Bundles the statement that makes the value, such as a logger. Raises `refusal` if there is none."""
+    def _bind_by_statement(self, value: object, use: Use, scope: Scope) -> bool:
+        """Bundles the statement that makes the value, such as a logger. Returns whether there is one."""
         scope = scope._replace(file=file_that_binds(use.name, scope.file, scope.names))
         name = GlobalName(scope.module, use.name)
         statement = binding_of(use.name, scope.file)
         imported = replaced_attribute(use.name, scope.names) or _imported_attribute(statement, scope)
         if imported is not None:
             self._bind_imported(value, name, imported, scope)
-            return
+            return True
         if statement is None:
-            raise refusal
+            return False
         self._draft.bound[name] = value
         if isinstance(statement, ast.Assign) and is_own(sys.modules.get(type(value).__module__), scope.names):
-            self._bundler.include_annotated(type(value), scope)
+            self._bundler.include_annotated(type(value), scope)  # the statement need not name the class
         scope = scope._replace(subject=use.name, closure_names=frozenset())
         self._draft.append(self._bundler.bundle_uses(statement, scope))
         self._include_set_up(value, statement, scope)
+        return True
 
     def _bind_imported(self, value: object, name: GlobalName, imported: ModuleAttribute, scope: Scope) -> None:
         """Adds `from module import original as name`. If the module is the user's, `original` is bundled first."""
@@ -273,6 +271,25 @@ class NameBinder:
                 self._draft.bind(name, module, ast.Import([ast.alias(inner, name.name)]))
 
 
+def plain_class(cls: Any) -> Any:
+    """The undecorated form of a replicated class. Any other value is returned unchanged."""
+    if isinstance(cls, type):
+        return vars(cls).get(PLAIN, cls)
+    return cls
+
+
+def check_filled(use: Use, scope: Scope) -> None:
+    """Raises ForwardReference unless all statements that fill a table have run."""
+    statements = filling_statements(use.name, scope.file)
+    if not statements:
+        return
+    last = statements[-1].end_lineno
+    assert last is not None
+    if is_running_before(scope.file, last):
+        why = f"{scope.subject} uses {use.name}, which is still being filled in line {last}: use the object after that"
+        raise ForwardReference(why, use.line)
+
+
 @contextlib.contextmanager
 def in_file(file: str) -> Iterator[None]:
     """Adds the file to a Refusal from the body, if that names a line but no file."""
@@ -314,17 +331,6 @@ def _is_table(value: object, name: str, scope: Scope) -> bool:
     return name not in rebound_in(scope.file) and filling_statements(name, scope.file) is not None
 
 
-def check_filled(use: Use, scope: Scope) -> None:
-    """Raises ForwardReference unless all statements that fill a table have run."""
-    statements = filling_statements(use.name, scope.file)
-    if not statements:
-        return
-    last = statements[-1].end_lineno or 0
-    if is_running_before(scope.file, last):
-        why = f"{scope.subject} uses {use.name}, which is still being filled in line {last}: use the object after that"
-        raise ForwardReference(why, use.line)
-
-
 def _is_made_by_function(function: Callable[..., object], name: str, scope: Scope) -> bool:
     """Whether it is an inner function that a global name refers to: a decorator's wrapper, or a returned lambda."""
     if "<locals>" not in function.__qualname__ or name in scope.closure_names:
@@ -333,10 +339,3 @@ def _is_made_by_function(function: Callable[..., object], name: str, scope: Scop
     if statement is None:
         return False
     return isinstance(statement, ast.FunctionDef) or function.__name__ == "<lambda>"
-
-
-def plain_class(cls: Any) -> Any:
-    """The class as it was written."""
-    if isinstance(cls, type):
-        return vars(cls).get(PLAIN, cls)
-    return cls

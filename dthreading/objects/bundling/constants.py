@@ -111,7 +111,7 @@ class ConstantWriter:
         return self.write(value, use, scope)
 
     def _write_immutable(self, value: Any, use: Use, scope: Scope) -> ast.expr | None:
-        """Writes a literal, enum member, tuple, frozenset, frozen dataclass or type. Returns None for other values."""
+        """Writes a literal, enum member, tuple, frozenset, frozen dataclass or type alias; otherwise returns None."""
         if isinstance(value, Flag):  # by value, since a combination of flags is no attribute of the class
             return ast.Call(self._reference_to(type(value), use, scope), [ast.Constant(value.value)], [])
         if isinstance(value, Enum):

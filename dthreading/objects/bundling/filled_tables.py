@@ -28,8 +28,7 @@ _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 def filling_statements(name: str, file: str) -> list[ast.stmt] | None:
     """The top-level statements that fill the container, directly or through fillers. The caller may modify the trees.
 
-    Returns None if the container is no constant after the import. An empty list means that it is one, and that this
-    file's own import adds nothing.
+    Returns None if anything else may change the container. The list is empty if the file's own import adds nothing.
     """
     body = parse(file).body
     fillers = _fillers(name, body)

@@ -106,6 +106,15 @@ class GlobalsRewriter(ast.NodeTransformer):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 
+    def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> ast.AST:
+        return self._visit_function(node)
+
+    def visit_AsyncFunctionDef(self, node: ast.AsyncFunctionDef) -> ast.AST:
+        return self.visit_FunctionDef(node)
+
+    def visit_Lambda(self, node: ast.Lambda) -> ast.AST:
+        return self._visit_function(node)
+
     def _visit_function(self, node: ast.AST) -> ast.AST:
         """Visits a function, whose arguments and local variables shadow the globals of the same name."""
         outside = self._locals
@@ -113,8 +122,6 @@ class GlobalsRewriter(ast.NodeTransformer):
         self.generic_visit(node)
         self._locals = outside
         return node
-
-    visit_FunctionDef = visit_AsyncFunctionDef = visit_Lambda = _visit_function  # noqa: N815 - the names in ast
 
     def _resolve(self, node: ast.expr) -> object:
         return resolve(node, self._names)

@@ -29,49 +29,6 @@ _GENERATED: Final = ("<string", "<attrs")
 """Prefixes of the made-up file names of methods that `dataclass` and the like generate."""
 
 
-def functions_of(cls: type) -> Iterator[FunctionType]:
-    """The functions defined in the body of a class, unwrapped."""
-    for value in vars(cls).values():
-        inner = _unwrapped(value)
-        if not isinstance(inner, FunctionType) or inner.__code__.co_filename.startswith(_GENERATED):
-            continue
-        if inner.__name__ == "__annotate__":  # Python's own, from 3.14 on
-            continue
-        # A library may rename a function that it adds to the class, but its code still says where it was written.
-        names = inner.__qualname__, inner.__code__.co_qualname
-        is_in_body = all(name.startswith(f"{cls.__qualname__}.") for name in names)
-        if inner.__module__ == cls.__module__ and is_in_body:
-            yield inner
-
-
-def _unwrapped(member: object) -> object:
-    for attribute in "__func__", "fget", "func":  # of a static or class method, a property, a cached property
-        if hasattr(member, attribute):
-            member = getattr(member, attribute)
-            break
-    while hasattr(member, "__wrapped__"):
-        member = member.__wrapped__
-    return member
-
-
-def functions_in(target: type | FunctionType) -> list[FunctionType]:
-    """The function itself, or the functions of a class."""
-    if isinstance(target, FunctionType):
-        return [target]
-    return list(functions_of(target))
-
-
-def closed_over(target: type | FunctionType) -> dict[str, object]:
-    """The closure variables of a function, or of a class's methods."""
-    variables = {}
-    for function in functions_in(target):
-        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=False):
-            if name != "__class__":  # the compiler adds that cell for `super()`
-                with suppress(ValueError):  # it is not assigned yet
-                    variables[name] = cell.cell_contents
-    return variables
-
-
 def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
     """The statement that defines a class or function, and its file. The caller may modify the tree.
 
@@ -97,6 +54,49 @@ def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
     if target.__name__ == "<lambda>" and not has_changed:
         raise Refusal(f"the lambda at {file}:{line} cannot be separated from the rest of its line: write it with def")
     raise Refusal(f"{file} has changed since {name} was made: start the program again")
+
+
+def functions_in(target: type | FunctionType) -> list[FunctionType]:
+    """The function itself, or the functions of a class."""
+    if isinstance(target, FunctionType):
+        return [target]
+    return list(functions_of(target))
+
+
+def closed_over(target: type | FunctionType) -> dict[str, object]:
+    """The closure variables of a function, or of a class's methods."""
+    variables = {}
+    for function in functions_in(target):
+        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=False):
+            if name != "__class__":  # the compiler adds that cell for `super()`
+                with suppress(ValueError):  # it is not assigned yet
+                    variables[name] = cell.cell_contents
+    return variables
+
+
+def functions_of(cls: type) -> Iterator[FunctionType]:
+    """The functions defined in the body of a class, unwrapped."""
+    for value in vars(cls).values():
+        inner = _unwrapped(value)
+        if not isinstance(inner, FunctionType) or inner.__code__.co_filename.startswith(_GENERATED):
+            continue
+        if inner.__name__ == "__annotate__":  # Python's own, from 3.14 on
+            continue
+        # A library may rename a function that it adds to the class, but its code still says where it was written.
+        names = inner.__qualname__, inner.__code__.co_qualname
+        is_in_body = all(name.startswith(f"{cls.__qualname__}.") for name in names)
+        if inner.__module__ == cls.__module__ and is_in_body:
+            yield inner
+
+
+def _unwrapped(member: object) -> object:
+    for attribute in "__func__", "fget", "func":  # of a static or class method, a property, a cached property
+        if hasattr(member, attribute):
+            member = getattr(member, attribute)
+            break
+    while hasattr(member, "__wrapped__"):
+        member = member.__wrapped__
+    return member
 
 
 def _definitions(target: type | FunctionType, line: int | None, module: ast.Module) -> list[Definition]:

@@ -7,6 +7,8 @@ the same digest whether it is annotated or not, on every version of Python.
 Throughout, `names` has the values of the globals that the source uses.
 """
 
+# ruff: noqa: N802 - the methods of a visitor are named after the classes of `ast`
+
 from __future__ import annotations
 
 import ast
@@ -97,9 +99,7 @@ class _Stripper(GlobalsRewriter):
         _drop_type_params(node)
         node.decorator_list = self._without_checker_decorators(node.decorator_list)
         node.body = _without_docstring(node.body)
-        return self._visit_function(node)
-
-    visit_AsyncFunctionDef = visit_FunctionDef  # noqa: N815 - the name in ast
+        return super().visit_FunctionDef(node)
 
     def visit_arg(self, node: ast.arg) -> ast.arg:
         node.annotation = None
@@ -113,28 +113,6 @@ class _Stripper(GlobalsRewriter):
         node.body = _without_docstring([statement for statement in node.body if not self._is_overload(statement)])
         self.generic_visit(node)
         return node
-
-    def _without_checker_decorators(self, decorators: list[ast.expr]) -> list[ast.expr]:
-        return [decorator for decorator in decorators if not self._is_from_typing(decorator, _FOR_CHECKERS)]
-
-    def _is_overload(self, statement: ast.stmt) -> bool:
-        return isinstance(statement, ast.FunctionDef) and any(
-            self._is_from_typing(decorator, {"overload"}) for decorator in statement.decorator_list
-        )
-
-    def _is_from_typing(self, decorator: ast.expr, names: Container[str]) -> bool:
-        function = self._resolve(decorator)
-        return getattr(function, "__module__", "") in _TYPING and getattr(function, "__name__", "") in names
-
-    def _is_no_op_base(self, base: ast.expr) -> bool:
-        while isinstance(base, ast.Subscript):  # Generic[T]
-            base = base.value
-        return self._resolve(base) in _NO_OP_BASES
-
-    def _decorator_name(self, decorator: ast.expr) -> str:
-        if isinstance(decorator, ast.Call):
-            decorator = decorator.func
-        return getattr(self._resolve(decorator), "__name__", "")
 
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
         """Keeps the annotated name, of which a dataclass makes a field, and drops the type."""
@@ -153,6 +131,28 @@ class _Stripper(GlobalsRewriter):
             node.annotation = ast.Constant(None)
         self.generic_visit(node)
         return node
+
+    def _without_checker_decorators(self, decorators: list[ast.expr]) -> list[ast.expr]:
+        return [decorator for decorator in decorators if not self._is_from_typing(decorator, _FOR_CHECKERS)]
+
+    def _is_overload(self, statement: ast.stmt) -> bool:
+        return isinstance(statement, ast.FunctionDef) and any(
+            self._is_from_typing(decorator, {"overload"}) for decorator in statement.decorator_list
+        )
+
+    def _is_from_typing(self, decorator: ast.expr, candidates: Container[str]) -> bool:
+        function = self._resolve(decorator)
+        return getattr(function, "__module__", "") in _TYPING and getattr(function, "__name__", "") in candidates
+
+    def _is_no_op_base(self, base: ast.expr) -> bool:
+        while isinstance(base, ast.Subscript):  # Generic[T]
+            base = base.value
+        return self._resolve(base) in _NO_OP_BASES
+
+    def _decorator_name(self, decorator: ast.expr) -> str:
+        if isinstance(decorator, ast.Call):
+            decorator = decorator.func
+        return getattr(self._resolve(decorator), "__name__", "")
 
 
 def _spell_out_dispatch_type(function: ast.FunctionDef | ast.AsyncFunctionDef) -> None:
