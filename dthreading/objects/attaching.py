@@ -93,6 +93,7 @@ class AttachingProxy(Proxy):
                 has_registered = self._shared_register(pin.target, mismatch)
 
     def _shared_request_upgrade(self) -> None:
+        """Asks the embedded group to upgrade. A mismatch is ignored here, and left to the call that follows."""
         first = self._proxy_target
         with contextlib.suppress(TypeError, ObjectMismatch):
             self._proxy_call("machine_version", (), READ)  # asking makes the embedded group upgrade
