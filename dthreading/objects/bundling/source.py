@@ -20,7 +20,7 @@ from dthreading.objects.bundling.edits import is_edited
 from dthreading.objects.bundling.source_files import cells_of, lines_of, parse
 from dthreading.wire.classes.syntax_trees import Refusal
 
-__all__ = ["closed_over", "definition_of", "functions_in", "functions_of"]
+__all__ = ["closed_over", "definition_of", "functions_in", "methods_of"]
 
 Definition: TypeAlias = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
 
@@ -60,7 +60,7 @@ def functions_in(target: type | FunctionType) -> list[FunctionType]:
     """The function itself, or the functions of a class."""
     if isinstance(target, FunctionType):
         return [target]
-    return list(functions_of(target))
+    return list(methods_of(target))
 
 
 def closed_over(target: type | FunctionType) -> dict[str, object]:
@@ -74,7 +74,7 @@ def closed_over(target: type | FunctionType) -> dict[str, object]:
     return variables
 
 
-def functions_of(cls: type) -> Iterator[FunctionType]:
+def methods_of(cls: type) -> Iterator[FunctionType]:
     """The functions defined in the body of a class, unwrapped."""
     for value in vars(cls).values():
         inner = _unwrapped(value)

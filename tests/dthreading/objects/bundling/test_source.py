@@ -68,8 +68,8 @@ def test_definition_of_refuses_function_without_file():
         source.definition_of(eval(compile("lambda: 0", "<typed>", "eval")))
 
 
-def test_functions_of_unwraps_own_methods_and_skips_generated_or_borrowed_ones(module):
-    assert [function.__name__ for function in source.functions_of(module.Order)] == ["price", "tax"]
+def test_methods_of_unwraps_own_methods_and_skips_generated_or_borrowed_ones(module):
+    assert [function.__name__ for function in source.methods_of(module.Order)] == ["price", "tax"]
 
 
 def test_closed_over_leaves_out_class_cell(module):
