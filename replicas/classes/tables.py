@@ -6,21 +6,20 @@ that state (`images.py`). An entry is stored as a *piece*, the pickle of its key
 preserves the order of the entries.
 
 Separate pickles would duplicate anything mutable that an entry shares with the rest of the object. Such an entry is
-*resident* instead: it is pickled with the rest, each time. Sharing is detected by CPython's reference counts.
+*resident* instead: it is pickled with the rest, each time. `sharing.py` detects such entries.
 """
 
 from __future__ import annotations
 
-import gc
-import sys
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, ItemsView, Iterable, Iterator, ValuesView
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeAlias
 
-from dthreading.wire.classes.instance_parts import ATOMS, is_immutable
+from dthreading.wire.classes.instance_parts import is_immutable
+from replicas.classes.sharing import SharingCheck
 
-__all__ = ["TABLES", "Residents", "Table", "Tracker"]
+__all__ = ["TABLES", "DumpEntry", "LoadEntry", "Residents", "Table", "Tracker"]
 
 Residents: TypeAlias = Iterable[tuple[int, object, object]]
 """The serial, key and value of each resident entry."""
@@ -28,8 +27,8 @@ Residents: TypeAlias = Iterable[tuple[int, object, object]]
 _Entry: TypeAlias = tuple[object, object]
 """A key and its value."""
 
-_Dumps: TypeAlias = Callable[[_Entry], bytes]
-_Loads: TypeAlias = Callable[[bytes], _Entry]
+DumpEntry: TypeAlias = Callable[[_Entry], bytes]
+LoadEntry: TypeAlias = Callable[[bytes], _Entry]
 
 _NO_DEFAULT: Final = object()
 
@@ -54,7 +53,11 @@ class _Row(NamedTuple):
 
 
 class Tracker:
-    """Tracks the entries of one table: their last pickles, and which have been accessed or deleted since."""
+    """Tracks the entries of one table: their last pickles, and which have been accessed or deleted since.
+
+    `_rows`, `mutable_keys` and `_resident_keys` describe the last image, and each has a subset of the keys of the one
+    before. The table records all later accesses in `touched` and `deleted`, which `commit`, `undo` and `fill` clear.
+    """
 
     def __init__(self, table: Table, number: int) -> None:
         self.table = table
@@ -62,11 +65,11 @@ class Tracker:
         """The dict class whose methods reach the table's entries without touching them."""
         self.number = number
         """Identifies the table in images and in the log."""
-        self.rows: dict[object, _Row] = {}
+        self._rows: dict[object, _Row] = {}
         """The entries of the last image by key, in the order of their serials."""
-        self.mutable: set[object] = set()
+        self.mutable_keys: set[object] = set()
         """Keys whose values can change in place, so that reading one counts as touching it."""
-        self.resident: dict[object, None] = {}
+        self._resident_keys: dict[object, None] = {}
         """The keys of the resident entries, as an ordered set."""
         self.touched: dict[object, None] = {}
         """Keys of entries that may have changed; new ones are in the order of insertion."""
@@ -79,18 +82,18 @@ class Tracker:
 
     # --- to an image, in two phases, since pickling the rest of the object may fail in between
 
-    def prepare(self, dumps: _Dumps, root: object) -> int:
-        """Pickles the touched entries, and returns the size of those that changed. `root` is the user's instance."""
+    def prepare(self, dumps: DumpEntry, user_object: object) -> int:
+        """Pickles the touched entries, and returns the size of those that changed."""
         prepared = {}
         size = 0
-        shared: set[int] = set()
+        sharing = SharingCheck(user_object, (Table, FunctionType))
         for key in self.touched:
-            row = self.rows.get(key)
+            row = self._rows.get(key)
             if row is None or key in self.deleted:  # a key that was inserted again has moved to the end
                 self._last_serial += 1
                 row = _Row(self._last_serial, key, _NEW)
             piece = _RESIDENT
-            if is_immutable(key) and self._is_unshared(key, root, shared):
+            if is_immutable(key) and sharing.is_unshared(self.table, key):
                 piece = dumps((row.key, self.base.__getitem__(self.table, key)))
             if piece != row.piece:
                 prepared[key] = _Row(row.serial, row.key, piece)
@@ -100,15 +103,15 @@ class Tracker:
 
     def touch_all(self) -> None:
         """Makes the next `prepare` check every entry."""
-        self.touched |= dict.fromkeys(self.rows)
+        self.touched |= dict.fromkeys(self._rows)
 
     def pieces(self) -> dict[int, bytes]:
         """The entries of the last image, by serial."""
-        return {row.serial: row.piece for row in self.rows.values()}
+        return {row.serial: row.piece for row in self._rows.values()}
 
     def residents(self) -> Residents:
         """The resident entries as they will be after `commit`, in the order of their serials."""
-        rows = [self.rows[key] for key in self.resident if key not in self.deleted and key not in self._prepared]
+        rows = [self._rows[key] for key in self._resident_keys if key not in self.deleted and key not in self._prepared]
         rows += [row for row in self._prepared.values() if row.is_resident]
         return [(serial, key, self.base.__getitem__(self.table, key)) for serial, key, _ in sorted(rows)]
 
@@ -116,10 +119,10 @@ class Tracker:
         """Accepts what `prepare` has pickled. Returns the changed pieces by serial, with None for a deleted entry."""
         changed: dict[int, bytes | None] = {}
         for key in self.deleted:
-            if (row := self.rows.pop(key, None)) is not None:
+            if (row := self._rows.pop(key, None)) is not None:
                 changed[row.serial] = None
-                self.mutable.discard(key)
-                self.resident.pop(key, None)
+                self.mutable_keys.discard(key)
+                self._resident_keys.pop(key, None)
         for row in self._prepared.values():
             changed[row.serial] = row.piece
             self._store_row(row, self.base.__getitem__(self.table, row.key))
@@ -127,53 +130,31 @@ class Tracker:
         return changed
 
     def _store_row(self, row: _Row, value: object) -> None:
-        """Records the row, and updates `mutable` and `resident` for its key."""
-        self.rows[row.key] = row
+        """Records the row, and updates `mutable_keys` and `_resident_keys`."""
+        self._rows[row.key] = row
         if row.is_resident or not is_immutable(value):
-            self.mutable.add(row.key)
+            self.mutable_keys.add(row.key)
         else:
-            self.mutable.discard(row.key)
+            self.mutable_keys.discard(row.key)
         if row.is_resident:
-            self.resident[row.key] = None
+            self._resident_keys[row.key] = None
         else:
-            self.resident.pop(row.key, None)
+            self._resident_keys.pop(row.key, None)
 
     def _forget_changes(self) -> None:
         self.touched = {}
         self.deleted = set()
         self._prepared = {}
 
-    def _is_unshared(self, key: object, root: object, shared: set[int]) -> bool:
-        """Whether nothing but the table refers to the value at `key`, or to any mutable part of that value.
-
-        The references among the parts are subtracted from the parts' reference counts; exactly one must remain.
-        `shared` collects the ids of the parts of shared values, so that linked entries are walked only once.
-        """
-        if is_immutable(self.base.__getitem__(self.table, key)):
-            return True
-        # The empty list is a probe: it shows how many references the counting itself makes, on this interpreter.
-        # Neither it nor the value may be in a local variable, which would be one more reference.
-        start: list[object] = [self.base.__getitem__(self.table, key), []]
-        parts, inner_references = _mutable_parts(start, root, shared)
-        if parts:
-            # The probe is the first part.
-            overhead, *counts = [sys.getrefcount(part) - inner_references[id(part)] for part in parts]
-            outside_references = sum(counts) - overhead * len(counts)
-            if outside_references == 1:  # the table's own reference
-                return True
-        _, probe = start
-        shared.update(inner_references.keys() - {id(probe)})
-        return False
-
     # --- from an image
 
-    def fill(self, pieces: dict[int, bytes], residents: Residents, loads: _Loads) -> None:
+    def fill(self, pieces: dict[int, bytes], residents: Residents, loads: LoadEntry) -> None:
         """Loads the table from an image."""
         resident_entries = {serial: (key, value) for serial, key, value in residents}
         self.base.clear(self.table)
-        self.rows = {}
-        self.mutable = set()
-        self.resident = {}
+        self._rows = {}
+        self.mutable_keys = set()
+        self._resident_keys = {}
         self._forget_changes()
         for serial, piece in pieces.items():
             key, value = resident_entries[serial] if piece == _RESIDENT else loads(piece)
@@ -181,9 +162,9 @@ class Tracker:
             self._store_row(_Row(serial, key, piece), value)
         self._last_serial = max(self._last_serial, max(pieces, default=0))
 
-    def undo(self, residents: Residents, loads: _Loads) -> None:
+    def undo(self, residents: Residents, loads: LoadEntry) -> None:
         """Rolls back to the last image. `residents`: that image's resident entries, freshly loaded."""
-        if not all(map(is_immutable, self.resident)):
+        if not all(map(is_immutable, self._resident_keys)):
             # A mutable key was loaded as a new object, which may not equal the key that the table has.
             self.fill(self.pieces(), residents, loads)
             return
@@ -191,13 +172,13 @@ class Tracker:
             self._restore_entry(key, loads)
         for _, key, value in residents:
             self.base.__setitem__(self.table, key, value)
-        if any(key in self.rows for key in self.deleted):
+        if any(key in self._rows for key in self.deleted):
             self._restore_order()
         self._forget_changes()
 
-    def _restore_entry(self, key: object, loads: _Loads) -> None:
+    def _restore_entry(self, key: object, loads: LoadEntry) -> None:
         """Gives the key its value in the last image, or removes it. A resident entry only gets its place back."""
-        row = self.rows.get(key)
+        row = self._rows.get(key)
         if row is None:
             if key in self.table:
                 self.base.__delitem__(self.table, key)
@@ -211,31 +192,8 @@ class Tracker:
         """Puts the entries in the order of the last image, since those that were deleted have come back at the end."""
         values = dict(dict.items(self.table))
         self.base.clear(self.table)
-        for key in self.rows:
+        for key in self._rows:
             self.base.__setitem__(self.table, key, values[key])
-
-
-def _mutable_parts(start: list[object], root: object, shared: set[int]) -> tuple[list[object], dict[int, int]]:
-    """Finds the mutable objects that a value consists of. `start` holds the value and a probe.
-
-    Returns the probe followed by those objects, and by id, how often they and `start` refer to each. The list is
-    empty if the value leads to `root`, a table, a function or an object whose id is in `shared`.
-    """
-    value, probe = start
-    parts = [probe, value]
-    inner_references = {id(probe): 1, id(value): 1}
-    for part in parts:  # the list grows meanwhile
-        if part is root or id(part) in shared or isinstance(part, Table | FunctionType):
-            return [], inner_references
-        for inner in gc.get_referents(part):
-            if type(inner) in ATOMS:
-                continue
-            if id(inner) in inner_references:
-                inner_references[id(inner)] += 1
-            elif not is_immutable(inner):
-                inner_references[id(inner)] = 1
-                parts.append(inner)
-    return parts, inner_references
 
 
 class _Values(ValuesView[object]):
@@ -298,7 +256,7 @@ class Table(_Dict):
         return self.base.__iter__(self)
 
     def __getitem__(self, key: object) -> Any:
-        if key in self.tracker.mutable and self.base.__contains__(self, key):
+        if key in self.tracker.mutable_keys and self.base.__contains__(self, key):
             self.tracker.touched[key] = None
         return self.base.__getitem__(self, key)
 
@@ -321,12 +279,12 @@ class Table(_Dict):
     # Reading an immutable value needs no tracking, so the base's faster views serve unless a value is mutable.
 
     def values(self) -> Any:
-        if self.tracker.mutable:
+        if self.tracker.mutable_keys:
             return _Values(self)
         return self.base.values(self)
 
     def items(self) -> Any:
-        if self.tracker.mutable:
+        if self.tracker.mutable_keys:
             return _Items(self)
         return self.base.items(self)
 
