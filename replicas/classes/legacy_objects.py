@@ -99,7 +99,7 @@ class _Replay:
         elif tag == Tag.CALL:
             instance.call(WorkerCall(*fields))
         elif tag == Tag.GONE:
-            instance.withdraw(*fields)
+            instance.waiting.discard(*fields)
         else:
             assert tag == Tag.LEFT
             instance.session_ended(*fields)
@@ -142,7 +142,7 @@ class _Replay:
             written_by = self._version, instance.image.loaded.digest
             self._stored = self._stored._replace(written_by=written_by, image=image, tables=tables, rows=())
             self._waiting = {
-                key: _WaitingCall(waiter.method.name, waiter.arguments) for key, waiter in instance.waiting.items()
+                key: _WaitingCall(call.method.name, call.arguments) for key, call in instance.waiting.by_key.items()
             }
 
     def finish(self) -> Past:
