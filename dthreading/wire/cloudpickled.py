@@ -29,7 +29,8 @@ from dthreading._system.modules.module_names import module_name, readable
 __all__ = [
     "define",
     "definition_of",
-    "find_copy",
+    "find_running_copy",
+    "find_sent_class",
     "find_sentinel",
     "is_copy",
     "is_loaded",
@@ -43,10 +44,10 @@ _PACKAGES: Final = ("ray.cloudpickle", "pyspark.cloudpickle", "joblib.externals.
 DEFINITION_BYTES_MAX: Final = 64 * 1024
 """A longer definition is left out, since every item carries it. It would be a class whose methods use large globals."""
 
-DEFINED_MAX: Final = 256
+_CACHED_DEFINITIONS_MAX: Final = 256
 """How many loaded definitions are cached, so that a stream of items loads each of its classes once."""
 
-_definition_by_class: Final[weakref.WeakKeyDictionary[type, bytes]] = weakref.WeakKeyDictionary()
+_definition_by_class: Final[weakref.WeakKeyDictionary[type, bytes | None]] = weakref.WeakKeyDictionary()
 """By class, the definition that was made for its first item."""
 
 _script_by_copy: Final[weakref.WeakKeyDictionary[object, MainModule]] = weakref.WeakKeyDictionary()
@@ -144,26 +145,17 @@ def script_of(copy: type | FunctionType) -> MainModule | None:
     return next((script for _, script in _frames() if script), None)
 
 
-def find_copy(script: MainModule, name: str, *, anywhere: bool) -> object:
-    """The copy of a script's class or function that the running code uses; None if there is none.
-
-    Args:
-        script: the script that defines the class or function.
-        name: its qualified name.
-        anywhere: whether to accept the newest class of that name that the framework has sent to this process.
-
-    """
+def find_running_copy(script: MainModule, name: str) -> object:
+    """Returns the copy of a script's class or function that the running code has under this dotted name, or None."""
     for frame, origin in _frames():
         if origin and origin.name == script.name:
             copy = _lookup(frame.f_globals, name)
             if copy is not None:
                 return copy
-    if not anywhere:
-        return None
-    return _newest_sent_class(script, name)
+    return None
 
 
-def _newest_sent_class(script: MainModule, name: str) -> type | None:
+def find_sent_class(script: MainModule, name: str) -> type | None:
     """Returns the newest copy of a script's class that the framework has sent, and not one made from a definition."""
     for cls in reversed(_tracked_classes()):
         if cls.__qualname__ != name or cls in _script_by_copy or not is_copy(cls):
@@ -215,7 +207,6 @@ def find_sentinel(defined_in: str, name: str, original: object) -> object:
 
     """
     may_have_unknown_copy = False
-    _, _, last_name = name.rpartition(".")
     for frame, script in _frames():
         if script is None and original is None:
             continue  # this frame can have neither a copy nor the original
@@ -230,9 +221,8 @@ def find_sentinel(defined_in: str, name: str, original: object) -> object:
         if is_scripts_own:
             # The defining script's function lacks the global, but may have got a copy as an argument.
             may_have_unknown_copy = True
-        elif original is not None and last_name not in frame.f_code.co_names:
-            # The function does not use `module.NAME`, so any other sentinel that it has may be a renamed copy.
-            may_have_unknown_copy |= _has_other_sentinel(frame, original)
+        elif original is not None:
+            may_have_unknown_copy |= _may_have_renamed_copy(frame, name, original)
     if may_have_unknown_copy:
         raise TypeError(
             f"the item is the object() that its sender knows as {defined_in}.{name}, and this worker, which got its"
@@ -242,7 +232,11 @@ def find_sentinel(defined_in: str, name: str, original: object) -> object:
     return original
 
 
-def _has_other_sentinel(frame: FrameType, original: object) -> bool:
+def _may_have_renamed_copy(frame: FrameType, name: str, original: object) -> bool:
+    """Whether the frame has a sentinel that could be a copy of `original`, as after `from module import NAME as X`."""
+    _, _, attribute = name.rpartition(".")
+    if attribute in frame.f_code.co_names:
+        return False  # the function says `module.NAME`, which gives the original
     values = (*frame.f_globals.values(), *frame.f_locals.values())
     return any(type(value) is object and value is not original for value in values)
 
@@ -259,8 +253,8 @@ class _BoundedBuffer(io.BytesIO):
         return super().write(data)
 
 
-def definition_of(value: type | FunctionType) -> bytes:
-    """Returns the definition of a class or function; empty if it cannot be copied. Requires `is_loaded()`."""
+def definition_of(value: type | FunctionType) -> bytes | None:
+    """Returns the definition of a class or function; None if it cannot be copied. Requires `is_loaded()`."""
     if not isinstance(value, type):
         return _dump_definition(value)  # not cached: the globals that a function uses are as much data as its arguments
     if value not in _definition_by_class:
@@ -268,7 +262,7 @@ def definition_of(value: type | FunctionType) -> bytes:
     return _definition_by_class[value]
 
 
-def _dump_definition(value: object) -> bytes:
+def _dump_definition(value: object) -> bytes | None:
     with loading():
         import zlib  # noqa: PLC0415 - few items have definitions
 
@@ -284,7 +278,7 @@ def _dump_definition(value: object) -> bytes:
     try:
         Pickler(buffer).dump(value)
     except Exception:  # noqa: BLE001 - the item does without it, as if cloudpickle were not loaded
-        return b""
+        return None
     return _version_prefix() + zlib.compress(buffer.getvalue())
 
 
@@ -294,7 +288,7 @@ def _version_prefix() -> bytes:
 
 
 def define(script: MainModule, definition: bytes) -> object:
-    """The copy that a definition describes; None if it is empty, or was made by another version of Python."""
+    """Makes the copy that a definition describes, and records its script. None if it is for another Python version."""
     if not definition.startswith(_version_prefix()):
         return None
     copy = _load_definition(definition)
@@ -302,7 +296,7 @@ def define(script: MainModule, definition: bytes) -> object:
     return copy
 
 
-@functools.lru_cache(maxsize=DEFINED_MAX)
+@functools.lru_cache(maxsize=_CACHED_DEFINITIONS_MAX)
 def _load_definition(definition: bytes) -> object:
     with loading():
         import zlib  # noqa: PLC0415 - few items have definitions

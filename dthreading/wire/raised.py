@@ -49,21 +49,9 @@ def reduced(error: BaseException, *, with_context: bool) -> str | tuple[object, 
     With `with_context`, the reduction also includes the context if a traceback would show it.
     """
     links = _links(error, with_context=with_context)
-    cls = type(error)
-    if _overrides(cls, *_PICKLE_HOOKS):
-        return _with_links(error, links)
-    state = {"args": error.args, **_fields(error), **vars(error), **links}
-    # A class's own `__new__` is bypassed like its `__init__`. Without one, pickle's usual way to call `__new__` works.
-    make = _builtin_base(cls).__new__
-    if cls.__new__ is make:
-        make = copyreg.__newobj__  # type: ignore[attr-defined]
-    arguments = error.args
-    if isinstance(error, BaseExceptionGroup):
-        # A subclass may have other `args` than the two that the built-in `__new__` requires.
-        arguments = (error.message, error.exceptions)
-    if _overrides(cls, "__setattr__"):  # it may refuse the state, as that of a frozen dataclass does
-        return _with_state_setter(make, (cls, *arguments), own_state=None, attributes=state)
-    return make, (cls, *arguments), state
+    if _overrides(type(error), *_PICKLE_HOOKS):
+        return _reduce_by_own_hooks(error, links)
+    return _reduce_without_init(error, links)
 
 
 def give(error: BaseException, state: tuple[Any, dict[str, object]]) -> None:
@@ -99,12 +87,29 @@ def _with_state_setter(
     return make, arguments, (own_state, attributes), list_items, dict_items, give
 
 
-def _with_links(error: BaseException, links: dict[str, object]) -> str | tuple[object, ...]:
+def _reduce_without_init(error: BaseException, links: dict[str, object]) -> tuple[object, ...]:
+    """Returns a reduction that makes an empty exception, and then sets all its attributes and `links`."""
+    cls = type(error)
+    state = {"args": error.args, **_fields(error), **vars(error), **links}
+    # A class's own `__new__` is bypassed like its `__init__`. Without one, pickle's usual way to call `__new__` works.
+    make = _builtin_base(cls).__new__
+    if cls.__new__ is make:
+        make = copyreg.__newobj__  # type: ignore[attr-defined]
+    arguments = error.args
+    if isinstance(error, BaseExceptionGroup):
+        # A subclass may have other `args` than the two that the built-in `__new__` requires.
+        arguments = (error.message, error.exceptions)
+    if _overrides(cls, "__setattr__"):  # it may refuse the state, as that of a frozen dataclass does
+        return _with_state_setter(make, (cls, *arguments), own_state=None, attributes=state)
+    return make, (cls, *arguments), state
+
+
+def _reduce_by_own_hooks(error: BaseException, links: dict[str, object]) -> str | tuple[object, ...]:
     """Returns the class's own reduction, with `links` added, and the notes unless the class has a `__setstate__`."""
     reduction = error.__reduce_ex__(_PROTOCOL)
     has_own_state = _overrides(type(error), "__setstate__")
     if "__notes__" in vars(error) and not has_own_state:
-        links["__notes__"] = error.__notes__
+        links = {**links, "__notes__": error.__notes__}
     if isinstance(reduction, str) or not links:
         return reduction
     if len(reduction) == 2:  # the state is optional
@@ -140,12 +145,17 @@ def _fields(error: BaseException) -> dict[str, object]:
                 continue
             try:
                 value = field.__get__(error)
-            except AttributeError:
+            except AttributeError:  # it is not set
                 continue
-            is_plain_slot = "__slots__" in vars(cls) and type(value) in _SCALARS
-            if name in _SKIPPED_FIELDS and not is_plain_slot:
-                continue
-            # Skip None: an OSError prints its `filename` once that is set, even to None.
-            if value is not None or cls.__module__ != "builtins":
-                fields.setdefault(name, value)
+            if _is_copied(cls, name, value):
+                fields.setdefault(name, value)  # a subclass's field hides that of its base
     return fields
+
+
+def _is_copied(cls: type, name: str, value: object) -> bool:
+    """Whether the field `name`, which `cls` defines, goes into the pickle when it has this value."""
+    if value is None and cls.__module__ == "builtins":
+        return False  # an OSError prints its `filename` once that is set, even to None
+    if name in _SKIPPED_FIELDS:
+        return "__slots__" in vars(cls) and type(value) in _SCALARS
+    return True

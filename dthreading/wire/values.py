@@ -66,8 +66,8 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
     """
     if serializer is not None:
         body = SERIALIZED + _serialize(serializer, item)
-    elif type(item) in _SCALARS or _is_flat(item) or _is_plain(item, _Budget(PLAIN_ELEMENTS_MAX), NESTING_MAX):
-        body = _pack(item)
+    elif type(item) in _SCALARS or _is_flat(item) or _PlainWalk().visit(item, NESTING_MAX):  # the cheapest test first
+        body = _pack_or_pickle(item)
     else:
         body = PICKLED + pickles.dump(item)
     if len(body) > LARGE_ITEM_BYTES_MAX:
@@ -89,15 +89,15 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
             although one is given: a serializer may have been chosen because unpickling runs code.
 
     """
-    kind, rest = body[:1], body[1:]
-    if kind == PLAIN:
+    prefix, rest = body[:1], body[1:]
+    if prefix == PLAIN:
         return _unpack(rest, NESTING_MAX)
-    if kind == PICKLED and serializer is not None:
+    if prefix == PICKLED and serializer is not None:
         raise TypeError("this item was pickled, which serializer= rules out; write it with the same one")
-    if kind == PICKLED:
+    if prefix == PICKLED:
         return pickles.load(rest)  # made by a client that knows the group's secret; servers never load it
-    if kind != SERIALIZED:
-        raise TypeError(f"an item of kind {kind!r}: it was put by a newer version")
+    if prefix != SERIALIZED:
+        raise TypeError(f"an item of kind {prefix!r}: it was put by a newer version")
     if serializer is None:
         raise TypeError("this item was written with a serializer=; give the same one here")
     return serializer.loads(rest)
@@ -145,16 +145,8 @@ def _unpack_together(bodies: list[bytes]) -> list[Any] | None:
 # --- plain values --------------------------------------------------------------------------------------------------
 
 
-class _Budget:
-    """How many elements may still be checked, and the ids of the containers seen so far."""
-
-    def __init__(self, elements: int) -> None:
-        self.elements = elements
-        self.seen: set[int] = set()
-
-
 def _is_flat(item: Any) -> bool:
-    """Whether `item` is a short container of scalars. This is a fast path for the usual case of `_is_plain`."""
+    """Whether `item` is a short container of scalars. This is a fast path for the usual case of `_PlainWalk`."""
     kind = type(item)
     if kind is dict:
         return len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, (*item, *item.values())))
@@ -163,24 +155,31 @@ def _is_flat(item: Any) -> bool:
     return False
 
 
-def _is_plain(item: Any, budget: _Budget, depth: int) -> bool:
-    """Whether msgpack returns `item` with the same types, and it fits `depth` and `budget`, which it spends."""
-    if type(item) in _SCALARS:
-        return True
-    if type(item) not in {list, tuple, dict} or depth == 0:
-        return False
-    if id(item) in budget.seen:
-        return False  # a list that occurs twice is one list in pickle, and two in msgpack
-    budget.elements -= len(item)
-    if budget.elements < 0:
-        return False
-    budget.seen.add(id(item))
-    if isinstance(item, dict):
-        return all(type(key) in _SCALARS and _is_plain(value, budget, depth - 1) for key, value in item.items())
-    return all(_is_plain(element, budget, depth - 1) for element in item)
+class _PlainWalk:
+    """One walk through an item, which finds out whether it is plain. It gives up after PLAIN_ELEMENTS_MAX elements."""
+
+    def __init__(self) -> None:
+        self._elements_left = PLAIN_ELEMENTS_MAX
+        self._container_ids: set[int] = set()
+
+    def visit(self, item: Any, depth: int) -> bool:
+        """Returns whether msgpack keeps the types of `item`, and it has at most `depth` levels of containers."""
+        if type(item) in _SCALARS:
+            return True
+        if type(item) not in {list, tuple, dict} or depth == 0:
+            return False
+        if id(item) in self._container_ids:
+            return False  # a list that occurs twice is one list in pickle, and two in msgpack
+        self._elements_left -= len(item)
+        if self._elements_left < 0:
+            return False
+        self._container_ids.add(id(item))
+        if isinstance(item, dict):
+            return all(type(key) in _SCALARS and self.visit(value, depth - 1) for key, value in item.items())
+        return all(self.visit(element, depth - 1) for element in item)
 
 
-def _pack(item: object) -> bytes:
+def _pack_or_pickle(item: object) -> bytes:
     """Returns the whole body of a plain item, including its first byte."""
     try:
         return PLAIN + _pack_strictly(item)
