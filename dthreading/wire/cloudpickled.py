@@ -4,57 +4,44 @@
 Such a worker does not run the script. It has *copies*, made by cloudpickle, of the functions that it runs and of the
 globals that they use, and no module holds these. Items still name what they need, so the name is looked up among the
 copies: in the globals of the functions on the stack, and among the classes that cloudpickle has made. For a worker that
-has no copy, the sender adds a *definition* to the item, which is its own cloudpickle of the class or function.
+has no copy, the sender adds a *definition* to the item (see `script_definitions`).
 
 A *sentinel* is a bare `object()`, which programs compare by identity, so the worker must get exactly its own copy.
 
-Nothing here imports cloudpickle: a process that has not loaded it neither writes nor reads definitions.
+Nothing here imports cloudpickle: a process that has not loaded it has no copies.
 """
 
 from __future__ import annotations
 
-import functools
-import io
-import pickle
 import sys
 import weakref
 from collections.abc import Iterator, Mapping
 from types import FrameType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Final
 
-from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.main_module import MainModule
 from dthreading._system.modules.module_names import module_name, readable
 
 __all__ = [
-    "define",
-    "definition_of",
     "find_running_copy",
     "find_sent_class",
     "find_sentinel",
     "is_copy",
     "is_loaded",
+    "loaded_packages",
     "name_of_sentinel",
+    "register_copy",
     "script_of",
 ]
 
 _PACKAGES: Final = ("ray.cloudpickle", "pyspark.cloudpickle", "joblib.externals.cloudpickle", "cloudpickle")
 """The names of cloudpickle itself, and of the versions that frameworks vendor."""
 
-DEFINITION_BYTES_MAX: Final = 64 * 1024
-"""A longer definition is left out, since every item carries it. It would be a class whose methods use large globals."""
-
-_CACHED_DEFINITIONS_MAX: Final = 256
-"""How many loaded definitions are cached, so that a stream of items loads each of its classes once."""
-
-_definition_by_class: Final[weakref.WeakKeyDictionary[type, bytes | None]] = weakref.WeakKeyDictionary()
-"""By class, the definition that was made for its first item."""
-
 _script_by_copy: Final[weakref.WeakKeyDictionary[object, MainModule]] = weakref.WeakKeyDictionary()
 """The copies that were made from definitions, and the script of each."""
 
 
-def _loaded_packages() -> list[ModuleType]:
+def loaded_packages() -> list[ModuleType]:
     """Returns those of `_PACKAGES` that are completely imported."""
     modules = map(sys.modules.get, _PACKAGES)
     return [module for module in modules if module and hasattr(module, "CloudPickler")]
@@ -62,7 +49,7 @@ def _loaded_packages() -> list[ModuleType]:
 
 def is_loaded() -> bool:
     """Whether this process has imported cloudpickle."""
-    return bool(_loaded_packages())
+    return bool(loaded_packages())
 
 
 # --- copies
@@ -104,7 +91,7 @@ def _lookup(names: Mapping[str, object], dotted: str) -> object:
 def _tracked_classes() -> list[type]:
     """The classes that cloudpickle has sent or made in this process, the oldest first."""
     references: list[weakref.ref[type]] = []
-    for package in _loaded_packages():
+    for package in loaded_packages():
         module = sys.modules.get(f"{package.__name__}.cloudpickle")
         # cloudpickle has no public way to list these classes. Without its private table, none are found.
         if table := getattr(module, "_DYNAMIC_CLASS_TRACKER_BY_ID", None):
@@ -131,6 +118,11 @@ def _script_of_code(value: type | FunctionType) -> MainModule | None:
     members = list(vars(value).values())
     scripts = (_script_in(member.__globals__) for member in members if type(member) is FunctionType)
     return next(filter(None, scripts), None)
+
+
+def register_copy(copy: object, script: MainModule) -> None:
+    """Records that `copy` was made from a definition that `script` has sent."""
+    _script_by_copy[copy] = script
 
 
 def script_of(copy: type | FunctionType) -> MainModule | None:
@@ -239,67 +231,3 @@ def _may_have_renamed_copy(frame: FrameType, name: str, original: object) -> boo
         return False  # the function says `module.NAME`, which gives the original
     values = (*frame.f_globals.values(), *frame.f_locals.values())
     return any(type(value) is object and value is not original for value in values)
-
-
-# --- definitions
-
-
-class _BoundedBuffer(io.BytesIO):
-    """A buffer that aborts the pickling as soon as a definition gets too long."""
-
-    def write(self, data: Any) -> int:
-        if self.tell() + memoryview(data).nbytes > DEFINITION_BYTES_MAX:
-            raise pickle.PicklingError("longer than DEFINITION_BYTES_MAX")
-        return super().write(data)
-
-
-def definition_of(value: type | FunctionType) -> bytes | None:
-    """Returns the definition of a class or function; None if it cannot be copied. Requires `is_loaded()`."""
-    if not isinstance(value, type):
-        return _dump_definition(value)  # not cached: the globals that a function uses are as much data as its arguments
-    if value not in _definition_by_class:
-        _definition_by_class[value] = _dump_definition(value)
-    return _definition_by_class[value]
-
-
-def _dump_definition(value: object) -> bytes | None:
-    with loading():
-        import zlib  # noqa: PLC0415 - few items have definitions
-
-    # The class is local because its base exists only once the program has imported cloudpickle.
-    class Pickler(_loaded_packages()[0].CloudPickler):  # type: ignore[misc]
-        def reducer_override(self, item: object) -> object:
-            # A copy of a sentinel would equal nothing, and pickling a private lock or queue would share it.
-            if type(item) is object or any(cls.__module__.startswith("dthreading.") for cls in type(item).__mro__):
-                raise pickle.PicklingError("it cannot be copied")
-            return super().reducer_override(item)
-
-    buffer = _BoundedBuffer()
-    try:
-        Pickler(buffer).dump(value)
-    except Exception:  # noqa: BLE001 - the item does without it, as if cloudpickle were not loaded
-        return None
-    return _version_prefix() + zlib.compress(buffer.getvalue())
-
-
-def _version_prefix() -> bytes:
-    """Returns the prefix that ties a definition to this version of Python, since its bytecode may crash another."""
-    return f"{sys.implementation.cache_tag}:".encode()
-
-
-def define(script: MainModule, definition: bytes) -> object:
-    """Makes the copy that a definition describes, and records its script. None if it is for another Python version."""
-    if not definition.startswith(_version_prefix()):
-        return None
-    copy = _load_definition(definition)
-    _script_by_copy[copy] = script
-    return copy
-
-
-@functools.lru_cache(maxsize=_CACHED_DEFINITIONS_MAX)
-def _load_definition(definition: bytes) -> object:
-    with loading():
-        import zlib  # noqa: PLC0415 - few items have definitions
-
-    compressed = definition.removeprefix(_version_prefix())
-    return pickle.loads(zlib.decompress(compressed))  # noqa: S301 - part of a client's item
