@@ -26,6 +26,7 @@ __all__ = [
     "find_running_copy",
     "find_sent_class",
     "find_sentinel",
+    "find_sentinel_without_original",
     "is_copy",
     "is_loaded",
     "loaded_packages",
@@ -192,7 +193,7 @@ def find_sentinel(defined_in: str, name: str, original: object) -> object:
     Args:
         defined_in: the module or script that defines the sentinel.
         name: the sentinel's dotted name in that module.
-        original: the sentinel in that module; None if this process has not loaded the module.
+        original: the sentinel in that module.
 
     Raises:
         TypeError: the running code may know it as a copy under another name, which would compare unequal.
@@ -200,28 +201,41 @@ def find_sentinel(defined_in: str, name: str, original: object) -> object:
     """
     may_have_unknown_copy = False
     for frame, script in _frames():
-        if script is None and original is None:
-            continue  # this frame can have neither a copy nor the original
         candidate = _lookup(frame.f_globals, name)
-        if candidate is not None and candidate is original:
+        if candidate is original:
             break  # this code uses the original
         if script is None:
             continue
-        is_scripts_own = script.name == defined_in
-        if type(candidate) is object and (is_scripts_own or original is not None):
+        if type(candidate) is object:
             return candidate  # a copy of the script's global, or of a name that the script has imported
-        if is_scripts_own:
-            # The defining script's function lacks the global, but may have got a copy as an argument.
+        # A function of the defining script that lacks the global may have got a copy as an argument.
+        if script.name == defined_in or _may_have_renamed_copy(frame, name, original):
             may_have_unknown_copy = True
-        elif original is not None:
-            may_have_unknown_copy |= _may_have_renamed_copy(frame, name, original)
     if may_have_unknown_copy:
-        raise TypeError(
-            f"the item is the object() that its sender knows as {defined_in}.{name}, and this worker, which got its"
-            f" code through cloudpickle, could not recognise it. Use the global {name} in the worker's function, not an"
-            " argument or another name; or send None, a string or an Enum member"
-        )
+        raise _unknown_copy_error(defined_in, name)
     return original
+
+
+def find_sentinel_without_original(defined_in: str, name: str) -> object:
+    """Like `find_sentinel`, in a process that lacks the original. Returns None if no copy from that script runs."""
+    runs_script = False
+    for frame, script in _frames():
+        if script is not None and script.name == defined_in:
+            runs_script = True
+            candidate = _lookup(frame.f_globals, name)
+            if type(candidate) is object:
+                return candidate
+    if runs_script:
+        raise _unknown_copy_error(defined_in, name)
+    return None
+
+
+def _unknown_copy_error(defined_in: str, name: str) -> TypeError:
+    return TypeError(
+        f"the item is the object() that its sender knows as {defined_in}.{name}, and this worker, which got its"
+        f" code through cloudpickle, could not recognise it. Use the global {name} in the worker's function, not an"
+        " argument or another name; or send None, a string or an Enum member"
+    )
 
 
 def _may_have_renamed_copy(frame: FrameType, name: str, original: object) -> bool:

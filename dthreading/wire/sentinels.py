@@ -71,7 +71,7 @@ def find(sender: MainModule | None, defined_in: str, name: str) -> object:
     try:
         original = _find_original(sender, defined_in, name)
     except (TypeError, AttributeError, ImportError):  # a worker may have a copy, but not the module
-        copy = cloudpickled.find_sentinel(defined_in, name, original=None)
+        copy = cloudpickled.find_sentinel_without_original(defined_in, name)
         if copy is None:
             raise
         return copy
