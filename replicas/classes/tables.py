@@ -55,8 +55,9 @@ class _Row(NamedTuple):
 class Tracker:
     """Tracks the entries of one table: their last pickles, and which have been accessed or deleted since.
 
-    `_rows`, `mutable_keys` and `_resident_keys` describe the last image, and each has a subset of the keys of the one
-    before. The table records all later accesses in `touched` and `deleted`, which `commit`, `undo` and `fill` clear.
+    `_rows`, `mutable_keys` and `_resident_keys` describe the last image: each resident key is in `mutable_keys`, and
+    each of those has a row. The table records later accesses in `touched` and `deleted`, which `commit`, `undo` and
+    `fill` clear.
     """
 
     def __init__(self, table: Table, number: int) -> None:
@@ -86,13 +87,14 @@ class Tracker:
         """Pickles the touched entries, and returns the size of those that changed."""
         prepared = {}
         size = 0
-        sharing = SharingCheck(user_object, (Table, FunctionType))
+        sharing = SharingCheck(user_object, shared_types=(Table, FunctionType))
         for key in self.touched:
             row = self._rows.get(key)
             if row is None or key in self.deleted:  # a key that was inserted again has moved to the end
                 self._last_serial += 1
                 row = _Row(self._last_serial, key, _NEW)
             piece = _RESIDENT
+            # Only values are checked for sharing, so an entry with a mutable key is always resident.
             if is_immutable(key) and sharing.is_unshared(self.table, key):
                 piece = dumps((row.key, self.base.__getitem__(self.table, key)))
             if piece != row.piece:

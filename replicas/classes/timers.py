@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Computes when the `@at` methods of one object are due.
 
-The argument of `@at` is the user's function from the instance to a time. It is called anew for each question, since
-any call may have changed its result.
+The argument of `@at` is the user's function from the instance to a time. Its result is never cached, since any
+call may change it.
 """
 
 from __future__ import annotations

@@ -127,7 +127,7 @@ class Replica(Led):
         """What the caller gets: a value, or the exception raised."""
         function = getattr(self._cls, name)
         function = getattr(function, "fget", function)
-        values = GuardedMethod(name, function).values(arguments, {}) if parameters_of(function) else []
+        values = GuardedMethod(name, function).bind(arguments, {}) if parameters_of(function) else []
         return self.say(self.handle, name, *values)
 
 

@@ -61,13 +61,13 @@ class Shop:
 )
 def test_call_with_bound_values_matches_plain_call(arguments: tuple[Any, ...], named: dict[str, Any]) -> None:
     method = Methods(Shop).find("order")
-    assert method.call(Shop(), method.values(arguments, named)) == Shop().order(*arguments, **named)
+    assert method.invoke(Shop(), method.bind(arguments, named)) == Shop().order(*arguments, **named)
 
 
 def test_guard_takes_arguments_by_name() -> None:
     method = Methods(Shop).find("take")
     assert method.guard_positions == [1]
-    assert [method.guard.call(Shop(), [count]) for count in (3, 4)] == [True, False]
+    assert [method.guard.invoke(Shop(), [count]) for count in (3, 4)] == [True, False]
 
 
 @pytest.mark.parametrize(
@@ -75,14 +75,14 @@ def test_guard_takes_arguments_by_name() -> None:
     [("__len__", [], 7), ("double", [], 6), ("order_tea", [(2,), {}], ("tea", 2, (), False, {}))],
 )
 def test_operators_and_functools_wrappers_are_methods(name: str, values: list[Any], result: Any) -> None:
-    assert Methods(Shop).find(name).call(Shop(), values) == result
+    assert Methods(Shop).find(name).invoke(Shop(), values) == result
 
 
 @pytest.mark.parametrize("name", ["size", f"{ATTRIBUTE}limit"], ids=["property", "attribute"])
 def test_name_with_equals_sign_is_setter(name: str) -> None:
     methods, shop = Methods(Shop), Shop()
-    methods.find(f"{name}=").call(shop, [9])
-    assert methods.find(name).call(shop, []) == shop.limit == 9
+    methods.find(f"{name}=").invoke(shop, [9])
+    assert methods.find(name).invoke(shop, []) == shop.limit == 9
 
 
 @pytest.mark.parametrize("name", ["missing", "limit", "static", "read_only=", "__init__", f"{ATTRIBUTE}__dict__"])
@@ -93,7 +93,7 @@ def test_name_that_is_not_public_method_is_refused(name: str) -> None:
 
 def test_private_method_stays_hidden_after_internal_lookup() -> None:
     methods = Methods(Shop)
-    assert methods.find("_private", private=True).call(Shop(), []) == "private"
+    assert methods.find("_private", private=True).invoke(Shop(), []) == "private"
     with pytest.raises(CallRefused, match="Shop has no method"):
         methods.find("_private")
 
