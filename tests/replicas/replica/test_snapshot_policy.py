@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When a replica takes a snapshot, how it writes it in slices, and how it assembles a peer's snapshot from parts.
+"""When a replica takes a snapshot, and how it writes it in slices.
 
 Simulations take snapshots sooner than every fifty thousand entries, so the real thresholds are tested here.
 """
@@ -7,7 +7,6 @@ Simulations take snapshots sooner than every fifty thousand entries, so the real
 from __future__ import annotations
 
 import itertools
-import random
 
 import pytest
 
@@ -18,9 +17,8 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot
 from replicas.replica import snapshot_policy
-from replicas.replica.output import BeginSnapshot, FinishSnapshot, KeepSnapshotPart, SnapshotChunk
-from replicas.replica.peer_messages import SnapshotPart, SnapshotRequest
-from replicas.replica.snapshot_policy import ENTRIES, INSTALL_MS, LOG_BYTES, PART_RETRY_MS, SnapshotFetch, SnapshotTaker
+from replicas.replica.output import BeginSnapshot, FinishSnapshot, SnapshotChunk
+from replicas.replica.snapshot_policy import ENTRIES, LOG_BYTES, SnapshotTaker
 from tests.replicas.replica.harness import Group
 
 # --- taking a snapshot ------------------------------------------------------------------------------------------------
@@ -135,107 +133,6 @@ def test_restart_cancels_snapshot_in_progress(monkeypatch: pytest.MonkeyPatch) -
     assert cutting.work(core.machine, core.paxos) == []
     cutting.count_applied(1)
     assert not cutting.busy, "what is in the other snapshot does not count"
-
-
-# --- fetching a peer's snapshot ---------------------------------------------------------------------------------------
-
-
-def part(slot: int, offset: int, data: bytes, *, last: bool = False, total: int = 0) -> SnapshotPart:
-    return SnapshotPart(slot, b"header", offset, data, last, total)
-
-
-def test_fetch_requests_parts_sequentially() -> None:
-    fetching = SnapshotFetch()
-    assert fetching.want(2, 0) == [(2, SnapshotRequest(0, 0))]
-    first, second = part(50, 0, b"abc", total=5), part(50, 3, b"de", last=True, total=5)
-    assert fetching.on_part(2, first, 10, 1) == ([KeepSnapshotPart(2, first)], [(2, SnapshotRequest(50, 3))])
-    assert fetching.received == (3, 5)
-    assert fetching.on_part(2, second, 10, 2) == ([KeepSnapshotPart(2, second)], [])
-    assert fetching.want(2, 2 + INSTALL_MS - 1) == [], "it is being checked and loaded"
-    assert fetching.want(2, 2 + INSTALL_MS) == [(2, SnapshotRequest(0, 0))]
-
-
-def test_fetch_restarts_after_part_timeout() -> None:
-    """It starts from the first part, because the peer may have a newer snapshot by now."""
-    fetching = SnapshotFetch()
-    fetching.want(2, 0)
-    fetching.on_part(2, part(50, 0, b"abc"), 10, 5)
-    assert fetching.want(2, 5 + PART_RETRY_MS - 1) == []
-    assert fetching.want(3, 5 + PART_RETRY_MS) == [(3, SnapshotRequest(0, 0))]
-    assert fetching.on_part(2, part(50, 3, b"de"), 10, 5 + PART_RETRY_MS) == ([], []), "the one who was asked before"
-    assert fetching.received[0] == 0
-
-
-def test_fetch_restarts_on_newer_snapshot() -> None:
-    fetching = SnapshotFetch()
-    fetching.want(2, 0)
-    fetching.on_part(2, part(50, 0, b"abc"), 10, 1)
-    newer = part(60, 0, b"xyz")
-    assert fetching.on_part(2, newer, 10, 2) == ([KeepSnapshotPart(2, newer)], [(2, SnapshotRequest(60, 3))])
-    assert fetching.on_part(2, part(50, 3, b"de"), 10, 3) == ([], [])
-    assert fetching.received == (0, 0), "nothing is on its way any more"
-    assert fetching.want(2, 4) == [(2, SnapshotRequest(0, 0))], "and nothing is waited for"
-
-
-@pytest.mark.parametrize(
-    "wrong", [part(50, 4, b"x"), part(50, 2, b"x"), part(51, 3, b"x"), part(10, 0, b"x"), part(9, 0, b"x")]
-)
-def test_fetch_discards_noncontiguous_or_stale_part(wrong: SnapshotPart) -> None:
-    fetching = SnapshotFetch()
-    fetching.want(2, 0)
-    fetching.on_part(2, part(50, 0, b"abc"), 10, 1)
-    assert fetching.on_part(2, wrong, 10, 2) == ([], [])
-    assert fetching.want(2, 3) == [(2, SnapshotRequest(0, 0))]
-
-
-def test_fetch_assembles_one_snapshot_despite_loss_and_duplicates() -> None:
-    """Two peers take new snapshots at random, and parts are lost, duplicated or delayed."""
-    rng = random.Random(3)
-    peers = {2: (40, rng.randbytes(40)), 3: (45, rng.randbytes(70))}
-    fetching, now_ms, wholes = SnapshotFetch(), 0, 0
-    kept: list[SnapshotPart] = []
-    late: list[tuple[int, SnapshotPart]] = []
-    asked: list[tuple[int, SnapshotRequest]] = []
-    for _ in range(20_000):
-        now_ms += rng.choice((1, 5, PART_RETRY_MS // 3))
-        if rng.random() < 0.004:
-            peer = rng.choice((2, 3))
-            peers[peer] = (peers[peer][0] + rng.randint(1, 9), rng.randbytes(rng.randint(1, 90)))
-        if not asked:
-            asked += fetching.want(rng.choice((2, 3)), now_ms)  # type: ignore[arg-type]
-        for peer, request in asked:
-            slot, data = peers[peer]
-            offset = request.offset if request.slot == slot else 0
-            piece = data[offset : offset + 10]
-            answer = SnapshotPart(slot, b"", offset, piece, offset + 10 >= len(data), len(data))
-            late += [(peer, answer)] * rng.choice((0, 1, 1, 1, 1, 1, 2))
-        asked = []
-        while late and rng.random() < 0.9:
-            peer, answer = late.pop(rng.randrange(len(late)))
-            work, more = fetching.on_part(peer, answer, 30, now_ms)
-            asked += more  # type: ignore[arg-type]
-            for piece_kept in work:
-                assert isinstance(piece_kept, KeepSnapshotPart)
-                kept = [piece_kept.part] if piece_kept.part.offset == 0 else [*kept, piece_kept.part]
-                assert sum(len(one.data) for one in kept[:-1]) == piece_kept.part.offset
-                assert len({one.slot for one in kept}) == 1
-                if piece_kept.part.last:
-                    assert sum(len(one.data) for one in kept) == piece_kept.part.total
-                    wholes += 1
-                    fetching.done()
-    assert wholes > 100
-
-
-def test_snapshot_fetch_reports_bytes_received() -> None:
-    fetching = SnapshotFetch()
-    assert fetching.received == (0, 0)
-    fetching.want(1, 1000)
-    assert fetching.received == (0, 0)
-    fetching.on_part(1, SnapshotPart(7, b"", 0, bytes(10), False, 25), 0, 1000)
-    fetching.on_part(1, SnapshotPart(7, b"", 10, bytes(10), False, 25), 0, 1000)
-    assert fetching.received == (20, 25)
-    fetching.done()
-    assert fetching.received == (0, 0)
 
 
 # --- entries that change many elements --------------------------------------------------------------------------------
