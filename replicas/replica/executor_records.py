@@ -7,15 +7,18 @@ An object's *own work* is code that no client has called: its constructor, and i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from replicas.classes.worker_messages import AT, MAKING, Key
-from replicas.objects.kinds.user_object import UserObject
+from replicas.classes.worker_messages import AT, MAKING, Key, WorkerFailed, leaver_of
+from replicas.objects.kinds.user_object import UserObject, is_at_guard, key_of
 
 if TYPE_CHECKING:
     from replicas.replica.leases.leader_tasks import Reading
 
 __all__ = ["CallRefusal", "RunCall", "RunRecord", "SlowCall", "StateName", "WorkerRecord"]
+
+BACKOFF_MS: Final = 60_000
+"""How long an object's own work is not retried after it has killed a worker."""
 
 StateName: TypeAlias = tuple[int, ...]
 """Identifies a `Ran` entry and the state that it leaves: the leader's ballot, and a serial number."""
@@ -55,7 +58,12 @@ class WorkerRecord:
 
 
 class RunRecord:
-    """The leader's record of one object."""
+    """The leader's record of one object, which is in one of three phases.
+
+    - Loaded: `worker` is set, and lists this record under `run_id`. Only then can `recheck_ms` and `slow` be set.
+    - Unloaded, with entries `in_flight`: it is not loaded before they are applied, since they may change its state.
+    - Unloaded, with none: it is loaded from the applied state as soon as it `needs_worker`.
+    """
 
     def __init__(self, obj: UserObject) -> None:
         self.obj = obj
@@ -125,3 +133,38 @@ class RunRecord:
         if key == AT:
             return f"a method of {cls} with @at"
         return f"a method of {cls} with @left"
+
+    # --- refusals
+
+    def is_own_work(self, key: Key) -> bool:
+        """Whether `key` names the constructor, an `@at` method, or a `@left` method that has yet to run."""
+        return key in {MAKING, AT} or leaver_of(key) in self.obj.missed
+
+    def blame(self, failure: WorkerFailed, now_ms: int) -> None:
+        """Marks for refusal what has caused the worker's failure. An `@at` method is retried after `BACKOFF_MS`."""
+        key = failure.key
+        if key == MAKING:  # without an instance, no call can run
+            self.refuse_all(failure.code, failure.why, now_ms)
+            return
+        self.refusals[key] = CallRefusal(failure.code, f"{self.title(key)} {failure.why}")
+        if key == AT:
+            self.backoff_until_ms = now_ms + BACKOFF_MS
+
+    def refuse_all(self, code: str, why: str, now_ms: int) -> None:
+        """Marks all calls of the object for refusal, and postpones its own work."""
+        # The log has no key for a whole object, so the object's last error is recorded under its constructor's.
+        keys = [MAKING, *self.calls, *map(key_of, self.obj.waiting)]
+        self.refusals |= dict.fromkeys(keys, CallRefusal(code, f"{self.title(MAKING)} {why}"))
+        self.backoff_until_ms = now_ms + BACKOFF_MS
+
+    def refuse_unstarted(self, refusal: CallRefusal) -> None:
+        """Marks all calls for refusal, except those that already wait at a guard."""
+        logged = [key_of(waiter) for waiter in self.obj.waiting if not is_at_guard(waiter)]
+        self.refusals |= dict.fromkeys([*self.calls, *logged], refusal)
+
+    def drop_obsolete_refusals(self) -> None:
+        """Forgets the refusals of calls that were answered or withdrawn meanwhile."""
+        for key in list(self.refusals):
+            is_pending = self.is_own_work(key) or key in self.calls or self.obj.waiting.find(*key) is not None
+            if not is_pending:
+                del self.refusals[key]

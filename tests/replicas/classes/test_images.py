@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import LimitExceeded
-from replicas.replica import executor
+from replicas.replica import executor_entries
 from tests.replicas.classes.harness import Plain, Replica, module_of
 
 CLASS = """
@@ -109,7 +109,7 @@ def test_oversized_change_is_rejected_and_large_change_is_split(tmp_path: Path) 
     with pytest.raises(LimitExceeded, match="CHANGE_BYTES_MAX"):
         replica.call("keep")
     assert replica.call("use") is None
-    assert max(len(entry.value) for entry in replica.log) < executor.PART_BYTES + 1_000
+    assert max(len(entry.value) for entry in replica.log) < executor_entries.PART_BYTES + 1_000
     assert len(replica.object("it").pickled.image) > 15_000_000
 
 
