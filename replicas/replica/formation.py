@@ -46,6 +46,7 @@ class FormationStatus(NamedTuple):
     """Every replica to every other: its `Phase`, the members that it was started with, and its configuration."""
 
     phase: int
+    """The value of a `Phase`. It is a plain int on the wire, so compare it with `==`."""
     addresses: tuple[str, ...]
     incarnation: bytes
     configuration: Configuration
@@ -215,15 +216,20 @@ class Formation:
 
     def _advance_from_prepared(self) -> None:
         """Becomes FORMED once all members are known to have our configuration. Otherwise reports what prevents that."""
-        same = {
-            other: status.phase
-            for other, status in self._heard.items()
+        agreeing = [
+            status
+            for status in self._heard.values()
             if status.phase > Phase.EMPTY and status.configuration == self.configuration
-        }
-        if Phase.FORMED in same.values() or len(same) == len(self._others()):
+        ]
+        is_any_formed = any(status.phase == Phase.FORMED for status in agreeing)  # that one knows that all have it
+        if is_any_formed or len(agreeing) == len(self._others()):
             self._enter_phase(Phase.FORMED, self.configuration)
             self._output.formed = self.configuration
-            return
+        else:
+            self._report_mismatches()
+
+    def _report_mismatches(self) -> None:
+        """Tells the operator of members whose data directories do not fit our configuration."""
         for other, status in self._heard.items():
             if status.phase > Phase.EMPTY and status.configuration.cluster != self.configuration.cluster:
                 self._notice(
@@ -245,8 +251,6 @@ class Formation:
         self._output.send.clear()  # those statuses are out of date
         self._send_status_to_all()
 
-    # --- output -------------------------------------------------------------------------------------------------------
-
     def _others(self) -> list[int]:
         ids = self.configuration.ids
         if not ids:  # there is no configuration yet
@@ -255,6 +259,8 @@ class Formation:
 
     def _member(self, replica: int) -> Member:
         return next(member for member in self.configuration.members if member.id == replica)
+
+    # --- output -------------------------------------------------------------------------------------------------------
 
     def _status(self) -> FormationStatus:
         return FormationStatus(int(self.phase), self._addresses, self._incarnation, self.configuration)

@@ -5,7 +5,8 @@ Each request is idempotent and is repeated until it is done; the answer reports 
 interrupted at any time.
 
 A new replica is identified by its *incarnation*, the random identity of its data directory, until the log gives it an
-id. The *roster* is the state's list of members and learners.
+id. The *roster* is the state's list of members and learners. A replica is *asked* if an operator has requested its
+admission, and *unasked* if it has joined by itself.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ DIGITS_MAX: Final = 20
 
 BEGUN: Final[RequestAnswer] = {**wait("this replica is being admitted"), "begun": True}
 """The answer to a learner whose admission needs no operator."""
+
+_NEW_LEADER: Final = "a new leader is checking which members are up"
 
 
 def _longest_length(arguments: tuple[object, ...]) -> int:
@@ -93,8 +96,8 @@ class MemberRequests:
                 answer = self._remove(target, now_ms)
             case "transfer", (str(target), int(former)):
                 answer = self._transfer(target, former, now_ms)
-            case "join", (str(address), bytes(incarnation), str(old), int(replica)) if incarnation:
-                answer = self._join(address, incarnation, old, replica)
+            case "join", (str(address), bytes(incarnation), str(old), int(claimed_id)) if incarnation:
+                answer = self._join(address, incarnation, old, claimed_id)
             case _:
                 raise unknown_query(query_name, arguments)
         return {**answer, "servers": list(self._paxos.configuration.addresses.values()), "leader": self._paxos.replica}
@@ -111,7 +114,7 @@ class MemberRequests:
             state = "up" if member.id in present else "not reached, or far behind"
             rows.append({"replica": member.id, "address": member.address, "role": role, "state": state})
         for learner in self._roster.learners.values():
-            state = self._state_of(learner.id, now_ms)
+            state = self._describe_learner(learner.id, now_ms)
             row: ShownMember = {"replica": learner.id, "address": learner.address, "role": "newcomer", "state": state}
             if learner.replaces:
                 row["replaces"] = learner.replaces
@@ -124,7 +127,7 @@ class MemberRequests:
             "members": rows,
         }
 
-    def _state_of(self, learner: int, now_ms: int) -> str:
+    def _describe_learner(self, learner: int, now_ms: int) -> str:
         if not self._reconfiguration.is_reachable(learner, now_ms):
             return "not reached"
         return self._reconfiguration.learners[learner].describe(self._paxos.chosen)
@@ -173,6 +176,7 @@ class MemberRequests:
             return refuse(why)
         if why := self._why_not_replaceable(replaces, new_id):
             return refuse(why)
+        # The log has this request already if the learner is asked, and the request names no other member to replace.
         is_logged = learner is not None and learner.asked and replaces in {NO_REPLICA, learner.replaces}
         if is_logged:
             return self._progress(new_id, address, now_ms)
@@ -185,7 +189,7 @@ class MemberRequests:
             return wait(f"replica {replica} at {address} waits: {self._reconfiguration.hindrance}")
         if not self._reconfiguration.is_reachable(replica, now_ms):
             return wait(f"replica {replica} at {address} is not reached: is its process running?")
-        return wait(f"replica {replica} at {address} {self._state_of(replica, now_ms)}")
+        return wait(f"replica {replica} at {address} {self._describe_learner(replica, now_ms)}")
 
     def _why_no_room(self, address: str, replaces: int) -> str | None:
         """The reason against a new replica if a member that stays has its address, or the group is full; else None."""
@@ -196,6 +200,7 @@ class MemberRequests:
                     f"{address} is the address of replica {member}, which is a member, but not the one that answers"
                     f" there: if its data is gone, run `dthreading members replace {member} {address}`"
                 )
+        # A learner that replaces a member takes no additional place.
         coming = [learner for learner in self._roster.learners.values() if learner.replaces not in members]
         if replaces not in members and len(members) + len(coming) >= MEMBERS_MAX:
             return (
@@ -220,16 +225,17 @@ class MemberRequests:
                 )
         return None
 
-    def _join(self, address: str, incarnation: bytes, old: str, replica: int) -> RequestAnswer:
+    def _join(self, address: str, incarnation: bytes, old: str, claimed_id: int) -> RequestAnswer:
         """Answers a starting replica, which asks to be admitted or, if it has an id, where the members are.
 
-        `old` is the id or address of the member that it is to replace, or empty.
+        `old` is the id or address of the member that it is to replace, or empty. `claimed_id` is the id that it has
+        from an earlier admission, or NO_REPLICA.
         """
-        if self._roster.has_left(replica):
-            return {**refuse(removed(replica, self._paxos.configuration.cluster)), "removed": True}
+        if self._roster.has_left(claimed_id):
+            return {**refuse(removed(claimed_id, self._paxos.configuration.cluster)), "removed": True}
         new_id = self._roster.find(incarnation)
-        recorded_address = self._addresses().get(new_id, "")
-        if recorded_address not in {"", address}:
+        recorded_address = self._addresses().get(new_id)
+        if recorded_address and recorded_address != address:
             return refuse(
                 f"this is replica {new_id}, which the others look for at {recorded_address}, and it was started at"
                 f" {address}: to move it, let a learner on an empty data directory take its place"
@@ -249,7 +255,7 @@ class MemberRequests:
         if why is not None:
             return wait(why)
         self._submit(log_commands.Admit(address, incarnation, old_id, asked=old_id != NO_REPLICA))
-        return {**BEGUN}
+        return BEGUN.copy()
 
     # --- removing and replacing
 
@@ -268,16 +274,16 @@ class MemberRequests:
             return done(f"replica {replica} is no member any more: the members are {self._describe_members()}")
         if self._paxos.changing:
             return wait("another change of the members is being decided")
-        new = self._reconfiguration.without(replica)
-        refusal = self._reconfiguration.refusal_reason(new, now_ms)
-        if refusal:
-            if self._reconfiguration.is_new_leader(now_ms) and new:  # waiting cannot help the only member's removal
-                return wait("a new leader is checking which members are up")
-            return refuse(f"replica {replica} is not removed: {refusal}")
+        remaining = self._reconfiguration.without(replica)
+        if why := self._reconfiguration.refusal_reason(remaining, now_ms):
+            # Waiting may show that more members are up, but cannot make the only member removable.
+            if remaining and self._reconfiguration.is_new_leader(now_ms):
+                return wait(_NEW_LEADER)
+            return refuse(f"replica {replica} is not removed: {why}")
         if replica == self._paxos.replica:
-            self._reconfiguration.hand_over(new)
+            self._reconfiguration.hand_over(remaining)
             return wait(f"replica {replica} leads, and hands over first")
-        self._reconfiguration.propose(new)
+        self._reconfiguration.propose(remaining)
         return wait(f"the group is deciding to go on without replica {replica}")
 
     def _replace(self, old: str, address: str, incarnation: bytes, now_ms: int) -> RequestAnswer:
@@ -297,15 +303,15 @@ class MemberRequests:
             )
         if new_id == old_id:
             return refuse(f"replica {old_id} cannot replace itself: {address} is where it listens")
-        if new_id in self._roster.members and new_id not in self._roster.unasked:
-            return refuse(
-                f"{address} is a member already, replica {new_id}: to take replica {old_id} out, run"
-                f" `dthreading members remove {old_id}`"
-            )
-        if new_id in self._roster.members:
+        if new_id not in self._roster.members:
+            return self._add(address, incarnation, now_ms, replaces=old_id)
+        if new_id in self._roster.unasked:
             # It has just joined on its own, and became a member beside the one that it was meant to replace.
             return self._remove_member(old_id, now_ms)
-        return self._add(address, incarnation, now_ms, replaces=old_id)
+        return refuse(
+            f"{address} is a member already, replica {new_id}: to take replica {old_id} out, run"
+            f" `dthreading members remove {old_id}`"
+        )
 
     # --- transferring leadership
 
@@ -326,12 +332,18 @@ class MemberRequests:
             is_done = former not in {NO_REPLICA, leader}
         if is_done:
             return done(f"replica {leader} leads")
+        return self._hand_over(wanted, now_ms)
+
+    def _hand_over(self, wanted: int | None, now_ms: int) -> RequestAnswer:
+        """Begins a handover to the member `wanted`, or to any if that is None, provided that it can take over."""
+        leader = self._paxos.replica
         if len(self._paxos.configuration.members) == 1:
             return refuse(f"replica {leader} is the only member, so nobody else can lead")
         successors = self._reconfiguration.successors(self._paxos.configuration.ids)
-        if not successors or (wanted is not None and wanted not in successors):
+        has_successor = bool(successors) if wanted is None else wanted in successors
+        if not has_successor:
             if self._reconfiguration.is_new_leader(now_ms):
-                return wait("a new leader is checking which members are up")
+                return wait(_NEW_LEADER)
             who = "any other member" if wanted is None else f"replica {wanted}"
             return refuse(f"replica {leader} goes on leading: {who} cannot be reached or lags behind")
         self._paxos.hand_over(wanted)

@@ -44,7 +44,7 @@ class Reconfiguration:
     def __init__(self, paxos: Consensus, machine: Machine, now_ms: int) -> None:
         self._paxos = paxos
         self._machine = machine
-        self._since_ms = now_ms
+        self._leading_since_ms = now_ms
         self.learners: dict[int, LearnerProgress] = {}
         """The progress of the learners that have reported to this leader, by id. The roster lists all learners."""
         self._awaited_since_ms: dict[int, int] = {}
@@ -68,17 +68,21 @@ class Reconfiguration:
 
     def is_new_leader(self, now_ms: int) -> bool:
         """Whether this leader may not have heard every live replica yet."""
-        return now_ms - self._since_ms < NEW_LEADER_MS
+        return now_ms - self._leading_since_ms < NEW_LEADER_MS
 
     def is_reachable(self, replica: int, now_ms: int) -> bool:
         """Whether the learner has reported within the last `SILENT_MS`."""
         progress = self.learners.get(replica)
         return progress is not None and now_ms - progress.heard_ms < SILENT_MS
 
-    # --- what comes next
+    def is_near(self, replica: int, now_ms: int) -> bool:
+        """Whether the learner has reported recently, and has almost caught up."""
+        return self.is_reachable(replica, now_ms) and self.learners[replica].near_since_ms is not None
+
+    # --- promoting learners
 
     def promote(self, now_ms: int) -> None:
-        """Makes caught-up learners members, unless there is a reason to wait."""
+        """Makes caught-up learners members, unless there is a reason to wait. Updates `hindrance`."""
         learners = self._machine.roster.learners
         if not learners or self._paxos.changing:
             return
@@ -90,13 +94,13 @@ class Reconfiguration:
         if new.keys() == set(self._paxos.configuration.ids):  # there is no room for any of them
             self.hindrance = f"{MEMBERS_MAX} members are the most: remove one first"
             return
-        self.hindrance = self._reason_to_wait(near, now_ms)
+        self.hindrance = self._await_partner(near, now_ms)
         if not self.hindrance:
             self.hindrance = self.refusal_reason(new, now_ms)
         if self.hindrance or self._is_roster_changing():
             return
         if self._paxos.replica not in new and len(self._paxos.configuration.members) > 1:
-            # The leader itself is being replaced: its successor makes the change.
+            # The leader itself is being replaced: its successor makes the change. An only member has no successor.
             self.hand_over(new)
         else:
             self.propose(new)
@@ -108,12 +112,8 @@ class Reconfiguration:
                 return True
         return False
 
-    def is_near(self, replica: int, now_ms: int) -> bool:
-        """Whether the learner has reported recently, and has almost caught up."""
-        return self.is_reachable(replica, now_ms) and self.learners[replica].near_since_ms is not None
-
-    def _reason_to_wait(self, near: list[Learner], now_ms: int) -> str:
-        """Returns why the `near` learners should wait for one more, or "" if they need not.
+    def _await_partner(self, near: list[Learner], now_ms: int) -> str:
+        """Starts or continues the wait of the `near` learners for one more. Returns its reason, or "" to go ahead.
 
         An even number of members is avoided, since four survive no more failures than three. So they wait for any other
         learner that is on its way. If there is none, learners that joined by themselves still wait for `PARTNER_MS`.
@@ -125,25 +125,28 @@ class Reconfiguration:
         for other in self._machine.roster.learners.values():
             if other in near:
                 continue
-            is_coming = self.is_reachable(other.id, now_ms) or self._await_silent(other, now_ms)
-            if is_coming:
+            if other.id not in self.learners:
+                self._awaited_since_ms.setdefault(other.id, now_ms)
+            if self._is_coming(other, now_ms):
                 return (
                     f"replica {other.id} at {other.address} is to come in with it, so that the number of members"
                     f" stays odd; `dthreading members remove {other.id}` takes that back"
                 )
         if all(learner.asked for learner in near):
             return ""
-        since_ms = max(self.learners[learner.id].near_since_ms or 0 for learner in near)
-        if now_ms - since_ms < PARTNER_MS:
+        near_times_ms = [self.learners[learner.id].near_since_ms for learner in near]
+        if any(since_ms is not None and now_ms - since_ms < PARTNER_MS for since_ms in near_times_ms):
             return "the number of members would be even, so it waits a moment for one more"
         return ""
 
-    def _await_silent(self, learner: Learner, now_ms: int) -> bool:
-        """Starts the wait for a learner that has never reported. Returns whether a silent learner is still awaited."""
+    def _is_coming(self, learner: Learner, now_ms: int) -> bool:
+        """Whether an awaited learner is reachable, or was requested by an operator and has not been silent for long."""
+        if self.is_reachable(learner.id, now_ms):
+            return True
         if learner.id in self.learners:
             silent_since_ms = self.learners[learner.id].heard_ms
         else:
-            silent_since_ms = self._awaited_since_ms.setdefault(learner.id, now_ms)
+            silent_since_ms = self._awaited_since_ms[learner.id]
         return learner.asked and now_ms - silent_since_ms < ABSENT_MS
 
     def _members_with(self, near: list[Learner]) -> dict[int, Member]:
@@ -161,7 +164,7 @@ class Reconfiguration:
             members[learner.id] = Member(learner.id, learner.address, learner.incarnation)
         return members
 
-    # --- carrying it out
+    # --- checking and proposing a change
 
     def without(self, replica: int) -> dict[int, Member]:
         """The present members except `replica`, by id."""

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Upgrades a group to the newest machine version that every member has reported to know.
 
+The *machine version* selects the behaviour of the replicated state machine, and is part of the configuration.
+
 The embedded group stays at EMBEDDED_VERSION until a client names a newer kind or operation, since the previous release
 may have to start it next.
 """
@@ -55,32 +57,31 @@ def _needed_versions() -> dict[str, int]:
 
 _NEEDED_VERSIONS: Final = _needed_versions()
 
+_RETRY_FAILED: Final = "retry_failed"
+"""The operation for which the needed version depends on the state of its queue."""
+
 
 class VersionUpgrade:
     """One replica's part in an upgrade: a follower reports its versions, and a leader proposes the change."""
 
     def __init__(self, paxos: Consensus, submit: Callable[[log_commands.Logged], None]) -> None:
         self.wanted = 0
-        """The newest version to which this replica would upgrade the group."""
+        """The newest version to which this replica would upgrade the group. `Replica` sets it at the start."""
         self.holds_back = False
         """Whether calls must wait, because one of them needs an upgrade that could not be proposed yet."""
         self._paxos = paxos
-        self._submit = submit
         self._reported_ms: dict[tuple[int, int], int] = {}
         """By replica and version, the time of the last report."""
         self._next_report_ms = 0
-        self._now_ms = 0
-        self._adopt_slot: int | None = None
-        """The slot of the `Adopt` entry that this leader has proposed, if any."""
-        self._is_too_large = False
-        """Whether the state has proved too large for an `Adopt`."""
+        self._now_ms = 0  # as of the last `tick`
+        self._adoption = _Adoption(paxos, submit)
 
     def note_demand(self, message: ToReplica, machine: Machine, output: ReplicaOutput) -> None:
         """Upgrades the group ahead of a client's message, if that needs a newer version."""
         # Every message comes here, and class patterns would take several times as long.
         if type(message) is Call:
             name = message.operation
-            if name not in _NEEDED_VERSIONS and name != "retry_failed":  # whose needs depend on the queue
+            if name not in _NEEDED_VERSIONS and name != _RETRY_FAILED:
                 return
         elif type(message) is Attach:
             name = message.kind
@@ -147,35 +148,47 @@ class VersionUpgrade:
         if paxos.changing or current.epoch != machine.configuration_epoch:
             return  # another change of the configuration has to be applied first
         states_may_differ = machine.limits.machine_version == CLASSES_SINCE and not alone
-        if states_may_differ and not self._is_adopted(machine):
-            self._propose_adopt(machine, output)
+        if states_may_differ and not self._adoption.is_adopted(machine):
+            self._adoption.propose(machine, output)
             return
         settings = replace(machine.limits, machine_version=version).to_settings()
         if paxos.reconfigure(current._replace(epoch=current.epoch + 1, settings=settings)) is not None:
             self.holds_back = False
             output.notices.append(f"all members know machine version {version}: the group goes on to it")
 
-    def _is_adopted(self, machine: Machine) -> bool:
+
+class _Adoption:
+    """Makes all replicas adopt the leader's state, by an `Adopt` entry.
+
+    This must precede an upgrade from `CLASSES_SINCE`. At that version, this release only records calls of users'
+    classes, so each replica's state depends on where its snapshot ends.
+    """
+
+    def __init__(self, paxos: Consensus, submit: Callable[[log_commands.Logged], None]) -> None:
+        self._paxos = paxos
+        self._submit = submit
+        self._slot: int | None = None
+        """The slot of the `Adopt` entry that this leader has proposed, if any."""
+        self._is_too_large = False
+        """Whether the state has proved too large for an `Adopt`."""
+
+    def is_adopted(self, machine: Machine) -> bool:
         """Whether this leader's `Adopt` entry has taken effect, so that all replicas have its state."""
-        return self._adopt_slot is not None and self._adopt_slot == machine.adopted
+        return self._slot is not None and self._slot == machine.adopted
 
-    def _propose_adopt(self, machine: Machine, output: ReplicaOutput) -> None:
-        """Proposes that all replicas adopt the leader's state, unless that is under way or not possible now.
-
-        This must precede an upgrade from `CLASSES_SINCE`. At that version, this release only records calls of users'
-        classes, so each replica's state depends on where its snapshot ends. An `Adopt` entry makes the states equal.
-        """
-        is_under_way = self._adopt_slot is not None and self._adopt_slot > machine.applied
+    def propose(self, machine: Machine, output: ReplicaOutput) -> None:
+        """Proposes the `Adopt` entry, unless one is under way or none is possible now."""
+        is_under_way = self._slot is not None and self._slot > machine.applied
         if is_under_way or self._is_too_large:
             return
         if self._paxos.last_proposed != machine.applied:
             return  # an `Adopt` counts only directly after the slot that it shows
         adopt = log_commands.Adopt(machine.applied, zlib.compress(machine.dump(), level=1))
         if len(log_commands.codec.encode(adopt)) <= COMMAND_BYTES_MAX:
-            self._adopt_slot = machine.applied + 1
+            self._slot = machine.applied + 1
             self._submit(adopt)
         else:
-            self._adopt_slot = None
+            self._slot = None
             self._is_too_large = True
             output.notices.append(
                 "objects of users' classes wait: the group's state is too large to be upgraded in place, so make a"
