@@ -165,9 +165,9 @@ _RELAYED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, MemberQuery, 
 """
 
 
-def _validate_audit_digests(account: AuditDigests) -> str | None:
-    if len(account.parts) % PART_BYTES:
-        return f"{len(account.parts)} bytes of parts are not a multiple of {PART_BYTES}"
+def _validate_audit_digests(message: AuditDigests) -> str | None:
+    if len(message.parts) % PART_BYTES:
+        return f"{len(message.parts)} bytes of parts are not a multiple of {PART_BYTES}"
     return None
 
 

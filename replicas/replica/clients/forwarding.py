@@ -9,7 +9,7 @@ the end of a stream is lost.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from replicas.replica.clients.client_table import ClientTable, Pending
 from replicas.replica.peer_messages import Forward, Missed
@@ -24,6 +24,14 @@ FORWARD_BYTES_MAX: Final = 1024 * 1024
 
 FORWARD_BODIES_MAX: Final = 8192
 """The most commands in one `Forward`. Very small ones could otherwise exceed the codec's limit on an array's length."""
+
+
+class _MaybeSkipped(NamedTuple):
+    """The commands that were pending when a snapshot was installed, and may have been applied within it."""
+
+    bodies: tuple[bytes, ...]
+    deadline_ms: int
+    """If any of them is still pending at this time, a new stream begins."""
 
 
 class Forwarding:
@@ -44,10 +52,7 @@ class Forwarding:
         """Since when commands have been outstanding without any being applied."""
         self._broken = False
         """Whether the next `retry` has to start a new stream."""
-        self._skipped: tuple[bytes, ...] = ()
-        """The commands that were pending when a snapshot was installed, and may have been applied within it."""
-        self._skipped_ms = 0
-        """When that snapshot was installed."""
+        self._maybe_skipped: _MaybeSkipped | None = None
 
     def add(self, body: bytes) -> None:
         """Queues a client's command, which must be pending in the `ClientTable`."""
@@ -64,7 +69,7 @@ class Forwarding:
         self._number = 0
         self._quiet_since_ms = now_ms
         self._broken = False
-        self._skipped = ()
+        self._maybe_skipped = None
 
     def state_replaced(self, now_ms: int) -> None:
         """Records which commands were pending when a snapshot was installed, for `retry` to check.
@@ -72,8 +77,7 @@ class Forwarding:
         A command that the snapshot covers is never applied here, so it would stay pending, and the client's copies
         would be dropped as duplicates. Other commands may meanwhile keep the stream from looking stalled.
         """
-        self._skipped = tuple(self._clients.pending)
-        self._skipped_ms = now_ms
+        self._maybe_skipped = _MaybeSkipped(tuple(self._clients.pending), now_ms + RETRY_MS)
 
     def missed(self, stream: int) -> None:
         """Records that the leader has seen a gap in this stream.
@@ -90,10 +94,10 @@ class Forwarding:
 
     def retry(self, now_ms: int) -> None:
         """Starts a new stream if this one has a gap, has stalled, or has commands that a snapshot has skipped."""
-        if self._skipped and now_ms - self._skipped_ms >= RETRY_MS:
-            if any(body in self._clients.pending for body in self._skipped):
+        if self._maybe_skipped is not None and now_ms >= self._maybe_skipped.deadline_ms:
+            if any(body in self._clients.pending for body in self._maybe_skipped.bodies):
                 self._broken = True
-            self._skipped = ()
+            self._maybe_skipped = None
         if self._broken:
             self.begin(now_ms)
         elif not self._clients.pending or self.unsent:
@@ -102,7 +106,7 @@ class Forwarding:
             self.begin(now_ms)
 
     def take(self) -> list[Forward]:
-        """The commands of this iteration in as few messages as their size allows, in the order they came."""
+        """Removes the unsent commands, and returns them in order, in as few messages as their size allows."""
         bodies, self.unsent = self.unsent, []
         forwards: list[Forward] = []
         start = size = 0
@@ -141,7 +145,7 @@ class Streams:
         return True
 
     def gap(self, source: int, forward: Forward) -> Missed | None:
-        """The reply to a message that was not taken; None if it is only late or a duplicate."""
+        """The reply to a message that was not accepted; None if it is only late or a duplicate."""
         expected = self._expected.get(source, (0, 0))
         if (forward.stream, forward.number) > expected:
             return Missed(forward.stream)

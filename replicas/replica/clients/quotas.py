@@ -38,9 +38,13 @@ BATCH: Final = 61
 """
 
 _BATCH_BYTES_MAX: Final = BATCH * ITEM_BYTES_MAX
+"""The bytes that a batch stores if each of its calls has an item of the largest size."""
 
 WINDOW_MS: Final = 1000
 """The window in which calls are counted."""
+
+_SEARCH_PAUSE_MS: Final = 1000
+"""How long a failed search for a namespace's unused objects is not repeated, since it is slow."""
 
 
 class _Excess(NamedTuple):
@@ -48,6 +52,21 @@ class _Excess(NamedTuple):
 
     quota: Quota
     limit: int
+
+
+class _Window:
+    """The usage since `began_ms`. The first check after `WINDOW_MS` begins a new window."""
+
+    def __init__(self, began_ms: int) -> None:
+        self.began_ms = began_ms
+        self.session_calls: dict[int, int] = {}
+        self.namespace_calls: dict[str, int] = {}
+        self.near_limit: set[str] = set()
+        """The namespaces that were seen near a limit. Their clients get no batches."""
+
+    def count(self, session: int, namespace: str, calls: int) -> None:
+        self.session_calls[session] = self.session_calls.get(session, 0) + calls
+        self.namespace_calls[namespace] = self.namespace_calls.get(namespace, 0) + calls
 
 
 class Quotas:
@@ -58,13 +77,7 @@ class Quotas:
         self._search_failed_ms: dict[str, int] = {}
         """By namespace, when a search last found no unused objects in it."""
         self.limits = QuotaLimits()
-        self._window_began_ms = 0
-        self._session_calls: dict[int, int] = {}
-        """The calls in the present window, by session id."""
-        self._namespace_calls: dict[str, int] = {}
-        """The calls in the present window, by namespace."""
-        self._near_limit: set[str] = set()
-        """Namespaces that were seen near a limit in this window: their clients get no batches."""
+        self._window = _Window(began_ms=0)
         self.refused: Counter[str] = Counter()
         """How many calls were refused since the replica started, by the name of the limit."""
 
@@ -80,14 +93,11 @@ class Quotas:
         target = session.handles.get(call.handle)
         if not isinstance(target, Replicated):
             return 0, None  # the handle is invalid, or its `Attach` is not applied yet
-        if now_ms - self._window_began_ms >= WINDOW_MS:  # begin a new window
-            self._window_began_ms = now_ms
-            self._session_calls.clear()
-            self._namespace_calls.clear()
-            self._near_limit.clear()
+        if now_ms - self._window.began_ms >= WINDOW_MS:
+            self._window = _Window(now_ms)
         namespace = target.namespace
         if self._is_namespace_near(target):
-            self._near_limit.add(namespace)
+            self._window.near_limit.add(namespace)  # first, since `_is_session_near` reads it
         is_near = self._is_session_near(session, target)
         may_be_refused = is_near and _takes(target, call) and not _is_copy(session, call)
         if may_be_refused:
@@ -95,8 +105,7 @@ class Quotas:
             if excess is not None and not self._try_to_make_room(machine, namespace, excess.quota, now_ms):
                 return 0, _refusal(excess, session, namespace, is_temporary=target.is_temporary)
         batch = 1 if is_near else BATCH
-        self._session_calls[session.id] = self._session_calls.get(session.id, 0) + batch
-        self._namespace_calls[namespace] = self._namespace_calls.get(namespace, 0) + batch
+        self._window.count(session.id, namespace, batch)
         return batch - 1, None
 
     def _is_namespace_near(self, target: Replicated) -> bool:
@@ -108,7 +117,7 @@ class Quotas:
         return (
             target.usage.waiters > limits.waiters_per_namespace_max // 2 - BATCH
             or target.usage.bytes > limits.queued_bytes_per_namespace_max - _BATCH_BYTES_MAX
-            or self._namespace_calls.get(target.namespace, 0) > limits.calls_per_second_and_namespace_max - BATCH
+            or self._window.namespace_calls.get(target.namespace, 0) > limits.calls_per_second_and_namespace_max - BATCH
         )
 
     def _is_session_near(self, session: Session, target: Replicated) -> bool:
@@ -117,8 +126,8 @@ class Quotas:
         return (
             len(session.waits) > limits.waiters_per_session_max // 2 - BATCH
             or target.usage.putters.get(session.id, 0) > limits.queued_bytes_per_session_max - _BATCH_BYTES_MAX
-            or self._session_calls.get(session.id, 0) > limits.calls_per_second_and_session_max - BATCH
-            or not session.namespaces.keys().isdisjoint(self._near_limit)  # a view iterates over the smaller one
+            or self._window.session_calls.get(session.id, 0) > limits.calls_per_second_and_session_max - BATCH
+            or not session.namespaces.keys().isdisjoint(self._window.near_limit)  # iterates over the smaller one
         )
 
     def _call_excess(self, session: Session, target: Replicated, *, stores: bool) -> _Excess | None:
@@ -136,9 +145,9 @@ class Quotas:
             return _Excess(Quota.SESSION_BYTES, limits.queued_bytes_per_session_max)
         if stores and usage.bytes >= limits.queued_bytes_per_namespace_max:
             return _Excess(Quota.NAMESPACE_BYTES, limits.queued_bytes_per_namespace_max)
-        if self._session_calls.get(session.id, 0) >= limits.calls_per_second_and_session_max:
+        if self._window.session_calls.get(session.id, 0) >= limits.calls_per_second_and_session_max:
             return _Excess(Quota.SESSION_CALLS, limits.calls_per_second_and_session_max)
-        if self._namespace_calls.get(target.namespace, 0) >= limits.calls_per_second_and_namespace_max:
+        if self._window.namespace_calls.get(target.namespace, 0) >= limits.calls_per_second_and_namespace_max:
             return _Excess(Quota.NAMESPACE_CALLS, limits.calls_per_second_and_namespace_max)
         return None
 
@@ -178,8 +187,8 @@ class Quotas:
         if quota not in {Quota.NAMESPACE_BYTES, Quota.NAMESPACE_OBJECTS}:
             return False
         failed_ms = self._search_failed_ms.get(namespace)
-        if failed_ms is not None and now_ms - failed_ms < WINDOW_MS:
-            return False  # the search is slow, and has just failed
+        if failed_ms is not None and now_ms - failed_ms < _SEARCH_PAUSE_MS:
+            return False
         key = _finished_owner(machine, namespace, needs_bytes=quota is Quota.NAMESPACE_BYTES)
         if key is None:
             self._search_failed_ms[namespace] = now_ms
