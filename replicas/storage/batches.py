@@ -43,7 +43,7 @@ CHAIN_START: Final = bytes(CHAIN_BYTES)
 
 _STAMP: Final = struct.Struct(">Q")
 _STAMPED_SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{ROOM}s")
-_STAMP_MARK: Final = 0xD7EB << 48
+_STAMP_PREFIX: Final = 0xD7EB << 48
 """The upper 16 bits of every stamp, so that no written sector is all zeros. The lower 48 hold the batch's number."""
 _NUMBER_MAX: Final = (1 << 48) - 1
 
@@ -132,7 +132,7 @@ def encode(
     head = fields + chain
     head += _CRC.pack(crc32(head))
     stream = b"".join([head, padded, head])
-    stamp = _STAMP.pack(_STAMP_MARK | number)
+    stamp = _STAMP.pack(_STAMP_PREFIX | number)
     if sectors == 1:
         return stamp + stream, chain
     parts = map(BytesIO(stream).read, itertools.repeat(ROOM, sectors))  # no bytecode runs for each sector
@@ -147,7 +147,7 @@ def read(data: bytes, position: int) -> Batch | None:
     end = position + header.sectors * SECTOR
     if end > len(data):
         return None
-    stamp = _STAMP.pack(_STAMP_MARK | header.number)
+    stamp = _STAMP.pack(_STAMP_PREFIX | header.number)
     stamps, parts = zip(*_STAMPED_SECTOR.iter_unpack(data[position:end]), strict=True)
     if stamps.count(stamp) != header.sectors:
         return None
@@ -192,7 +192,7 @@ def stamp_at(data: bytes, position: int) -> int:
     """
     (stamp,) = _STAMP.unpack_from(data, position)
     number: int = stamp & _NUMBER_MAX
-    if stamp - number != _STAMP_MARK:
+    if stamp - number != _STAMP_PREFIX:
         return 0
     return number
 

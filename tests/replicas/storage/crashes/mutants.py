@@ -75,7 +75,7 @@ MUTANTS: Final = (
         (
             "WriteAheadLog.write",
             "replaces",
-            "write_durable: self._file.sync(); self._file.write(self._position, sectors)",
+            "write_durable: self._file.sync(); self._file.write(self._position, batch)",
         ),
     ),
     _mutant(
@@ -170,7 +170,7 @@ MUTANTS: Final = (
             "WriteAheadLog.write",
             "replaces",
             (
-                "encode: sectors, chain = batches.encode(body, count, number=self._number + 1, segment=segment.index, "
+                "encode: batch, chain = batches.encode(body, count, number=self._number + 1, segment=segment.index, "
                 "promised=(0, 0) if entries else self._promised, chosen=self._chosen, first=first, last=last, "
                 "previous=self._chain)"
             ),
@@ -211,7 +211,7 @@ MUTANTS: Final = (
         (
             "WriteAheadLog.write",
             "replaces",
-            "write_durable: try: self._file.write_durable(self._position, sectors)\nexcept OSError: self._file.sync()",
+            "write_durable: try: self._file.write_durable(self._position, batch)\nexcept OSError: self._file.sync()",
         ),
     ),
 )
