@@ -170,7 +170,8 @@ MUTANTS: Final = (
             "WriteAheadLog.write",
             "replaces",
             (
-                "encode: batch, chain = batches.encode(body, count, number=self._number + 1, segment=segment.index, "
+                "encode: batch, chain = batches.encode(body, sector_count, number=self._number + 1, "
+                "segment=segment.index, "
                 "promised=(0, 0) if entries else self._promised, chosen=self._chosen, first=first, last=last, "
                 "previous=self._chain)"
             ),
