@@ -23,12 +23,12 @@ from replicas.storage.snapshot_file import SNAPSHOT_ASIDE, SNAPSHOT_NAME, SNAPSH
 __all__ = ["check_empty", "create_first_segment", "remove_temporary_files"]
 
 _TEMPORARY_FILES: Final = (IDENTITY_ASIDE, SEGMENT_ASIDE, SNAPSHOT_ASIDE, SNAPSHOT_RECEIVED)
-_NOT_OURS_BUT_HARMLESS: Final = frozenset({"lock", "lost+found"})
+_IGNORED_FILES: Final = frozenset({"lock", "lost+found"})
 
 
 def check_empty(disk: Disk, names: list[str]) -> None:
     """Raises `StorageRefused` unless the directory is empty, or holds only what an interrupted `format` left."""
-    expected = {*_TEMPORARY_FILES, *_NOT_OURS_BUT_HARMLESS, *map(segment_name, segment_indexes(names))}
+    expected = {*_TEMPORARY_FILES, *_IGNORED_FILES, *map(segment_name, segment_indexes(names))}
     foreign = [name for name in names if name not in expected and not name.startswith(".")]
     if SNAPSHOT_NAME in foreign:
         raise StorageRefused(f"{disk.name} holds a replica's snapshot and log, but its identity file is missing.")

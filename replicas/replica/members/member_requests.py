@@ -254,8 +254,9 @@ class MemberRequests:
         why = self._why_no_room(address, old_id)
         if why is not None:
             return wait(why)
+        # `--replace` counts as an operator's request.
         self._submit(log_commands.Admit(address, incarnation, old_id, asked=old_id != NO_REPLICA))
-        return BEGUN.copy()
+        return BEGUN
 
     # --- removing and replacing
 

@@ -9,7 +9,7 @@ A learner is *near* when it has almost caught up with the log, and so could vote
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final
 
 from replicas.machine.core import Machine
@@ -23,7 +23,7 @@ from replicas.replica.peer_messages import Learning
 __all__ = ["MEMBERS_MAX", "Reconfiguration"]
 
 SILENT_MS: Final = 1500
-"""A learner that was not heard for so long counts as absent: it is neither waited for nor promoted."""
+"""A learner that was not heard for so long counts as silent, and is not promoted."""
 
 ABSENT_MS: Final = 10_000
 """How long a silent learner is still awaited if an operator has asked for it: it may only be restarting."""
@@ -170,11 +170,11 @@ class Reconfiguration:
         """The present members except `replica`, by id."""
         return {member.id: member for member in self._paxos.configuration.members if member.id != replica}
 
-    def successors(self, new: Iterable[int]) -> list[int]:
+    def successors(self, new: Collection[int]) -> list[int]:
         """The reachable followers that are among the `new` members, and so can take over the leadership."""
         return [member for member in sorted(self._paxos.present()) if member in new and member != self._paxos.replica]
 
-    def hand_over(self, new: Iterable[int]) -> None:
+    def hand_over(self, new: Collection[int]) -> None:
         """Passes the leadership to a reachable follower among the `new` members, or else to any follower."""
         self._paxos.hand_over(min(self.successors(new), default=None))
 
