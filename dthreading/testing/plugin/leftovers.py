@@ -35,12 +35,16 @@ CLEAN_UP_S: Final = 1.0
 """What is still held after this long counts as a leftover: some replicas learn of a release a moment later."""
 
 POLL_S: Final = 0.02
+"""The interval between queries to the group during `CLEAN_UP_S`."""
+
+QUERY_TIMEOUT_S: Final = 1.0
+"""How long to wait for a replica's answer."""
 
 HELD: Final = kinds_of(Family.LOCK, Family.SEMAPHORE)
 """The kinds that must be released. A call to an object of a user's class holds nothing."""
 
 QUEUES: Final = kinds_of(Family.QUEUE)
-"""Most programs never call task_done(), which is harmless unless the queue redelivers."""
+"""The kinds whose items are leftovers only if the queue redelivers: most programs never call task_done()."""
 
 KEPT_SUFFIX: Final = " (kept)"
 """Ends the subject of a lock that a program has released, and that its client keeps for the next acquire."""
@@ -65,10 +69,10 @@ class Leftovers:
     """The leftovers of this process and of its descendants, in the current namespace."""
 
     def __init__(self) -> None:
-        self.call_sites: dict[str, CallSite] = {}
+        self._call_sites: dict[str, CallSite] = {}
         """By subject, the latest call that could wait or take something."""
-        self.reported: set[Leftover] = set()
-        """The leftovers that were already reported or ignored."""
+        self._known: set[Leftover] = set()
+        """The leftovers that were already reported or ignored. All others are *new*."""
         self._last_report: set[Leftover] = set()
         """The leftovers of the latest `report`, on which `release` acts."""
         self._grant_lines: dict[str, str] = {}
@@ -76,9 +80,19 @@ class Leftovers:
         self._redelivering: set[str] = set()
         """The queues that redeliver items without a task_done()."""
 
+    @property
+    def any_call_noted(self) -> bool:
+        """Whether this process has made a call that may wait or take something."""
+        return bool(self._call_sites)
+
+    @property
+    def any_known(self) -> bool:
+        """Whether a leftover was reported or ignored."""
+        return bool(self._known)
+
     def note_call(self, subject: str, target: Target, line: str) -> None:
         """Records a call that may wait or take something."""
-        self.call_sites[subject] = CallSite(target, line)
+        self._call_sites[subject] = CallSite(target, line)
         if target.kind in QUEUES:
             options = QueueOptions(*target.arguments)
             if options.redeliver or options.max_deliveries:
@@ -90,26 +104,29 @@ class Leftovers:
 
     def clear(self) -> None:
         """Forgets the namespace that the process is leaving."""
-        self.call_sites.clear()
+        self._call_sites.clear()
         self._grant_lines.clear()
         self._redelivering.clear()
-        self.reported.clear()
+        self._known.clear()
 
     def report(self, namespace: str, *, has_called: bool) -> list[str]:
-        """Returns a message for each new leftover. `has_called` is whether this process used the namespace."""
+        """Returns a message for each new leftover, which is known from then on.
+
+        `has_called` is whether this process has used the namespace.
+        """
         deadline = time.monotonic() + CLEAN_UP_S
         while True:
-            messages = self._collect_unreported(namespace, has_called=has_called)
+            messages = self._collect_new(namespace, has_called=has_called)
             if not messages or time.monotonic() >= deadline:
                 break
             time.sleep(POLL_S)
-        self.reported.update(messages)
+        self._known.update(messages)
         self._last_report = set(messages)
         return list(messages.values())
 
     def ignore(self, namespace: str, *, has_called: bool) -> None:
         """Excludes all present holds and waits from later reports."""
-        self.reported.update(self._collect_unreported(namespace, has_called=has_called))
+        self._known.update(self._collect_new(namespace, has_called=has_called))
 
     def release(self) -> bool:
         """Releases the locks and permits of the last report, and ends the sessions of descendants in it.
@@ -121,22 +138,22 @@ class Leftovers:
         own = {leftover for leftover in self._last_report if leftover.session == client.session}
         _end_sessions({leftover.session for leftover in self._last_report - own})
         released = self._release_holds(client, own)
-        self.reported -= released  # they are reported again if a later test leaves them behind
-        must_keep = any(leftover.session == client.session for leftover in self.reported - own)
+        self._known -= released  # they are reported again if a later test leaves them behind
+        must_keep = any(leftover.session == client.session for leftover in self._known - own)
         return bool(own - released) and not must_keep
 
     def _release_holds(self, client: Client, leftovers: set[Leftover]) -> set[Leftover]:
         """Releases the locks and permits among `leftovers`, and returns them."""
-        targets = {subject: call.target for subject, call in self.call_sites.items() if call.target.kind in HELD}
+        targets = {subject: call.target for subject, call in self._call_sites.items() if call.target.kind in HELD}
         holds = {leftover for leftover in leftovers if leftover.is_hold and leftover.subject in targets}
         for hold in holds:
             with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
                 release_all(client, targets[hold.subject])
         return holds
 
-    def _collect_unreported(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
-        """Returns the leftovers that are not reported yet, each with its message. Gives back kept locks first."""
-        if not has_called and not _has_children():
+    def _collect_new(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
+        """Returns the new leftovers, each with its message. Gives back kept locks first."""
+        if not has_called and not _may_have_children():
             return {}
         process_records.stop_keeping()  # the group would show a kept lock as held
         client = runtime._clients.get(runtime._CLIENT)
@@ -144,13 +161,23 @@ class Leftovers:
         messages: dict[Leftover, str] = {}
         for row in _list_sessions(client):
             if session is not None and row["session"] == session.id:
-                for leftover, description in self._leftovers_of(row):
-                    messages[leftover] = f"this test still {description}{self._source_line_suffix(leftover)}"
+                messages |= self._own_messages(row)
             elif row["namespace"] == namespace and _is_descendant(row["label"]):
-                for leftover, description in self._leftovers_of(row):
-                    if not leftover.subject.endswith(KEPT_SUFFIX):
-                        messages[leftover] = f"{row['label']}, which it has started, still {description}"
-        return {leftover: message for leftover, message in messages.items() if leftover not in self.reported}
+                messages |= self._descendant_messages(row)
+        return {leftover: message for leftover, message in messages.items() if leftover not in self._known}
+
+    def _own_messages(self, row: ShownSession) -> dict[Leftover, str]:
+        return {
+            leftover: f"this test still {description}{self._source_line_suffix(leftover)}"
+            for leftover, description in self._leftovers_of(row)
+        }
+
+    def _descendant_messages(self, row: ShownSession) -> dict[Leftover, str]:
+        return {
+            leftover: f"{row['label']}, which it has started, still {description}"
+            for leftover, description in self._leftovers_of(row)
+            if not leftover.subject.endswith(KEPT_SUFFIX)  # only this process has given back its kept locks
+        }
 
     def _leftovers_of(self, row: ShownSession) -> Iterator[tuple[Leftover, str]]:
         """Yields the leftovers of one session, each with its description."""
@@ -169,8 +196,8 @@ class Leftovers:
         line = ""
         if leftover.is_hold and leftover.subject in self._grant_lines:
             line = self._grant_lines[leftover.subject]
-        elif leftover.subject in self.call_sites:
-            line = self.call_sites[leftover.subject].line
+        elif leftover.subject in self._call_sites:
+            line = self._call_sites[leftover.subject].line
         if not line:
             return ""
         return f", since {line}"
@@ -179,7 +206,7 @@ class Leftovers:
 def _end_sessions(sessions: set[int]) -> None:
     settings = config.current()
     for session in sessions:
-        ask_each(settings, settings.servers, "end", (session, "the end of a test"), CLEAN_UP_S)
+        ask_each(settings, settings.servers, "end", (session, "the end of a test"), QUERY_TIMEOUT_S)
 
 
 def _list_sessions(client: Client | None) -> Sequence[ShownSession]:
@@ -188,12 +215,12 @@ def _list_sessions(client: Client | None) -> Sequence[ShownSession]:
     settings = config.current()
     if link is not None:  # that replica has answered our calls, so it knows them all; others may be behind
         settings = settings._replace(servers=(link.name, *settings.servers))
-    answers = ask_each(settings, settings.servers, "sessions", (), CLEAN_UP_S)
+    answers = ask_each(settings, settings.servers, "sessions", (), QUERY_TIMEOUT_S)
     return next((answer for answer in answers if answer is not None), ())
 
 
-def _has_children() -> bool:
-    if not IS_LINUX:  # `waitid` may be missing, so the group is asked
+def _may_have_children() -> bool:
+    if not IS_LINUX:  # `waitid` may be missing
         return True
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # neither blocks nor reaps a child
