@@ -8,7 +8,8 @@ import json
 import socket
 import socketserver
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Final
 
 from dthreading.testing.groups import Group
@@ -31,39 +32,20 @@ SHUTDOWN_POLL_S: Final = 0.1
 
 
 class GroupServer:
-    """Serves the group to other processes, and gives its replicas to one test at a time.
-
-    Several workers may be in the same test, as with `--dist=each`: they have the group together.
-    """
+    """Executes the requests of other processes on the group, in one thread for each connection."""
 
     def __init__(self, group: Group) -> None:
         self.path = group.directory / "ctl"
         self.parties = Parties()
         self.tunnel_port = 0
-        """A loopback port of this host, which workers on other machines reach through this server."""
+        """A loopback port of this host, which workers on other machines reach through this server; 0 if none."""
         self._group = group
-        self._changed = threading.Condition()
-        """Guards the attributes below, and is notified when a worker gives up control."""
-        self._test = ""
-        """The id of the test that has, or last had, control of the group."""
-        self._worker_count = 0
-        """The number of workers that have control of the group for `_test`."""
-        self._ended_by: dict[str, str] = {}
-        """The replicas that were killed or stopped in this test, each with the worker that did it."""
-        serve = self._serve  # inside the handler, `self` is the handler
+        self._arbiter = _Arbiter(group)
+        self._server = _start_server(self.path, self._serve)
 
-        class Handler(socketserver.StreamRequestHandler):
-            def handle(self) -> None:
-                with contextlib.suppress(OSError):  # the client has gone
-                    for line in self.rfile:
-                        serve(line, self)
-
-        self._server = control_socket.ControlServer(str(self.path), Handler)
-        self._server.daemon_threads = True
-        self._server.block_on_close = False
-        threading.Thread(
-            target=self._server.serve_forever, args=(SHUTDOWN_POLL_S,), name="dthreading-control", daemon=True
-        ).start()
+    def in_hand(self, test: str) -> contextlib.AbstractContextManager[None]:
+        """As `Group.in_hand`, but first waits until no other test has control of the group."""
+        return self._arbiter.in_hand(test)
 
     def close(self) -> None:
         self._server.shutdown()
@@ -81,19 +63,22 @@ class GroupServer:
                 with self.in_hand(*arguments):
                     answer(None)
                     handler.rfile.readline()  # blocks until the client sends "done", or dies
-                answer(None)
+                answer(None)  # the reply to "done"
             elif method == TUNNEL:
                 with socket.create_connection(("127.0.0.1", self.tunnel_port)) as upstream:
                     answer(None)
                     copy_both_ways(handler.connection, upstream)
             elif method in ENDING_METHODS:
-                answer(self._kill_or_stop(method, arguments, worker))
+                with self._arbiter.ending(arguments, worker):
+                    result = self._call(method, arguments, keywords={})
+                answer(result)
             else:
                 answer(self._call(method, arguments, keywords))
         except Exception as error:  # noqa: BLE001 - re-raised in the client
             answer({"error": type(error).__name__, "message": str(error)})
 
     def _call(self, method: str, arguments: Sequence[object], keywords: dict[str, object]) -> object:
+        """Executes a request that has a single reply, and returns the result."""
         match method:
             case "replicas":
                 return [[replica.name, replica.address] for replica in self._group.replicas]
@@ -109,31 +94,29 @@ class GroupServer:
             raise ValueError(f"a group cannot {method!r}")
         return getattr(self._group, method)(*arguments, **keywords)
 
-    def _kill_or_stop(self, method: str, replicas: list[Replica | str], worker: str) -> object:
-        """Kills or stops `replicas`, or all replicas if none are given.
-
-        With `--dist=each`, every worker runs a line such as `group.kill(group.leader())`, and together they could end a
-        majority by accident. So the call is refused if other workers have ended replicas and no majority would remain.
-        """
-        chosen = {self._group.find(replica).name for replica in replicas or self._group.replicas}
-        with self._changed:
-            alive = {replica.name for replica in self._group.replicas if replica.alive}
-            ended_by_others = {name for name, ender in self._ended_by.items() if ender != worker}
-            still_down = sorted(ended_by_others - alive)
-            keeps_majority = len(alive - chosen) > len(self._group.replicas) // 2
-            if still_down and not keeps_majority:
-                raise ValueError(
-                    f"no majority would be left, since another worker has ended {' and '.join(still_down)}: all workers"
-                    " run this test (--dist=each), so let one of them kill or stop the replicas"
-                )
-            self._ended_by |= dict.fromkeys(chosen, worker)
-            return self._call(method, replicas, keywords={})
-
     def _from_json(self, value: dict[str, object]) -> object:
         """The inverse of `replica_to_json`. Other JSON objects are returned unchanged."""
         if "replica" in value:
             return self._group.find(value["replica"])
         return value
+
+
+class _Arbiter:
+    """Gives control of the group to one test at a time.
+
+    Several workers may be in the same test, as with `--dist=each`: they have the group together.
+    """
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._changed = threading.Condition()
+        """Guards the attributes below, and is notified when a worker gives up control."""
+        self._test = ""
+        """The id of the test that has, or last had, control of the group."""
+        self._worker_count = 0
+        """The number of workers that have control of the group for `_test`."""
+        self._ended_by: dict[str, str] = {}
+        """The replicas that were killed or stopped in this test, each with the worker that did it."""
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
@@ -156,3 +139,45 @@ class GroupServer:
                 self._changed.notify_all()  # before `put_back`, so that waiting tests wake even if it fails
                 if self._worker_count == 0:
                     self._group.put_back()
+
+    @contextlib.contextmanager
+    def ending(self, replicas: Sequence[Replica | str], worker: str) -> Iterator[None]:
+        """Lets `worker` end `replicas`, or all replicas if none are given, in the body. Other workers wait meanwhile.
+
+        With `--dist=each`, every worker runs a line such as `group.kill(group.leader())`, and together they could end a
+        majority by accident. So this raises ValueError if others have ended replicas and no majority would remain.
+        """
+        chosen = {self._group.find(replica).name for replica in replicas or self._group.replicas}
+        with self._changed:
+            alive = {replica.name for replica in self._group.replicas if replica.alive}
+            ended_by_others = {name for name, ender in self._ended_by.items() if ender != worker}
+            still_down = sorted(ended_by_others - alive)
+            keeps_majority = len(alive - chosen) > len(self._group.replicas) // 2
+            if still_down and not keeps_majority:
+                raise ValueError(
+                    f"no majority would be left, since another worker has ended {' and '.join(still_down)}: all workers"
+                    " run this test (--dist=each), so let one of them kill or stop the replicas"
+                )
+            self._ended_by |= dict.fromkeys(chosen, worker)
+            yield
+
+
+def _start_server(
+    path: Path, serve: Callable[[bytes, socketserver.StreamRequestHandler], None]
+) -> control_socket.ControlServer:
+    """Listens at `path` in a background thread, and calls `serve` with each line that a client sends."""
+
+    class Handler(socketserver.StreamRequestHandler):
+        def handle(self) -> None:
+            with contextlib.suppress(OSError):  # the client has gone
+                for line in self.rfile:
+                    serve(line, self)
+
+    server = control_socket.ControlServer(str(path), Handler)
+    # Clients keep idle connections open, so neither closing nor exiting may wait for their threads.
+    server.daemon_threads = True
+    server.block_on_close = False
+    threading.Thread(
+        target=server.serve_forever, args=(SHUTDOWN_POLL_S,), name="dthreading-control", daemon=True
+    ).start()
+    return server

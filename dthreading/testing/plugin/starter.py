@@ -39,19 +39,16 @@ class Starter:
     """Owns the group, from before the tests are collected until the process exits."""
 
     def __init__(self, config: pytest.Config) -> None:
-        option = config.option
-        size = REPLICAS if option.dthreading is None else option.dthreading
-        if size not in GROUP_SIZES:
-            raise pytest.UsageError(f"--dthreading={size}: a group has 1, 3, 5 or 7 replicas")
         self._config = config
         self._workers_started = 0
-        self.group = _make_group(config, size)
+        self.group = _make_group(config, _group_size(config))
         config.add_cleanup(self.group.close)
         for replica in self.group.replicas:
             replica.start(wait=False)  # the replicas come up while the tests are collected
-        has_xdist_workers = bool(getattr(option, "tx", None)) and option.dist != "no"
-        self.is_distributed = option.machines is not None or has_xdist_workers
+        self.is_distributed = _is_distributed(config)
+        """Whether the tests run in workers of pytest-xdist, and not in this process."""
         self.server: GroupServer | None = None
+        """Serves the group to workers and forked tests; None if there can be neither."""
         if self.is_distributed or config.pluginmanager.hasplugin("pytest_forked"):
             self.server = GroupServer(self.group)
             config.add_cleanup(self.server.close)
@@ -63,7 +60,8 @@ class Starter:
             count = int(self._config.option.machines)
             hosts = [self.group.machine(f"m{number + 1}") for number in range(count)]
             self._distribute({host.name: shlex.join(host.command(sys.executable)) for host in hosts})
-        elif isinstance(self.group, SshGroup) and self.server is not None:
+        elif isinstance(self.group, SshGroup):
+            assert self.server is not None
             self._distribute(self.group.prepare_hosts(self.server.path))
 
     def _distribute(self, interpreters: dict[str, str]) -> None:
@@ -76,7 +74,7 @@ class Starter:
             option.maxworkerrestart = str(RESTARTS_EACH * len(interpreters))
 
     def settings(self) -> RunSettings:
-        """The settings for a process that runs tests."""
+        """The settings for the next process that runs tests."""
         # Where the system can describe the process, the run's id stays unique even if the pid is reused.
         run = str(find(os.getpid()) or os.getpid())
         dist = self._config.option.dist if self.is_distributed else ""
@@ -116,6 +114,22 @@ class Starter:
             self.group.wait_until_ready()
         except (RuntimeError, TimeoutError) as error:
             pytest.exit(f"the group of --dthreading has not come up: {error}", pytest.ExitCode.INTERNAL_ERROR)
+
+
+def _group_size(config: pytest.Config) -> int:
+    size: int | None = config.option.dthreading
+    if size is None:
+        return REPLICAS
+    if size not in GROUP_SIZES:
+        raise pytest.UsageError(f"--dthreading={size}: a group has 1, 3, 5 or 7 replicas")
+    return size
+
+
+def _is_distributed(config: pytest.Config) -> bool:
+    if config.option.machines is not None:
+        return True
+    workers = getattr(config.option, "tx", None)  # the option exists only with pytest-xdist
+    return bool(workers) and config.option.dist != "no"
 
 
 def _make_group(config: pytest.Config, size: int) -> Group:
