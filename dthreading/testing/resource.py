@@ -22,7 +22,6 @@ import threading
 import time
 import weakref
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -31,20 +30,15 @@ from dthreading._client.proxies.holding.holds import Holds
 from dthreading._client.proxies.process_records import outliving
 from dthreading._system.platforms import IS_POSIX
 from dthreading.testing import NotHere
-from dthreading.testing.history.recorded import from_plain, to_plain
+from dthreading.testing.history.recorded import to_plain
 from dthreading.testing.local import current_client
+from dthreading.testing.resource_log import LOST_MAX, Line, State, events_of, parse
 from dthreading.testing.story import Event
 
 __all__ = ["Outdated", "Resource", "in_use"]
 
 _instance_numbers: Final = itertools.count(1)
 _instances: Final[weakref.WeakValueDictionary[int, Resource]] = weakref.WeakValueDictionary()
-
-LOST_MAX: Final = 10
-"""How many lost writes are reported."""
-
-VALUE_CHARS_MAX: Final = 80
-"""How much of a value the timeline shows."""
 
 READ_BYTES: Final = 1 << 20
 
@@ -53,105 +47,12 @@ class Outdated(PermissionError):
     """The read or write was refused, because the resource has already seen a larger fence."""
 
 
-class _Line(NamedTuple):
-    """One read or write, as it stands in the file. Earlier releases wrote the first four fields only."""
-
-    id: str
-    """PID.OBJECT.NUMBER, unique in the file."""
-    who: str
-    fence: int | None
-    """The fence that the caller passed, which is the one that is checked."""
-    written: list[object]
-    """A list of the one new value, which may be None; empty for a read."""
-    held: int | None = None
-    """The fence that the caller held, whether it passed it or not."""
-    at: float = 0.0
-    """The caller's `time.monotonic()`."""
-
-    @property
-    def is_write(self) -> bool:
-        return bool(self.written)
-
-    @property
-    def pid(self) -> int:
-        pid, _, _ = self.id.partition(".")
-        return int(pid)
-
-
-class _Seen(NamedTuple):
-    """The version that a client last read or wrote, and the fence that it passed then."""
-
-    version: int
-    fence: int | None
-
-
 class _Answer(NamedTuple):
     """Whether a line was accepted, and the state after it."""
 
     accepted: bool
     value: object
     highest_fence: int
-
-
-@dataclass
-class _State:
-    """The result of the lines up to some point."""
-
-    value: object
-    highest_fence: int = 0
-    version: int = 0
-    """How many writes were accepted."""
-    writer: str = ""
-    """Who wrote the present value."""
-    writer_held: int | None = None
-    """The fence that `writer` held."""
-    last_seen: dict[str, _Seen] = field(default_factory=dict)
-    """By the name of the client."""
-    lost: list[str] = field(default_factory=list)
-    """A description of each lost write."""
-    refused: int = 0
-    """How many reads and writes had a stale fence."""
-    reading: dict[int, bool] = field(default_factory=dict)
-    """By process id, whether its last operation was a read."""
-
-    def apply(self, line: _Line) -> bool:
-        """Applies one line. Returns whether it was accepted."""
-        self.reading[line.pid] = not line.is_write
-        if line.fence is not None:
-            if line.fence < self.highest_fence:
-                self.refused += 1
-                return False
-            self.highest_fence = line.fence
-        if line.is_write:
-            self._write(line)
-        self.last_seen[line.who] = _Seen(self.version, line.fence)
-        return True
-
-    def _overwrites_unseen(self, line: _Line) -> bool:
-        """Whether the write is based on a value that another client has replaced since."""
-        seen = self.last_seen.get(line.who)
-        if seen is None or seen.version == self.version:
-            return False
-        # What the client saw under another fence belongs to an earlier hold, and is not the basis of this write.
-        return seen.fence in {line.fence, None}
-
-    def _is_from_earlier_hold(self, line: _Line) -> bool:
-        """Whether the caller is known to have held a smaller fence than the writer of the present value."""
-        if line.held is None or self.writer_held is None:
-            return False
-        return line.held < self.writer_held
-
-    def _write(self, line: _Line) -> None:
-        (value,) = map(from_plain, line.written)
-        if self._overwrites_unseen(line):
-            lost = f"{line.who} wrote {value!r} over {self.value!r} of {self.writer}, which it had never seen"
-            if self._is_from_earlier_hold(line):
-                lost += f": the fence went back from {self.writer_held} to {line.held}"
-            self.lost.append(lost)
-        self.version += 1
-        self.value = value
-        self.writer = line.who
-        self.writer_held = line.held
 
 
 class Resource:
@@ -170,15 +71,16 @@ class Resource:
         self._file = os.open(path, os.O_CREAT | os.O_RDWR | os.O_APPEND, 0o666)
         weakref.finalize(self, os.close, self._file).atexit = False  # daemon threads may write during the exit
         self._initial = initial
-        self._state = _State(initial)
+        self._state = State(initial)
         self._offset = 0
         """How many bytes of the file have been applied to `_state`."""
-        self._numbers = itertools.count(1)
-        self._instance = next(_instance_numbers)
+        self._line_numbers = itertools.count(1)
+        self._instance_number = next(_instance_numbers)
         self._answers: dict[str, _Answer] = {}
         """The answers to this object's lines, by their ids, until their callers take them."""
         self._state_lock = threading.Lock()
-        _instances[self._instance] = self
+        """Lets one thread at a time apply lines."""
+        _instances[self._instance_number] = self
 
     def __reduce__(self) -> tuple[object, ...]:
         return Resource, (self.path.absolute(), self._initial)
@@ -234,31 +136,18 @@ class Resource:
 
     def events(self) -> Iterator[Event]:
         """All reads and writes, as events for the timeline of a test."""
-        state = _State(self._initial)
-        name = self.path.name
-        for at, line in _dated(_parse(self._read_whole_lines(0))):
-            lost_before = len(state.lost)
-            accepted = state.apply(line)
-            has_lost_write = len(state.lost) > lost_before
-            process = f"process {line.pid}"
-            if not accepted:
-                yield Event(at, process, f"is refused by {name}: fence {line.fence} after {state.highest_fence}")
-            elif has_lost_write and lost_before < LOST_MAX:
-                what = state.lost[-1].removeprefix(f"{line.who} ")
-                yield Event(at, process, f"LOST WRITE in {name}: {what}")
-            else:
-                yield Event(at, process, _describe_access(line, name, state.value), routine=True)
+        yield from events_of(parse(self._read_whole_lines(0)), self.path.name, self._initial)
 
     @property
     def _prefix(self) -> str:
         """How the ids of this object's lines begin. Not cached, since a forked child inherits the object."""
-        return f"{os.getpid()}.{self._instance}"
+        return f"{os.getpid()}.{self._instance_number}"
 
     def _append_line(self, fence: int | None, who: str, written: list[object]) -> object:
         """Appends an operation, and applies the file to learn its outcome. Returns the value, or raises Outdated."""
         who = who or f"{threading.current_thread().name} of {current_client.known_as()}"
         held = fence or _fence_held()
-        line = _Line(f"{self._prefix}.{next(self._numbers)}", who, fence, written, held, time.monotonic())
+        line = Line(f"{self._prefix}.{next(self._line_numbers)}", who, fence, written, held, time.monotonic())
         os.write(self._file, json.dumps(line).encode() + b"\n")
         self._catch_up()
         answer = self._answers.pop(line.id)
@@ -274,7 +163,7 @@ class Resource:
             data = self._read_whole_lines(self._offset)
             self._offset += len(data)
             own = f"{self._prefix}."
-            for line in _parse(data):
+            for line in parse(data):
                 accepted = self._state.apply(line)
                 if line.id.startswith(own):
                     self._answers[line.id] = _Answer(accepted, self._state.value, self._state.highest_fence)
@@ -292,30 +181,6 @@ def in_use() -> list[Resource]:
     """The resources of this process, one for each file."""
     by_path = {resource.path: resource for resource in list(_instances.values())}
     return list(by_path.values())
-
-
-def _describe_access(line: _Line, name: str, value: object) -> str:
-    verb = "writes" if line.is_write else "reads"
-    description = f"{verb} {name} = {value!r:.{VALUE_CHARS_MAX}}"
-    if line.held:
-        description += f", holding fence {line.held}"
-    return description
-
-
-def _parse(text: bytes) -> list[_Line]:
-    return [_Line(*json.loads(line)) for line in text.splitlines()]
-
-
-def _dated(lines: list[_Line]) -> Iterator[tuple[float, _Line]]:
-    """Yields each line with a time that never goes back."""
-    at = 0.0
-    for line, following in itertools.zip_longest(lines, lines[1:]):
-        if line.at >= at:
-            at = line.at
-        elif following is not None:
-            # A process that was paused between reading the clock and writing is dated just before the next line.
-            at = max(at, following.at)
-        yield at, line
 
 
 def _fence_held() -> int | None:
