@@ -41,6 +41,7 @@ class Striker:
     """
 
     KINDS: ClassVar[Sequence[str]]
+    """The kinds of strikes that the subclass knows."""
 
     def __init__(self, *kinds: str, every: float = 2.0, lasts: float | None = None, seed: int | None = None) -> None:
         unknown = [str(kind) for kind in kinds if kind not in self.KINDS]
@@ -55,12 +56,14 @@ class Striker:
         self._every = every
         self._lasts = every / 2 if lasts is None else lasts
         self._undone_count = 0
-        """How many strikes have been undone."""
+        """How many strikes have been undone. Strikes do not overlap, so it is at most one behind `strikes`."""
         self._awaited_count = 0
         """How many strikes `wait` has waited for."""
         self._began = 0.0
+        """When the `with` block began. The times in `_log` count from there."""
         self._log: list[str] = []
         self._error: BaseException | None = None
+        """The exception that has ended the thread, to be raised in the test."""
         self._is_over = False
         """Whether the thread has undone its last strike, or has failed."""
         self._changed = threading.Condition()
@@ -80,7 +83,7 @@ class Striker:
             raise
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
+    def __exit__(self, error_type: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
         self._stop()
         if error is not None:
             error.add_note(str(self))
@@ -153,7 +156,7 @@ class Striker:
                 seconds = rng.random() ** 2 * self._lasts  # squaring favours short strikes
                 self._strike(kind, strike_rng, seconds)
                 with self._changed:
-                    self._undone_count = self.strikes
+                    self._undone_count = self.strikes  # unchanged if there was no victim
                     self._changed.notify_all()
                 self._ending.wait(max(0.0, began + self._every - time.monotonic()))
         except BaseException as error:  # noqa: BLE001 - raised where the test waits, or the context ends
@@ -189,8 +192,8 @@ class Nemesis(Striker):
         _check_support(group, kinds)
         self._group = group
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
-        super().__exit__(kind, error, _)
+    def __exit__(self, error_type: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
+        super().__exit__(error_type, error, traceback)
         if error is None:
             self._group.wait_until_ready()
 
@@ -201,15 +204,17 @@ class Nemesis(Striker):
 
 
 def _check_support(group: Group, kinds: Sequence[str]) -> None:
-    """Raises ValueError or NotHere if the group cannot suffer one of these kinds of faults."""
+    """Raises ValueError or NotHere if the group cannot suffer one of these kinds of faults.
+
+    The protocol `Group` does not require `slow_disk`, `replace` or `need_links`, so a user's group may lack them.
+    """
     if "slow-disk" in kinds and getattr(group, "slow_disk", None) is None:
         raise ValueError("slow-disk: the disks of this group's replicas cannot be slowed")
     if "replace-member" in kinds and getattr(group, "replace", None) is None:
         raise ValueError("replace-member: this group cannot replace its replicas")
-    # A group that may lack links to cut has this optional method, which raises NotHere if it does.
     need_links = getattr(group, "need_links", None)
     if need_links is not None and not CUTS.isdisjoint(kinds):
-        need_links()
+        need_links()  # raises NotHere if there are no links to cut
     needing_peers = {*CUTS, "replace-member"}.intersection(kinds)
     if len(group.replicas) == 1 and needing_peers:
         raise NotHere(f"{min(needing_peers)} does nothing to a group of one replica: start a group of 3")
