@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Encodes arguments, answers and errors of replicated classes: plain data, and instances of the classes that are
-bundled with the replicated one. A decoded value is an equal copy, and no user code runs to make it.
+"""Encodes the arguments, answers and errors of replicated classes.
+
+They are plain data, or instances of the classes that are bundled with the replicated one. A decoded value is an equal
+copy, and no user code runs to make it.
 
 Values that msgpack cannot represent travel as a tag and their parts (see `standard_types`). An answer that is not plain
 data is pickled, and only callers load it.
@@ -201,9 +203,7 @@ class DataCodec:
             details = self.dumps([list(error.args), {**vars(error), **pickle_attribute}])
             if len(details) <= bytes_max:
                 return details
-        text = ""
-        with contextlib.suppress(Exception):  # from its `__str__`
-            text = str(error)[:_ERROR_TEXT_MAX].encode(errors="backslashreplace").decode()
+        text = _message_of(error)
         details = self.dumps([[text], pickle_attribute])
         if len(details) <= bytes_max:
             return details
@@ -270,41 +270,40 @@ class DataCodec:
 
     def _read_bundled(self, tag: str, name: str, *parts: Any) -> object:
         """The inverse of `_Encoder._write_bundled`; also reads sentinels."""
-        cls: Any = self._bundled.get(name)
-        if cls is None:
+        bundled: Any = self._bundled.get(name)  # a class or a sentinel
+        if bundled is None:
             raise ProtocolError(f"an instance of {name[:_QUOTED_CHARS_MAX]!r}, which is not known here")
         if tag == _TUPLE_TAG:
-            return tuple.__new__(cls, parts)
+            return tuple.__new__(bundled, parts)
         if tag == _OBJECT_TAG:
-            return _read_instance(cls, *parts)
+            return _read_instance(bundled, *parts)
         (member,) = parts
         if tag == _FLAGS_TAG:
-            return cls(member)
-        if type(cls) is object:  # a sentinel
-            return cls
-        return cls[member]
+            return bundled(member)
+        if type(bundled) is object:  # a sentinel
+            return bundled
+        return bundled[member]
 
 
-def _needs_pickle(value: object) -> bool:
-    """Whether the value has a writer, but not every caller could make the same value from what that writes."""
-    if value.__class__ is defaultdict:  # unlike `type()`, this is also true of a worker's `Table`
-        return True
-    return type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo"
+def _message_of(error: Exception) -> str:
+    """The start of the error's message, with lone surrogates escaped; "" if its `__str__` fails."""
+    with contextlib.suppress(Exception):
+        return str(error)[:_ERROR_TEXT_MAX].encode(errors="backslashreplace").decode()
+    return ""
 
 
 def _read_instance(cls: type, attributes: dict[str, object], *rest: Any) -> object:
     """Makes an instance without running its class's code. For a subclass of a data type, `rest` is `(contents,)`."""
     base: Any = data_type_of(cls)
-    items: Iterable[object] = ()
     if base is None:
         instance: object = object.__new__(cls)
-    else:
-        (contents,) = rest
-        instance = base.__new__(cls, contents)
-        if base.__hash__ is None:  # a mutable type, whose `__new__` ignores the contents
-            items = contents
-    if isinstance(items, dict):
-        items = items.items()
+        filled(instance, (attributes, ()))
+        return instance
+    (contents,) = rest
+    instance = base.__new__(cls, contents)
+    items: Iterable[object] = ()
+    if base.__hash__ is None:  # a mutable type, whose `__new__` ignores the contents
+        items = contents.items() if isinstance(contents, dict) else contents
     filled(instance, (attributes, items))
     return instance
 
@@ -377,6 +376,14 @@ class _Encoder:
         if isinstance(value, tuple):  # a named tuple, since any other has a `base`
             return _TUPLE_TAG, name, *value
         return _OBJECT_TAG, name, state_of(value)
+
+
+def _needs_pickle(value: object) -> bool:
+    """Whether the value has a writer, but not every caller could make the same value from what that writes."""
+    if value.__class__ is defaultdict:  # unlike `type()`, this is also true of a worker's `Table`
+        return True  # it would arrive as a dict
+    zone = getattr(value, "tzinfo", None)
+    return type(zone).__name__ == "ZoneInfo"  # by name, since `zoneinfo` is imported only on demand
 
 
 def _big_int(value: object) -> msgpack.ExtType:
