@@ -1,0 +1,20 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A module's constants have the same values in a worker."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.replicas.classes.harness import Replica, module_of
+
+
+@pytest.mark.parametrize("field", ["x: int", "x: int = 0"])
+@pytest.mark.parametrize("kinds", ["(Point,)", "frozenset([Point])", "[Point]", "(Point, Point(2))"])
+def test_constant_may_contain_a_frozen_dataclass_itself(field: str, kinds: str, tmp_path: Path) -> None:
+    text = (
+        f"import dataclasses\n@dataclasses.dataclass(frozen=True)\nclass Point:\n    {field}\nKINDS = {kinds}\n"
+        "class It:\n    def run(self): return type(Point(1)) in KINDS\n"
+    )
+    assert Replica(module_of(text, tmp_path).It).call("run") is True
