@@ -126,7 +126,7 @@ class ConstantWriter:
         if isinstance(value, tuple) and hasattr(value, "_fields"):  # a named tuple
             cls = self._reference_to(type(value), use, scope)
             return ast.Call(cls, [self.write(part, use, scope) for part in value], [])
-        options = getattr(value, "__dataclass_params__", None)
+        options = getattr(type(value), "__dataclass_params__", None)
         if options is not None and options.frozen:
             return self._write_dataclass(value, use, scope)
         return self._write_type_alias(value, use, scope)
