@@ -2,28 +2,22 @@
 """The daemon of a replica whose log is in a database: carries out the requests of `DatabaseLog`.
 
 `DatabaseLog` does no I/O. It leaves its next request and snapshot task in attributes, which the daemon takes and clears
-after each iteration. Requests go over `PostgresLink`; snapshots are saved and loaded on a thread.
-
-A failover of the database may lose the end of the log. The last leader then *gives back* the lost entries by saving its
-snapshot. Any other replica has to *renew* the group, which ends all sessions.
+after each iteration. Requests go over `PostgresLink`; snapshot tasks go to `SnapshotTasks`.
 """
 
 from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
-
-import psycopg
+from typing import Final
 
 from dthreading.wire.admin.status import ReplicaStatus
 from replicas.daemon.database import saved_states
-from replicas.daemon.database.dialing import reason
 from replicas.daemon.database.heartbeats import Heartbeats
 from replicas.daemon.database.postgres_link import PostgresLink
 from replicas.daemon.database.secret_recorder import SecretRecorder
+from replicas.daemon.database.snapshot_tasks import SnapshotTasks
 from replicas.daemon.database.tables import Tables
-from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 from replicas.daemon.process.loop import Loop
@@ -31,11 +25,10 @@ from replicas.daemon.server import HAND_OVER_POLL_S, HAND_OVER_S, Daemon, now_ms
 from replicas.daemon.settings.options import Options
 from replicas.daemon.sockets.credentials import Credentials
 from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import Answer, Append, ConnectionLost, Doubt, Found, Save, SnapshotTask, are_related
-from replicas.machine.core import Machine
+from replicas.database.requests import Answer, Append, ConnectionLost, Found, are_related
 from replicas.replica.core import Replica
 from replicas.replica.members.admission import Admission
-from replicas.storage import MemoryStorage, SnapshotHeader
+from replicas.storage import MemoryStorage
 
 __all__ = ["DatabaseDaemon"]
 
@@ -44,28 +37,6 @@ TIMEOUT_ELECTIONS: Final = 5
 
 POLL_S: Final = 0.25
 """The longest interval between two checks of a request's timeout."""
-
-SAVE_RETRY_S: Final = 5.0
-"""The pause before a snapshot that could not be saved is tried again."""
-
-
-class _Saved(NamedTuple):
-    """The result of saving a snapshot."""
-
-    is_stored: bool
-    """The database refuses a snapshot if the term is over, or if it has a newer one."""
-    doubt: Doubt
-
-
-class _Loaded(NamedTuple):
-    """The result of loading a snapshot."""
-
-    header: SnapshotHeader
-    machine: Machine
-
-
-_TaskResult: TypeAlias = _Saved | _Loaded | Exception
-"""An expected error is returned to the loop, since raising it on the snapshots' thread would end the process."""
 
 
 def _secret_names(credentials: Credentials) -> list[str]:
@@ -86,7 +57,7 @@ class DatabaseDaemon(Daemon):
         address = str(options.address)
         snapshot = storage.snapshot
         assert snapshot is not None
-        self._database = DatabaseLog(
+        self._database_log = DatabaseLog(
             replica=self.replica,
             address=address,
             slot=snapshot.slot,
@@ -103,11 +74,8 @@ class DatabaseDaemon(Daemon):
         self._heartbeats = Heartbeats(self._tables, self.replica)
         self._is_appending = False  # whether the pending request is an `Append`
         self._connection_error = ""  # why the connection was lost, until this replica leads or follows again
-        self._snapshot_error = ""  # why the last snapshot task failed
-        self._retry_save_at_s: float | None = None  # when to repeat a save that has failed
-        self._last_read: Found | None = None
-        self._times_given_back = 0  # how often this replica has restored a lost end of the log
-        self._times_renewed = 0  # how often this replica has renewed the group
+        self._is_synchronous = False  # `Found.synchronous` of the last read
+        self._snapshot_tasks = SnapshotTasks(self, storage, self._tables, self._database_log, self._give_up)
         self._secret_recorder = SecretRecorder(self._tables, self.snapshots, loop)
 
     def _start_mode(self) -> Admission:
@@ -119,7 +87,7 @@ class DatabaseDaemon(Daemon):
 
     def _consensus(self, admission: Admission) -> DatabaseLog:
         del admission
-        return self._database
+        return self._database_log
 
     def _raise_fence_floor(self, settings: bytes) -> bytes:
         last_fence = 0 if self.core is None else self.core.machine.fence
@@ -133,16 +101,16 @@ class DatabaseDaemon(Daemon):
         return {
             "database": self._tables.name,
             "database_trouble": self._connection_error,
-            "database_snapshot_error": self._snapshot_error,
-            "database_synchronous": self._last_read is not None and self._last_read.synchronous,
-            "database_given_back": self._times_given_back,
-            "database_renewed": self._times_renewed,
+            "database_snapshot_error": self._snapshot_tasks.error,
+            "database_synchronous": self._is_synchronous,
+            "database_given_back": self._snapshot_tasks.times_given_back,
+            "database_renewed": self._snapshot_tasks.times_renewed,
         }
 
     async def hand_over(self) -> None:
         await super().hand_over()
         deadline_s = self.loop.time() + HAND_OVER_S
-        while self._database.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - the core has no events
+        while self._database_log.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - the core has no events
             await asyncio.sleep(HAND_OVER_POLL_S)
 
     def close(self) -> None:
@@ -154,37 +122,36 @@ class DatabaseDaemon(Daemon):
     def _run_once(self) -> None:
         """Runs one iteration of the replica, and then starts the I/O that `DatabaseLog` has asked for."""
         super()._run_once()
-        consensus = self._database
+        database_log = self._database_log
         if self._halted or self.core is None:
             return
-        if consensus.exit_reason:
+        if database_log.exit_reason:
             self._give_up(self._fatal_error())
         self._send_request()
-        if consensus.wants_snapshot:
-            consensus.wants_snapshot = False
+        if database_log.wants_snapshot:
+            database_log.wants_snapshot = False
             self._wake()
             self.core.request_snapshot()
-        if consensus.snapshot_task is not None:
-            task, consensus.snapshot_task = consensus.snapshot_task, None
-            on_done = partial(self._on_task_done, task, gives_back=not consensus.ready)
-            self.snapshots.run_then(partial(self._run_task, task), on_done)
+        if database_log.snapshot_task is not None:
+            task, database_log.snapshot_task = database_log.snapshot_task, None
+            self._snapshot_tasks.start(task)
 
     def _fatal_error(self) -> FatalError:
         """Explains to the operator why `DatabaseLog` cannot continue."""
-        consensus = self._database
-        if not consensus.is_damaged:
-            return FatalError(ExitCode.FAILED, f"{consensus.exit_reason}: start this replica again")
+        database_log = self._database_log
+        if not database_log.is_damaged:
+            return FatalError(ExitCode.FAILED, f"{database_log.exit_reason}: start this replica again")
         message = (
-            f"the log in {self._tables.name} is damaged behind slot {consensus.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
+            f"the log in {self._tables.name} is damaged behind slot {database_log.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
             " missing or was changed. A server that still runs repairs it. If none does, restore a backup, or give"
-            f" up the slots from {consensus.chosen + 1} to {consensus.known_chosen}, which ends all sessions:"
-            f" `DELETE FROM dthreading_log WHERE last > {consensus.chosen};"
+            f" up the slots from {database_log.chosen + 1} to {database_log.known_chosen}, which ends all sessions:"
+            f" `DELETE FROM dthreading_log WHERE last > {database_log.chosen};"
             " UPDATE dthreading_group SET system = 'restored', leader = 0`"
         )
         return FatalError(ExitCode.REFUSED, message)
 
     def _send_request(self) -> None:
-        request, self._database.request = self._database.request, None
+        request, self._database_log.request = self._database_log.request, None
         if request is not None:
             self._is_appending = type(request) is Append
             self._link.ask(request)
@@ -192,10 +159,10 @@ class DatabaseDaemon(Daemon):
     def _on_answer(self, answer: Answer) -> None:
         """Passes the database's answer to `DatabaseLog`, updates the status, and sends the next request."""
         core = self.wake_core()
-        consensus = self._database
+        database_log = self._database_log
         if core is None:
             return
-        consensus.on_answer(answer)
+        database_log.on_answer(answer)
         if type(answer) is ConnectionLost:
             if not self._connection_error:
                 log.info("the connection to the database is lost: %s", answer.why)
@@ -205,21 +172,19 @@ class DatabaseDaemon(Daemon):
         elif type(answer) is Found:
             self._on_read(core, answer)
         # A successful read alone does not end the trouble, since a leader's commits may still hang.
-        if self._connection_error and (consensus.ready or consensus.follows):
+        if self._connection_error and (database_log.ready or database_log.follows):
             self._connection_error = ""
         self._send_request()
         core.check_leader()
 
     def _on_read(self, core: Replica, answer: Found) -> None:
         """Learns the group's present id and its servers' versions, and drops a snapshot error that is obsolete."""
-        self._last_read = answer
+        self._is_synchronous = answer.synchronous
         if are_related(answer.group, self._tables.group):
             self._tables.group = answer.group
         for member, version in answer.servers:
             core.upgrading.record_report(member.id, version)
-        if self._snapshot_error and not self._needs_snapshot_task(answer):
-            self._snapshot_error = ""
-            self._retry_save_at_s = None
+        self._snapshot_tasks.on_read(answer)
 
     def _poll(self) -> None:
         """Does the periodic work: the request's timeout, heartbeats during an upload, and retries."""
@@ -231,9 +196,9 @@ class DatabaseDaemon(Daemon):
         if self._link.is_uploading(heartbeat_s):
             self._heartbeats.send()
             delay_s = min(heartbeat_s, POLL_S)
-        if self._database.ready:
-            self._secret_recorder.record_if_new(self._database.ballot.round, _secret_names(self.credentials))
-        self._retry_save_if_due()
+        if self._database_log.ready:
+            self._secret_recorder.record_if_new(self._database_log.ballot.round, _secret_names(self.credentials))
+        self._snapshot_tasks.retry_save_if_due()
         self.loop.call_later(delay_s, self._poll)
 
     def _give_up(self, error: FatalError) -> None:
@@ -241,69 +206,3 @@ class DatabaseDaemon(Daemon):
         self.clients.move_on("this replica is stopping")
         self.halt()
         self.fail(error.code, str(error))
-
-    # --- snapshots
-
-    def _needs_snapshot_task(self, found: Found) -> bool:
-        """Whether this replica may still have a snapshot to load or to save."""
-        if self._database.follows:
-            return found.snapshot > self._database.chosen
-        assert self.storage.snapshot is not None
-        return not self._database.ready or found.snapshot < self.storage.snapshot.slot
-
-    def _retry_save_if_due(self) -> None:
-        """Repeats a save that has failed: the next snapshot may be days away."""
-        if self._retry_save_at_s is None or self.loop.time() < self._retry_save_at_s:
-            return
-        if self.wake_core():
-            self._database.save_snapshot()
-
-    def _run_task(self, task: SnapshotTask) -> _TaskResult:
-        """Saves or loads a snapshot. Runs on the snapshots' thread."""
-        try:
-            if isinstance(task, Save):
-                stored = saved_states.save(self._tables, self.storage, self.replica, task)
-                return _Saved(is_stored=stored is not None, doubt=task.doubt)
-            header = saved_states.load(self._tables, self.storage)
-            return _Loaded(header, restore_machine(self.storage))
-        except (psycopg.Error, FatalError) as error:
-            return error
-
-    def _on_task_done(self, task: SnapshotTask, result: _TaskResult, *, gives_back: bool) -> None:
-        """Installs a loaded snapshot, or reports how the task has ended.
-
-        `gives_back` means that the task began before this replica was ready to lead, so a save restores lost entries.
-        """
-        former_error, self._snapshot_error = self._snapshot_error, ""
-        self._retry_save_at_s = None
-        if isinstance(result, FatalError):
-            self._give_up(result)
-        elif isinstance(result, Exception):
-            self._on_task_failed(task, result, former_error)
-        elif isinstance(result, _Loaded):
-            log.info("loaded the snapshot of slot %d from the database", result.header.slot)
-            self.snapshot_installed(result.header, result.machine)
-        elif result.is_stored:
-            self._report_save(result.doubt, gives_back=gives_back)
-        self._database.on_task_finished()
-
-    def _on_task_failed(self, task: SnapshotTask, error: Exception, former_error: str) -> None:
-        if isinstance(task, Save):
-            self._snapshot_error = f"a snapshot was not saved: {reason(error)}"
-            self._retry_save_at_s = self.loop.time() + SAVE_RETRY_S
-        else:
-            self._snapshot_error = f"a snapshot was not loaded: {reason(error)}"
-        if self._snapshot_error != former_error:
-            log.warning("%s", self._snapshot_error)
-
-    def _report_save(self, doubt: Doubt, *, gives_back: bool) -> None:
-        """Counts and logs a save that has repaired a loss. An ordinary save is not reported."""
-        if doubt >= Doubt.LOSS:
-            self._times_renewed += 1
-            log.warning(
-                "the database was replaced or restored, and no running replica knows the end of its log: all"
-                " sessions have ended, fences jump ahead, and the latest items may be lost or delivered again"
-            )
-        elif gives_back:
-            self._times_given_back += 1
-            log.warning("the database had lost the end of the log, and has it back from this replica")
