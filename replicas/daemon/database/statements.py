@@ -30,7 +30,10 @@ if TYPE_CHECKING:
     from psycopg.pq.abc import PGresult
 
 
-__all__ = ["IS_CONNECTED", "STATEMENTS", "BoundStatement", "bind_request", "parse_read"]
+__all__ = ["HOLDS_OUR_GROUP", "IS_CONNECTED", "STATEMENTS", "BoundStatement", "bind_request", "parse_read"]
+
+# The condition of the writes of `tables.py`, since the tables may be replaced under a connection.
+HOLDS_OUR_GROUP: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
 
 # Has a row if the server `s` is still connected.
 IS_CONNECTED: Final = """

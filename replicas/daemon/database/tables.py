@@ -7,8 +7,8 @@
 - `dthreading_server` lists the servers, each with the PostgreSQL backend of its log connection.
 - The sequence `dthreading_beat` counts the leader's heartbeats.
 
-`replicas/database/requests.py` defines term, doubt, chain and location. `statements.py` has the SQL of the log.
-A running daemon calls the methods of `Tables` on other threads than its loop's.
+`replicas/database/requests.py` defines term, doubt, chain and location. `statements.py` has the SQL of the log, and
+`snapshot_rows.py` that of snapshots. A running daemon never calls `Tables` on its loop's thread, since the calls block.
 """
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
@@ -16,33 +16,28 @@ A running daemon calls the methods of `Tables` on other threads than its loop's.
 from __future__ import annotations
 
 import contextlib
-import secrets
-from typing import Final, NamedTuple
+from typing import Final
 
 import psycopg
-from psycopg.rows import TupleRow
 
 from dthreading.wire.versions import MACHINE_VERSION
+from replicas.daemon.database import snapshot_rows
 from replicas.daemon.database.dialing import (
-    UPLOAD_TIMEOUT,
     DatabaseConnection,
     DatabaseDialer,
     closing_on_error,
     first_row,
 )
 from replicas.daemon.database.schemas import choose_schema
-from replicas.daemon.database.statements import IS_CONNECTED, STATEMENTS
+from replicas.daemon.database.statements import HOLDS_OUR_GROUP, IS_CONNECTED, STATEMENTS
 from replicas.daemon.process.exits import ExitCode, FatalError
-from replicas.database.requests import Doubt, Location, are_related
+from replicas.database.requests import Location, are_related
 from replicas.storage import SnapshotHeader
 
 __all__ = ["SCHEMA", "Tables"]
 
 FORMAT: Final = 1
 """The version of the schema. A server leaves tables of an unknown version alone."""
-
-PART_BYTES: Final = 4 * 1024 * 1024
-"""The size of a snapshot's parts. PostgreSQL limits a value to 1 GB, and copies it several times on its way."""
 
 SCHEMA: Final = f"""\
 CREATE TABLE dthreading_group (
@@ -74,19 +69,9 @@ ALTER TABLE dthreading_snapshot ALTER contents SET STORAGE EXTERNAL;
 """
 """Created once. Altering a table at each start would wait for a running pg_dump, and block all appends meanwhile."""
 
-_HOLDS_OUR_GROUP: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
-"""The condition of every write, since the tables may be replaced under a connection."""
-
-
-class _Leadership(NamedTuple):
-    """The term and leader that the group's row must still have for a snapshot to be saved."""
-
-    term: int
-    replica: int
-
 
 class Tables:
-    """The tables of one group. Each method connects anew, and may raise `psycopg.Error`.
+    """The tables of one group. A method connects anew unless it is given a connection, and may raise `psycopg.Error`.
 
     Args:
         url: a libpq connection string.
@@ -100,7 +85,7 @@ class Tables:
         self._dialer = DatabaseDialer(url)
         self.group = ""
         """The id of this server's group, once it is known. Tables that hold an unrelated group are refused."""
-        self._unfinished_name = ""  # the name of a snapshot whose parts were not all written
+        self._unfinished_name = ""  # the name of a snapshot whose upload has raised; empty matches no snapshot
 
     @property
     def name(self) -> str:
@@ -142,7 +127,7 @@ class Tables:
         """Chooses the schema for good, and creates the tables if they are missing. Returns whether they hold a group.
 
         Args:
-            address: where this server listens.
+            address: where this server listens; empty for a restore, which starts no server.
 
         """
         if self._dialer.schema is None:
@@ -162,12 +147,12 @@ class Tables:
         """Founds a group with this snapshot. Returns False if there is a group already."""
         with self.connect() as connection:
             connection.group = header.configuration.cluster
-            name = _new_snapshot_name()
+            name = snapshot_rows.new_name()
             is_created = False
-            if _write_parts(connection, name, header, contents):
-                is_created = _insert_group(connection, name, header)
+            if snapshot_rows.write_parts(connection, name, header, contents):
+                is_created = snapshot_rows.insert_group(connection, name, header, _location_of(connection))
             if not is_created:
-                _delete_parts(connection, name)
+                snapshot_rows.delete_parts(connection, name)
             return is_created
 
     def claim_secret(self, name: str) -> str:
@@ -193,19 +178,17 @@ class Tables:
             INSERT INTO dthreading_server SELECT greatest(max(id), (
                 SELECT floor(extract(epoch FROM now() - founded)) FROM dthreading_group
             ), 0) + 1, %(process)s, %(address)s, {MACHINE_VERSION}, pg_backend_pid()
-            FROM dthreading_server HAVING {_HOLDS_OUR_GROUP} ON CONFLICT DO NOTHING RETURNING id"""
+            FROM dthreading_server HAVING {HOLDS_OUR_GROUP} ON CONFLICT DO NOTHING RETURNING id"""
         process = self._dialer.application_name
         with self.connect() as connection:
             while True:
-                row = _write_to_group(connection, insert, process=process, address=address).fetchone()
+                row = connection.execute_for_group(insert, process=process, address=address).fetchone()
                 if row is not None:
                     break
                 # Another server has taken that id at the same moment, or the group has changed.
                 connection.group = self._checked_group(connection)
             (replica,) = row
-            is_gone = f"NOT EXISTS ({IS_CONNECTED})"
-            delete = f"DELETE FROM dthreading_server s WHERE id < %(id)s AND {is_gone} AND {_HOLDS_OUR_GROUP}"
-            _write_to_group(connection, delete, id=replica)
+            _delete_disconnected_servers(connection, below=replica)
             return int(replica)
 
     def connect_log(self, replica: int, address: str) -> tuple[DatabaseConnection, Location]:
@@ -220,10 +203,10 @@ class Tables:
         """Records the connection's backend in this server's row, which is inserted again if it was removed."""
         statement = f"""
             INSERT INTO dthreading_server AS s
-            SELECT %(id)s, %(process)s, %(address)s, {MACHINE_VERSION}, pg_backend_pid() WHERE {_HOLDS_OUR_GROUP}
+            SELECT %(id)s, %(process)s, %(address)s, {MACHINE_VERSION}, pg_backend_pid() WHERE {HOLDS_OUR_GROUP}
             ON CONFLICT (id) DO UPDATE SET backend = excluded.backend WHERE s.process = excluded.process"""
         process = self._dialer.application_name
-        if _write_to_group(connection, statement, id=replica, process=process, address=address).rowcount:
+        if connection.execute_for_group(statement, id=replica, process=process, address=address).rowcount:
             return
         # Nothing was written: either the group's id has changed, or the row belongs to another process.
         if self._checked_group(connection) != connection.group:
@@ -254,27 +237,27 @@ class Tables:
         No transaction stays open between two statements: a new leader would wait for a process that has stalled.
         `renews` means that the snapshot has ended all sessions after a loss, so storing it clears the doubt.
         """
-        leadership = _Leadership(term, replica)
+        leadership = snapshot_rows.Leadership(term, replica)
         with self.connect() as connection:
             previous_row = first_row(connection, "SELECT slot FROM dthreading_group")
-            name = _new_snapshot_name()
+            name = snapshot_rows.new_name()
             is_saved = False
             if self._upload(connection, name, header, contents):
-                is_saved = _switch_snapshot(connection, name, header, leadership, renews=renews)
-            _delete_unused_snapshots(connection, name, leadership)
+                is_saved = snapshot_rows.switch_to(connection, name, header, leadership, renews=renews)
+            snapshot_rows.delete_unused(connection, name, leadership)
             if is_saved:
                 # Keep the log since the previous snapshot, so that followers that are slightly behind need no snapshot.
                 (previous_slot,) = previous_row
-                delete = f"DELETE FROM dthreading_log WHERE last <= %(slot)s AND {_HOLDS_OUR_GROUP}"
-                _write_to_group(connection, delete, slot=previous_slot)
+                delete = f"DELETE FROM dthreading_log WHERE last <= %(slot)s AND {HOLDS_OUR_GROUP}"
+                connection.execute_for_group(delete, slot=previous_slot)
             return is_saved
 
     def _upload(self, connection: DatabaseConnection, name: str, header: SnapshotHeader, contents: bytes) -> bool:
-        """Like `_write_parts`, after deleting the parts of our last failed attempt, which may have lacked space."""
-        _delete_parts(connection, self._unfinished_name)
+        """Like `write_parts`, after deleting the parts of our last failed attempt, which may have lacked space."""
+        snapshot_rows.delete_parts(connection, self._unfinished_name)
         self._unfinished_name = name
-        is_whole = _write_parts(connection, name, header, contents)
-        # From here on the parts must be kept: `_switch_snapshot` may commit even if it raises.
+        is_whole = snapshot_rows.write_parts(connection, name, header, contents)
+        # From here on the parts must be kept: `switch_to` may commit even if it raises.
         self._unfinished_name = ""
         return is_whole
 
@@ -289,6 +272,13 @@ def _create_missing_tables(connection: DatabaseConnection) -> None:
             connection.execute(SCHEMA)
 
 
+def _delete_disconnected_servers(connection: DatabaseConnection, below: int) -> None:
+    """Deletes the rows of the servers with lower ids than `below` that are no longer connected."""
+    is_gone = f"NOT EXISTS ({IS_CONNECTED})"
+    statement = f"DELETE FROM dthreading_server s WHERE id < %(id)s AND {is_gone} AND {HOLDS_OUR_GROUP}"
+    connection.execute_for_group(statement, id=below)
+
+
 def _prepare_statements(connection: DatabaseConnection) -> None:
     """Prepares `STATEMENTS`, and makes their commits wait for the standby, however long that takes."""
     connection.execute("SET synchronous_commit = on; SET lock_timeout = 0; SET plan_cache_mode = force_generic_plan")
@@ -296,70 +286,6 @@ def _prepare_statements(connection: DatabaseConnection) -> None:
         connection.execute("SET client_connection_check_interval = '1s'")
     for name, text in STATEMENTS.items():
         connection.execute(f"PREPARE dthreading_{name} AS {text}")
-
-
-def _insert_group(connection: DatabaseConnection, name: str, header: SnapshotHeader) -> bool:
-    """Inserts the row of a group that begins with the snapshot `name`. Returns False if there is a row already."""
-    statement = """
-        INSERT INTO dthreading_group (id, term, snapshot, slot, chain, system, timeline)
-        VALUES (%(id)s, %(term)s, %(name)s, %(slot)s, %(chain)s, %(system)s, %(timeline)s) ON CONFLICT DO NOTHING"""
-    values = {**_snapshot_values(name, header), "term": header.promised.round, **_location_of(connection)._asdict()}
-    return bool(connection.execute(statement, values).rowcount)
-
-
-def _new_snapshot_name() -> str:
-    """A random name, so that servers that upload at the same time do not mix their parts."""
-    return secrets.token_hex(8)
-
-
-def _snapshot_values(name: str, header: SnapshotHeader) -> dict[str, object]:
-    """The parameters of a statement that puts this snapshot into the group's row."""
-    return {"id": header.configuration.cluster, "name": name, "slot": header.slot, "chain": header.chain}
-
-
-def _switch_snapshot(
-    connection: DatabaseConnection, name: str, header: SnapshotHeader, leadership: _Leadership, *, renews: bool
-) -> bool:
-    """Names the snapshot in the group's row. Returns False if the term is over, or the row has a newer snapshot."""
-    statement = """
-        UPDATE dthreading_group SET id = %(id)s, snapshot = %(name)s, slot = %(slot)s, chain = %(chain)s,
-            doubt = least(doubt, %(doubt_max)s)
-        WHERE id = %(group)s AND term = %(term)s AND leader = %(replica)s AND slot < %(slot)s"""
-    doubt_max = Doubt.NONE if renews else max(Doubt)  # the highest leaves the stored doubt as it is
-    values = {**_snapshot_values(name, header), **leadership._asdict(), "doubt_max": int(doubt_max)}
-    if not _write_to_group(connection, statement, **values).rowcount:
-        return False
-    connection.group = header.configuration.cluster  # a renewed group may have a new id
-    return True
-
-
-def _delete_unused_snapshots(connection: DatabaseConnection, name: str, leadership: _Leadership) -> None:
-    """Deletes our snapshot `name` if it was refused, and all others if we still lead."""
-    statement = """
-        DELETE FROM dthreading_snapshot USING dthreading_group
-        WHERE name <> snapshot AND (name = %s OR id = %s AND term = %s AND leader = %s)"""
-    connection.execute(statement, (name, connection.group, leadership.term, leadership.replica))
-
-
-def _delete_parts(connection: DatabaseConnection, name: str) -> None:
-    connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (name,))
-
-
-def _write_to_group(connection: DatabaseConnection, statement: str, **values: object) -> psycopg.Cursor[TupleRow]:
-    """Executes a statement that is conditional on the parameter `group`, as with `_HOLDS_OUR_GROUP`."""
-    return connection.execute(statement, {**values, "group": connection.group})
-
-
-def _write_parts(connection: DatabaseConnection, name: str, header: SnapshotHeader, contents: bytes) -> bool:
-    """Writes a snapshot, unused until the group's row names it. Returns False if the group has changed."""
-    view = memoryview(contents)
-    parts = [header.encode(), *(view[start : start + PART_BYTES] for start in range(0, len(view), PART_BYTES))]
-    connection.execute(f"SET idle_session_timeout = '{UPLOAD_TIMEOUT}'")
-    statement = f"INSERT INTO dthreading_snapshot SELECT %(name)s, %(number)s, %(part)b WHERE {_HOLDS_OUR_GROUP}"
-    for number, part in enumerate(parts):
-        if not _write_to_group(connection, statement, name=name, number=number, part=part).rowcount:
-            return False
-    return True
 
 
 def _location_of(connection: DatabaseConnection) -> Location:
