@@ -60,10 +60,42 @@ READ_BATCHES: Final = 512
 READ_BYTES: Final = 1024 * 1024
 """A read ends with the batch that reaches either limit, since all of it is applied in one iteration."""
 
-# The kinds of rows that the statement "read" returns, in this order.
+# The statement "read" is a union of three queries, so that it sees one consistent state. Their rows have the same
+# columns: the fields of `_Row`, and the sort key `place`. These are the kinds of rows, in the order of the result.
 _GROUP_ROW: Final = 0
 _SERVER_ROW: Final = 1
 _BATCH_ROW: Final = 2
+
+# The leader's read advances the count of heartbeats. Any other only reads it, as 0 if the sequence is unused.
+_BEAT: Final = """CASE WHEN g.id = $1::text AND g.leader = $3::integer THEN nextval('dthreading_beat')
+    ELSE (SELECT last_value * is_called::integer FROM dthreading_beat) END"""
+
+# 1 if a recent statement of the leader is running, and is not waiting for the leader itself; otherwise 0.
+_BUSY: Final = f"""(SELECT count(*) FROM dthreading_server s WHERE s.id = g.leader AND EXISTS (
+    {IS_CONNECTED} AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
+    AND state_change > now() - interval '{BUSY_S} s'))"""
+
+# Numbers, named as in `Found`: term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy.
+# Data: four lines with the group's id, system and timeline, and the table's oid.
+_SELECT_GROUP: Final = f"""
+    SELECT {_GROUP_ROW},
+        ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
+            g.slot, greatest(l.last, g.slot), CASE WHEN l.last > g.slot THEN l.chain ELSE g.chain END,
+            {_BEAT}, {_BUSY}]::text,
+        convert_to(concat_ws(E'\\n', g.id, g.system, g.timeline, g.tableoid), 'UTF8'),
+        0::bigint AS place
+    FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true"""
+
+_SELECT_SERVERS: Final = f"""
+    SELECT {_SERVER_ROW}, ARRAY[id, version]::text, convert_to(address, 'UTF8'), id
+    FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})"""
+
+# `before` is the size of the preceding batches, so the first batch is returned however large it is.
+_SELECT_BATCHES: Final = f"""
+    SELECT {_BATCH_ROW}, ARRAY[first, last, chain]::text, entries, last FROM (
+        SELECT *, sum(octet_length(entries)) OVER (ORDER BY last) - octet_length(entries) AS before
+        FROM dthreading_log WHERE last > $2::bigint ORDER BY last LIMIT {READ_BATCHES}
+    ) l WHERE before < {READ_BYTES}"""
 
 STATEMENTS: Final = {
     # $2 term, $3 first slot, $4 last slot, $5 chain, $6 entries.
@@ -79,32 +111,8 @@ STATEMENTS: Final = {
         UPDATE dthreading_group SET term = $3::bigint, leader = $4::integer, doubt = greatest(doubt, $5::integer),
             system = $6::text, timeline = $7::text, synchronous = {_SYNCHRONOUS}
         WHERE {_IS_OUR_TERM}""",
-    # $2 the slot to read after, $3 the reader's id. Each row is a kind, an array of numbers, bytes, and a sort key:
-    #   - the group: [term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy] as in `Found`,
-    #     and four lines with its id, system, timeline and the table's oid;
-    #   - a connected server: [id, machine version], and its address;
-    #   - a batch: [first, last, chain], and its entries.
-    # The leader's read advances `beat`, and any other reads it (0 for an unused sequence). `busy` counts the leader's
-    # running statement, unless that waits for the leader itself.
-    "read": f"""
-        SELECT {_GROUP_ROW}, ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
-                g.slot, greatest(l.last, g.slot), CASE WHEN l.last > g.slot THEN l.chain ELSE g.chain END,
-                CASE WHEN g.id = $1::text AND g.leader = $3::integer THEN nextval('dthreading_beat')
-                    ELSE (SELECT last_value * is_called::integer FROM dthreading_beat) END,
-                (SELECT count(*) FROM dthreading_server s WHERE s.id = g.leader AND EXISTS (
-                    {IS_CONNECTED} AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
-                    AND state_change > now() - interval '{BUSY_S} s'))]::text,
-            convert_to(concat_ws(E'\\n', g.id, g.system, g.timeline, g.tableoid), 'UTF8'), 0::bigint AS place
-        FROM dthreading_group g LEFT JOIN (SELECT last, chain FROM dthreading_log ORDER BY last DESC LIMIT 1) l ON true
-        UNION ALL
-        SELECT {_SERVER_ROW}, ARRAY[id, version]::text, convert_to(address, 'UTF8'), id
-        FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})
-        UNION ALL
-        SELECT {_BATCH_ROW}, ARRAY[first, last, chain]::text, entries, last FROM (
-            SELECT *, sum(octet_length(entries)) OVER (ORDER BY last) - octet_length(entries) AS before
-            FROM dthreading_log WHERE last > $2::bigint ORDER BY last LIMIT {READ_BATCHES}
-        ) l WHERE before < {READ_BYTES}
-        ORDER BY 1, place""",
+    # $2 the slot to read after, $3 the reader's id.
+    "read": f"{_SELECT_GROUP} UNION ALL {_SELECT_SERVERS} UNION ALL {_SELECT_BATCHES} ORDER BY 1, place",
 }
 """The requests of `replicas.database.requests`: each is one statement, and so one transaction. The first
 parameter is the id of the group.
