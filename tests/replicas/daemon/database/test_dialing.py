@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from replicas.daemon.database import dialing
+from replicas.daemon.database import parameters
 from replicas.daemon.database.dialing import DatabaseDialer
 from replicas.daemon.database.tables import Tables
 from replicas.daemon.process.exits import FatalError
@@ -41,7 +41,7 @@ def test_libpq_is_told_where_system_certificates_are(
     (tmp_path / "usual").touch()
     paths = ssl.get_default_verify_paths()._replace(cafile=known, capath=None)
     monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
-    monkeypatch.setattr(dialing, "CERTIFICATE_BUNDLES", (tmp_path / "missing", tmp_path / "usual"))
+    monkeypatch.setattr(parameters, "CERTIFICATE_BUNDLES", (tmp_path / "missing", tmp_path / "usual"))
     monkeypatch.setattr(os, "environ", {"SSL_CERT_FILE": variable} if variable else {})
     DatabaseDialer("postgresql://db/locks?sslrootcert=system")
     assert Path(os.environ["SSL_CERT_FILE"]).name == expected
