@@ -14,6 +14,7 @@ import os
 import select
 import threading
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -59,20 +60,38 @@ silent. The request's timeout is extended by the time that this takes.
 UNSEEN_S_MAX: Final = 10.0
 """The longest extension of a request's timeout."""
 
-_NO_DESCRIPTOR: Final = -1
-
 _SUCCESS: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
+
+
+@dataclass(slots=True)
+class _Backend:
+    """An open connection, with all the state that ends with it."""
+
+    connection: DatabaseConnection
+    location: Location
+    descriptor: int
+    """A duplicate of the socket: libpq closes its own when the connection breaks, before we can take it from epoll."""
+    silence: Silence
+    """Replaced for each statement."""
+    batch_bytes: int = 0
+    """The size of the batch in the last request, if that had one."""
+    has_upload_timeout: bool = False
+    """Whether the session's `idle_session_timeout` is `UPLOAD_TIMEOUT`."""
+    is_setting_timeout: bool = False
+    """Whether the statement in progress changes that timeout, ahead of the request."""
+    uncommitted_result: PGresult | None = None
+    """Received, but not yet known to be committed."""
 
 
 class PostgresLink:
     """The connection to the database. It is opened by the first request, and again after each loss.
 
-    Its state follows from which of `_connection` and `_request` are set:
+    Its state follows from which of `_backend` and `_request` are set:
 
     - Neither: disconnected. If `_error` is set, the next request is answered with that loss.
     - Only `_request`: a thread is connecting, or `_report_loss` is scheduled.
     - Both: a statement is in progress.
-    - Only `_connection`: idle.
+    - Only `_backend`: idle.
 
     Args:
         replica: this replica's id.
@@ -95,17 +114,10 @@ class PostgresLink:
         self._connect = connect
         self._on_answer = on_answer
         self._on_fatal_error = on_fatal_error
-        self._connection: DatabaseConnection | None = None
+        self._backend: _Backend | None = None
         self._abandoned: DatabaseConnection | None = None  # its statement is cancelled before the next connection
-        self._location = Location(system="", timeline="")  # of the connected database
-        self._descriptor = _NO_DESCRIPTOR  # our duplicate of the connection's socket
         self._request: DatabaseRequest | None = None
-        self._uncommitted_result: PGresult | None = None  # received, but not known to be committed
         self._error = ""  # why the request, or the next one, is lost
-        self._silence = Silence(_NO_DESCRIPTOR, now_s=0.0)  # replaced for each request
-        self._batch_bytes = 0  # the size of the request's batch
-        self._has_upload_timeout = False  # whether the session's `idle_session_timeout` is `UPLOAD_TIMEOUT`
-        self._is_setting_timeout = False  # whether the statement in progress changes that, ahead of the request
         self.asked_s = 0.0
         """When the last request was sent."""
 
@@ -113,8 +125,8 @@ class PostgresLink:
         """Sends a request. The previous one must have been answered."""
         assert self._request is None
         self._request = request
-        if self._connection is not None:
-            self._send(self._connection)
+        if self._backend is not None:
+            self._send(self._backend)
         elif self._error:
             # The connection broke while idle. The caller must know, as the next one may lead to another database.
             self._loop.call_soon(self._report_loss)
@@ -123,16 +135,18 @@ class PostgresLink:
 
     def is_uploading(self, longer_than_s: float) -> bool:
         """Whether a large batch has been on its way for that long."""
-        is_pending = self._connection is not None and self._request is not None
-        return is_pending and self._batch_bytes >= LARGE_BYTES and self._loop.time() > self.asked_s + longer_than_s
+        if self._backend is None or self._request is None:
+            return False
+        return self._backend.batch_bytes >= LARGE_BYTES and self._loop.time() > self.asked_s + longer_than_s
 
     def check_timeout(self, timeout_s: float) -> None:
         """Gives up a request of which no byte has moved for `timeout_s`. Called periodically."""
-        if self._connection is None or self._request is None:
+        backend = self._backend
+        if backend is None or self._request is None:
             return
-        limit_s = timeout_s + min(self._batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
-        if self._silence.seconds(self._loop.time()) > limit_s:
-            self._connection.fell_silent()
+        limit_s = timeout_s + min(backend.batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
+        if backend.silence.seconds(self._loop.time()) > limit_s:
+            backend.connection.fell_silent()
             self._disconnect(f"it has not answered within {limit_s:g} s: is a standby down that commits wait for?")
 
     def close(self) -> None:
@@ -161,15 +175,12 @@ class PostgresLink:
             self._loop.call_soon_threadsafe(report_outcome)
 
     def _on_connected(self, connection: DatabaseConnection, location: Location) -> None:
-        self._connection = connection
-        self._location = location
-        self._has_upload_timeout = False
         connection.add_notice_handler(self._on_warning)
-        # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
-        self._descriptor = os.dup(connection.fileno())
-        self._loop.sockets.watch(self._descriptor, select.EPOLLIN, self._on_socket_ready)
+        descriptor = os.dup(connection.fileno())
+        self._backend = _Backend(connection, location, descriptor, Silence(descriptor, self._loop.time()))
+        self._loop.sockets.watch(descriptor, select.EPOLLIN, self._on_socket_ready)
         if self._request is not None:  # otherwise `close` was called meanwhile
-            self._send(connection)
+            self._send(self._backend)
 
     def _on_warning(self, warning: psycopg.errors.Diagnostic) -> None:
         """Any warning fails the request, such as that a commit "might not have been replicated to the standby"."""
@@ -179,11 +190,11 @@ class PostgresLink:
         """Drops the connection, and has the pending request answered with `ConnectionLost`."""
         if not self._error:  # the first reason counts
             self._error = why
-        self._uncommitted_result = None
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            self._loop.sockets.forget(self._descriptor)
-            os.close(self._descriptor)
+        backend, self._backend = self._backend, None
+        if backend is not None:
+            connection = backend.connection
+            self._loop.sockets.forget(backend.descriptor)
+            os.close(backend.descriptor)
             if connection.pgconn.transaction_status == pq.TransactionStatus.ACTIVE:
                 self._abandoned = connection
             else:
@@ -199,39 +210,41 @@ class PostgresLink:
 
     # --- a request
 
-    def _send(self, connection: DatabaseConnection) -> None:
+    def _send(self, backend: _Backend) -> None:
         """Starts the request's statement.
 
         If the batch's size calls for another `idle_session_timeout`, only that setting is sent. `_advance` calls
         this method again when the setting has taken effect.
         """
         assert self._request is not None
+        connection = backend.connection
         self.asked_s = self._loop.time()
-        self._silence = Silence(self._descriptor, self.asked_s)
-        self._batch_bytes = 0
+        backend.silence = Silence(backend.descriptor, self.asked_s)
+        backend.batch_bytes = 0
         if type(self._request) is Append:
-            self._batch_bytes = len(self._request.batch.entries)
-        is_huge = self._batch_bytes >= HUGE_BYTES
-        self._is_setting_timeout = is_huge != self._has_upload_timeout
+            backend.batch_bytes = len(self._request.batch.entries)
+        is_huge = backend.batch_bytes >= HUGE_BYTES
+        backend.is_setting_timeout = is_huge != backend.has_upload_timeout
         try:
-            if self._is_setting_timeout:
-                self._has_upload_timeout = is_huge
+            if backend.is_setting_timeout:
+                backend.has_upload_timeout = is_huge
                 timeout = UPLOAD_TIMEOUT if is_huge else SETTINGS["idle_session_timeout"]
                 connection.pgconn.send_query(f"SET idle_session_timeout = '{timeout}'".encode())
             else:
-                name, parameters, formats = bind_request(self._request, connection.group, self._replica, self._location)
-                connection.pgconn.send_query_prepared(name, parameters, formats, pq.Format.BINARY)
+                statement = bind_request(self._request, connection.group, self._replica, backend.location)
+                connection.pgconn.send_query_prepared(*statement, result_format=pq.Format.BINARY)
             if connection.pgconn.flush():  # true while some bytes are unsent
-                self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN | select.EPOLLOUT)
+                self._loop.sockets.watch_for(backend.descriptor, select.EPOLLIN | select.EPOLLOUT)
         except psycopg.Error as error:
             self._disconnect(reason(error))
 
     def _on_socket_ready(self, events: int) -> None:
         """Continues the statement in progress, and delivers the answer once it is complete."""
-        assert self._connection is not None
-        self._silence.since_s = self._loop.time()
+        backend = self._backend
+        assert backend is not None
+        backend.silence.since_s = self._loop.time()
         try:
-            answer = self._advance(self._connection, events)
+            answer = self._advance(backend, events)
         except psycopg.Error as error:
             self._disconnect(reason(error))
             return
@@ -239,34 +252,35 @@ class PostgresLink:
             return
         if type(answer) is Found:
             # Adopting any id is safe: `DatabaseLog` stops writing when it reads that of an unrelated group.
-            self._connection.group = answer.group
+            backend.connection.group = answer.group
         self._request = None
         self._on_answer(answer)
 
-    def _advance(self, connection: DatabaseConnection, events: int) -> Answer | None:
+    def _advance(self, backend: _Backend, events: int) -> Answer | None:
         """Returns the answer to the request; None until it is complete."""
-        result = self._receive(connection.pgconn, events)
+        result = self._receive(backend, events)
         if result is None:
             return None
-        if self._is_setting_timeout:  # this is the result of the setting, so the request itself follows
-            self._send(connection)
+        if backend.is_setting_timeout:  # this is the result of the setting, so the request itself follows
+            self._send(backend)
             return None
         if type(self._request) is Read:
-            return parse_read(result, self._location)
+            return parse_read(result, backend.location)
         return Written(result.command_tuples == 1)  # no row is affected if the condition did not hold
 
-    def _receive(self, libpq: pq.abc.PGconn, events: int) -> PGresult | None:
+    def _receive(self, backend: _Backend, events: int) -> PGresult | None:
         """The result, once its transaction has committed; None until then.
 
         libpq delivers it before the commit, which may still fail or warn.
         """
+        libpq = backend.connection.pgconn
         if events & select.EPOLLOUT and not libpq.flush():
-            self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN)
+            self._loop.sockets.watch_for(backend.descriptor, select.EPOLLIN)
         libpq.consume_input()
         while self._request is not None and not libpq.is_busy():
             result = libpq.get_result()
             if result is None:  # the transaction has ended
-                committed, self._uncommitted_result = self._uncommitted_result, None
+                committed, backend.uncommitted_result = backend.uncommitted_result, None
                 if self._error or committed is None:
                     # If `_error` is set, `_disconnect` reports that instead of this text.
                     raise psycopg.OperationalError("it gave no answer")
@@ -274,5 +288,5 @@ class PostgresLink:
             if result.status not in _SUCCESS and not self._error:
                 message = " ".join(result.get_error_message().split())
                 self._error = message or "the statement failed without a message"
-            self._uncommitted_result = result
+            backend.uncommitted_result = result
         return None
