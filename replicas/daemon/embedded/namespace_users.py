@@ -10,12 +10,22 @@ from __future__ import annotations
 
 from collections import ChainMap
 from collections.abc import Container
+from dataclasses import dataclass, field
 
 from dthreading._system.modules.module_names import run_in
 from dthreading._system.processes import find, forks_of, is_alive, program_of
 from replicas.machine.lifetimes import is_process
 
 __all__ = ["NamespaceUsers"]
+
+
+@dataclass(slots=True)
+class _KnownOwner:
+    """An owner of which this replica has seen a user."""
+
+    users: set[str] = field(default_factory=set)
+    stack: int | None = None
+    """If the owner is a process, its stack address. Forks inherit the address, and are found by it."""
 
 
 class NamespaceUsers:
@@ -32,18 +42,14 @@ class NamespaceUsers:
 
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
-        self._users: dict[str, set[str]] = {}
-        """The users of each owner."""
-        self._unknown_since: dict[str, float] = {}
-        """By owner without known users, when its grace began."""
+        self._owners: dict[str, _KnownOwner] = {}
+        self._grace_began_s: dict[str, float] = {}
+        """By key, when the grace period began. It counts only while the key is not in `_owners`."""
+        # By user, when it was last seen running. `poll` moves a user that has exited from the first to the second.
+        self._running_seen_s: dict[str, float] = {}
+        self._exited_seen_s: dict[str, float] = {}
         self._exiting: set[str] = set()
         """The users that have announced their exit."""
-        self._running_seen_s: dict[str, float] = {}
-        """When each user that may still run was last seen running."""
-        self._exited_seen_s: dict[str, float] = {}
-        """When each user that has exited was last seen running."""
-        self._stacks: dict[str, int] = {}
-        """For each owner that is a process, its stack address. Forks inherit the address, and are found by it."""
 
     def add(self, pid: int, key: str, now_s: float) -> None:
         """Records the processes of `pid`'s program as users of the owner. An unknown pid, such as 0, is ignored."""
@@ -52,13 +58,17 @@ class NamespaceUsers:
             return
         if is_process(key) and not process.stack:  # its forks cannot be found, so the grace period must decide
             return
-        if str(process) not in self._users.get(key, ()):
-            program = list(program_of(pid))
-            self._users.setdefault(key, set()).update(program)
-            self._running_seen_s.update(dict.fromkeys(program, now_s))
+        owner = self._owners.setdefault(key, _KnownOwner())
+        user = str(process)
+        if user not in owner.users:
+            self._add_users(owner, list(program_of(pid)), now_s)
             if is_process(key):
-                self._stacks[key] = process.stack
-        self._running_seen_s[str(process)] = now_s
+                owner.stack = process.stack
+        self._running_seen_s[user] = now_s
+
+    def _add_users(self, owner: _KnownOwner, users: list[str], now_s: float) -> None:
+        owner.users.update(users)
+        self._running_seen_s.update(dict.fromkeys(users, now_s))
 
     def poll(self, now_s: float) -> None:
         """Notes which users are running now."""
@@ -77,39 +87,38 @@ class NamespaceUsers:
         test_runner = run_in(key)  # the namespace of a test run names the process that it lasts for
         if test_runner:
             return is_alive(test_runner)
-        users = self._users.get(key)
-        if users is None:
-            since_s = self._unknown_since.setdefault(key, now_s)
-            return now_s - since_s < self._grace_s
-        if any(user in self._running_seen_s and is_alive(user) for user in users):
+        owner = self._owners.get(key)
+        if owner is None:
+            began_s = self._grace_began_s.setdefault(key, now_s)
+            return now_s - began_s < self._grace_s
+        # A user may have exited since the last poll, so the system is asked again.
+        if any(user in self._running_seen_s and is_alive(user) for user in owner.users):
             return True
-        if key not in self._stacks:
+        if owner.stack is None:
             return False
-        return self._adopt_forks(key, now_s)
-
-    def _adopt_forks(self, key: str, now_s: float) -> bool:
-        """For an owner that is a process, adds its running forks to its users. Returns whether there are any."""
-        forks = [str(fork) for fork in forks_of(self._stacks[key])]
-        self._users[key].update(forks)
-        self._running_seen_s.update(dict.fromkeys(forks, now_s))
+        forks = [str(fork) for fork in forks_of(owner.stack)]
+        self._add_users(owner, forks, now_s)
         return bool(forks)
 
     def last_seen_s(self, key: str) -> float | None:
         """When a user of that owner was last seen running; None if none is known."""
+        owner = self._owners.get(key)
+        if owner is None:
+            return None
         seen_s = ChainMap(self._running_seen_s, self._exited_seen_s)
-        return max((seen_s.get(user, 0.0) for user in self._users.get(key, ())), default=None)
+        return max((seen_s.get(user, 0.0) for user in owner.users), default=None)
 
     def forget(self, key: str) -> None:
         """Forgets an owner whose users have ended."""
-        for table in self._users, self._unknown_since, self._stacks:
-            table.pop(key, None)
+        self._owners.pop(key, None)
+        self._grace_began_s.pop(key, None)
 
     def sweep(self, keys: Container[str]) -> None:
         """Forgets the owners that are not in `keys`, and users that have exited.
 
         Each owner keeps the user that exited last, which `last_seen_s` needs.
         """
-        for key in [*self._users, *self._unknown_since]:
+        for key in [*self._owners, *self._grace_began_s]:
             if key not in keys:
                 self.forget(key)
         self._forget_exited_users()
@@ -117,18 +126,22 @@ class NamespaceUsers:
     def _forget_exited_users(self) -> None:
         """Removes from each owner the users that have exited, except the one that was seen last."""
         seen_s, self._exited_seen_s = self._exited_seen_s, {}
-        for users in self._users.values():
-            ended = [user for user in users if user in seen_s]
+        for owner in self._owners.values():
+            ended = [user for user in owner.users if user in seen_s]
             if ended:
                 last = max(ended, key=lambda user: seen_s[user])
-                users.difference_update(user for user in ended if user != last)
+                owner.users.difference_update(user for user in ended if user != last)
                 self._exited_seen_s[last] = seen_s[last]
 
     def announce_exit(self, pid: int) -> list[str]:
         """Notes that the process is about to end. Returns the owners of which it is the last user."""
-        process = str(find(pid))  # an unknown pid gives "None", which matches no user
-        self._exiting = {process, *filter(is_alive, self._exiting)}
-        return [key for key, users in self._users.items() if process in users and not self._any_stays(users)]
+        process = find(pid)
+        self._exiting = set(filter(is_alive, self._exiting))
+        if process is None:
+            return []
+        user = str(process)
+        self._exiting.add(user)
+        return [key for key, owner in self._owners.items() if user in owner.users and not self._any_stays(owner.users)]
 
     def _any_stays(self, users: set[str]) -> bool:
         """Whether one of the users is running and has not announced its exit."""
