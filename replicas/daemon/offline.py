@@ -15,7 +15,7 @@ import socket
 import sys
 import time
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.standard_output import escape_unencodable_output
@@ -50,11 +50,17 @@ def run(options: Options) -> None:
     if options.recover is not None:
         _recover_unsafe(options.recover, options.data_dir, str(options.address), confirmed=options.confirmed)
     if options.restore is not None:
-        _restore(options.restore, options.data_dir, str(options.address), options.database)
+        if options.database:
+            _restore_to_database(options.restore, options.database)
+        else:
+            _restore_to_directory(options.restore, options.data_dir, str(options.address))
     if options.print_schema:
         from replicas.daemon.database.tables import SCHEMA  # noqa: PLC0415 - optional dependency
 
         _print(SCHEMA.rstrip())
+
+
+# --- checking a directory
 
 
 def _check(path: Path) -> None:
@@ -93,11 +99,14 @@ def _print_contents(path: Path, contents: DirectoryContents) -> None:
         _print(f"quarantined objects: {', '.join(broken)}")
 
 
+# --- recovering from a survivor
+
+
 def _recover_unsafe(path: Path, new_dir: Path, address: str, *, confirmed: bool) -> None:
     """Makes a new group in `new_dir` from the survivor at `path`. Its only member listens at `address`."""
     require_empty(new_dir)
     contents = read_directory(path, include_unchosen=True)
-    _check_majority_lost(contents)
+    _require_lost_majority(contents)
     _print_consequences(path, contents)
     fence = fence_floor(contents.machine.fence, int(time.time()))
     _print_fence_floor(fence)
@@ -106,6 +115,46 @@ def _recover_unsafe(path: Path, new_dir: Path, address: str, *, confirmed: bool)
     make_group(contents.machine, contents.genesis.cluster, fence, new_dir, address, contents.durable.promised)
     _print(f"{new_dir} holds a new group of one, and {path} is as it was. Start it:")
     _print_next_steps(new_dir, address)
+
+
+def _require_lost_majority(contents: DirectoryContents) -> None:
+    """Refuses while a majority is reachable: two groups would run, each with its own clients and lock holders."""
+    members = contents.configuration.members
+    reachable = [member for member in members if member.id != contents.replica and _is_listening(member.address)]
+    if not reachable:
+        return
+    votes = len(reachable)
+    majority = f"they are a majority of the {len(members)} members"
+    survivor_can_restart = contents.replica in contents.configuration.ids and contents.mark is None
+    if survivor_can_restart:
+        votes += 1
+        advice = f"and with this one {majority}, so start this one as before and nothing is lost"
+    else:
+        advice = f"and {majority}, so the group goes on without this one"
+    if votes >= contents.configuration.quorum:
+        names = " and ".join(f"replica {_describe_member(member)}" for member in reachable)
+        raise FatalError(
+            ExitCode.REFUSED,
+            f"nothing was done: {names} can be reached {advice}; if it is something else that answers there, stop"
+            " that first",
+        )
+
+
+def _is_listening(text: str) -> bool:
+    """Whether something listens at a member's address: a port file, a Unix socket or a TCP port."""
+    address = Address.parse(text)
+    try:
+        if not address.path:
+            socket.create_connection((address.host, address.port), CONNECT_TIMEOUT_S).close()
+        elif not IS_POSIX or Path(address.path).is_file():
+            port_file.read_port(address.path)
+        else:
+            with socket.socket(AF_UNIX) as connection:
+                connection.settimeout(CONNECT_TIMEOUT_S)
+                connection.connect(address.path)
+    except OSError:  # also a name that no longer resolves
+        return False
+    return True
 
 
 def _print_consequences(path: Path, contents: DirectoryContents) -> None:
@@ -136,43 +185,70 @@ def _ask_for_confirmation(configuration: Configuration) -> None:
         raise FatalError(ExitCode.REFUSED, "nothing was done")
 
 
-def _restore(path: Path, new_dir: Path, address: str, database: str) -> None:
-    """Makes a new group of one from the backup at `path`: in `new_dir`, or in `database` if that is given.
+# --- restoring a backup
 
-    All sessions end as if their leases had expired: locks and permits are released, and an item whose delivery was not
-    confirmed is back at the head of its queue.
+
+class _PreparedBackup(NamedTuple):
+    """A backup's state, ready to become a new group."""
+
+    backup: Backup
+    machine: Machine
+    fence: int
+    """The new group's fences start above this."""
+    # These describe the state as it was backed up, for the report.
+    slot: int
+    session_count: int
+    holder_count: int
+
+
+def _restore_to_directory(path: Path, new_dir: Path, address: str) -> None:
+    """Makes a new group in `new_dir` from the backup at `path`. Its only member listens at `address`."""
+    require_empty(new_dir)
+    prepared = _prepare_backup(path)
+    make_group(prepared.machine, prepared.backup.group, prepared.fence, new_dir, address)
+    _print_restored(path, prepared)
+    _print(f"{new_dir} holds a new group of one. Start it:")
+    _print_next_steps(new_dir, address)
+
+
+def _restore_to_database(path: Path, url: str) -> None:
+    """Makes a new group in an empty database from the backup at `path`."""
+    prepared = _prepare_backup(path)
+    from replicas.daemon.database import saved_states  # noqa: PLC0415 - optional dependency
+
+    database = saved_states.restore(url, prepared.machine, prepared.backup.group, prepared.fence)
+    _print_restored(path, prepared)
+    _print(
+        f"{database} holds a new group: start its servers with the same --database. Programs of the old"
+        " group go\non with the new one where they find it at an address that they know."
+    )
+
+
+def _prepare_backup(path: Path) -> _PreparedBackup:
+    """Loads the backup, and ends all its sessions as if their leases had expired.
+
+    Locks and permits are released, and an item whose delivery was not confirmed is back at the head of its queue.
     """
-    if not database:
-        require_empty(new_dir)
     now_s = int(time.time())
     gc.disable()  # everything that is made here survives until exit
     backup, machine = _load_backup(path)
-    # The report describes the backup, so these are read before the machine is changed.
     slot = machine.applied
     session_count = len(machine.sessions)
     holder_count = sum(1 for session in machine.sessions.values() if session.holdings)
     end_sessions(machine)
-    fence = fence_floor(machine.fence, max(now_s, backup.time_s))
-    if database:
-        from replicas.daemon.database import saved_states  # noqa: PLC0415 - optional dependency
+    fence = fence_floor(machine.fence, max(now_s, backup.time_s))  # this host's clock may be behind
+    return _PreparedBackup(backup, machine, fence, slot, session_count, holder_count)
 
-        destination = saved_states.restore(database, machine, backup.group, fence)
-    else:
-        make_group(machine, backup.group, fence, new_dir, address)
-        destination = str(new_dir)
+
+def _print_restored(path: Path, prepared: _PreparedBackup) -> None:
+    backup = prepared.backup
     date = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.time_s))
-    _print(f"{path} is a backup of the group {backup.group}, made on {date} at slot {slot}")
-    _print(f"restored: {len(machine.registry.objects)} objects")
-    _print(f"ended: {session_count} sessions, of which {holder_count} held something, which is free now")
-    _print_fence_floor(fence)
-    if database:
-        _print(
-            f"{destination} holds a new group: start its servers with the same --database. Programs of the old"
-            " group go\non with the new one where they find it at an address that they know."
-        )
-    else:
-        _print(f"{destination} holds a new group of one. Start it:")
-        _print_next_steps(new_dir, address)
+    _print(f"{path} is a backup of the group {backup.group}, made on {date} at slot {prepared.slot}")
+    _print(f"restored: {len(prepared.machine.registry.objects)} objects")
+    _print(
+        f"ended: {prepared.session_count} sessions, of which {prepared.holder_count} held something, which is free now"
+    )
+    _print_fence_floor(prepared.fence)
 
 
 def _load_backup(path: Path) -> tuple[Backup, Machine]:
@@ -186,6 +262,9 @@ def _load_backup(path: Path) -> tuple[Backup, Machine]:
         return backup, Machine.restore(backup.state())
     except (ProtocolError, RuntimeError) as error:  # RuntimeError: an unknown machine version
         raise FatalError(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
+
+
+# --- output that the commands share
 
 
 def _describe_member(member: Member) -> str:
@@ -216,43 +295,3 @@ def _print(line: str) -> None:
     except OSError as error:
         sys.stdout = None  # otherwise the interpreter flushes it again at exit, and complains
         raise FatalError(ExitCode.FAILED, f"what was found cannot be written: {error.strerror or error}") from None
-
-
-def _is_listening(text: str) -> bool:
-    """Whether something listens at a member's address: a port file, a Unix socket or a TCP port."""
-    address = Address.parse(text)
-    try:
-        if not address.path:
-            socket.create_connection((address.host, address.port), CONNECT_TIMEOUT_S).close()
-        elif not IS_POSIX or Path(address.path).is_file():
-            port_file.read_port(address.path)
-        else:
-            with socket.socket(AF_UNIX) as connection:
-                connection.settimeout(CONNECT_TIMEOUT_S)
-                connection.connect(address.path)
-    except OSError:  # also a name that no longer resolves
-        return False
-    return True
-
-
-def _check_majority_lost(contents: DirectoryContents) -> None:
-    """Refuses while a majority is reachable: two groups would run, each with its own clients and lock holders."""
-    members = contents.configuration.members
-    reachable = [member for member in members if member.id != contents.replica and _is_listening(member.address)]
-    if not reachable:
-        return
-    votes = len(reachable)
-    majority = f"they are a majority of the {len(members)} members"
-    survivor_can_restart = contents.replica in contents.configuration.ids and contents.mark is None
-    if survivor_can_restart:
-        votes += 1
-        advice = f"and with this one {majority}, so start this one as before and nothing is lost"
-    else:
-        advice = f"and {majority}, so the group goes on without this one"
-    if votes >= contents.configuration.quorum:
-        names = " and ".join(f"replica {_describe_member(member)}" for member in reachable)
-        raise FatalError(
-            ExitCode.REFUSED,
-            f"nothing was done: {names} can be reached {advice}; if it is something else that answers there, stop"
-            " that first",
-        )
