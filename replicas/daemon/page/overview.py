@@ -15,19 +15,15 @@ import time
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.admin.answers import ShownParty
-from dthreading.wire.admin.listing import (
-    by_urgency,
-    command_of,
-    own_line,
-)
-from dthreading.wire.admin.overview import OverviewDocument, OverviewObject
+from dthreading.wire.admin.answers import ShownObject, ShownSession
+from dthreading.wire.admin.listing import by_urgency
+from dthreading.wire.admin.overview import OverviewDocument
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.page import sections
 from replicas.daemon.page.round_cache import RoundCache
+from replicas.daemon.page.stacks import StackFetcher
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets.admin_client import MemberClient
 
@@ -37,16 +33,7 @@ DOCUMENT_WORK: Final = 10
 """How many queries cost as much as building one document."""
 
 LISTED_MAX: Final = 50
-"""The most objects, and sessions in jeopardy, that are listed. Others are found by typing their name."""
-
-LOCATED_MAX: Final = 16
-"""The most threads whose stacks are fetched for one document."""
-
-PLACES_MAX: Final = 8
-"""The most stack frames that are kept of a thread; our clients send no more."""
-
-OPEN_WAITERS_MAX: Final = 8
-"""The most waiters of the opened object whose stacks are fetched."""
+"""The most objects, and endangered sessions, that are listed. Others are found by typing their name."""
 
 
 class PageQuery(NamedTuple):
@@ -56,7 +43,7 @@ class PageQuery(NamedTuple):
     """A part of the objects' names to filter by."""
     namespaces: tuple[str, ...] = ()
     """Patterns of the namespaces that the viewer may see; empty: all."""
-    opened: tuple[str, ...] = ()
+    opened: tuple[str, str] | None = None
     """The namespace and name of an object to show in detail."""
 
 
@@ -68,17 +55,6 @@ class _QueryKey(NamedTuple):
     arguments: tuple[object, ...] = ()
 
 
-class _ThreadKey(NamedTuple):
-    """A thread of the program that has this session."""
-
-    session: int
-    thread: int
-
-    @classmethod
-    def of(cls, party: ShownParty) -> _ThreadKey:
-        return cls(party["session"], party["thread"])
-
-
 class Overview:
     """Makes the documents, and caches them for a round."""
 
@@ -87,11 +63,12 @@ class Overview:
         self._own_address = str(daemon.options.address)
         self._members = MemberClient(self._own_address, daemon.clients, daemon.loop)
         self._cache = RoundCache(daemon.loop, on_idle=self.close)
+        self._stacks = StackFetcher(self._members, self._cache)
 
     async def document(self, view: PageQuery) -> bytes:
-        """The document for this view, as one line of JSON."""
+        """The document for this view, as one line of JSON. Raises ConnectionError if the group gives no answer."""
         self._cache.begin_round_if_due()
-        task = self._cache.once(view, partial(self._build_document, view), work=DOCUMENT_WORK)
+        task = self._cache.once(view, partial(self._encode_document, view), work=DOCUMENT_WORK)
         return await asyncio.shield(task)  # viewers share the task, so one that disconnects must not cancel it
 
     async def wait_for_next_round(self) -> None:
@@ -109,7 +86,7 @@ class Overview:
 
     async def _statuses(self) -> dict[str, ReplicaStatus]:
         """The statuses of this replica and the members that answer, by address: the leader's first, then this one's."""
-        own = await self._ask(_QueryKey(self._own_address, "status"))
+        own: ReplicaStatus | None = await self._ask(_QueryKey(self._own_address, "status"))
         if own is None or not own["cluster"]:
             raise ConnectionError("this replica is in no group yet")
         skipped = {own["replica"], *self._health.silent()}
@@ -133,26 +110,40 @@ class Overview:
                 return answer
         raise ConnectionError("no replica answers")
 
-    async def _build_document(self, view: PageQuery) -> bytes:
+    async def _list_objects(self, statuses: dict[str, ReplicaStatus], view: PageQuery) -> list[ShownObject]:
+        """The objects that match the view."""
+        listed: list[ShownObject] = await self._first_answer(statuses, "locks", view.part, LISTED_MAX, view.namespaces)
+        return listed
+
+    async def _list_endangered(self, statuses: dict[str, ReplicaStatus], view: PageQuery) -> list[ShownSession]:
+        """The sessions that have been silent for half their lease, as far as the viewer may see them."""
+        sessions: list[ShownSession] = await self._first_answer(statuses, "endangered", LISTED_MAX, view.namespaces)
+        if view.namespaces:  # what a session holds or waits for may reveal other namespaces
+            return [{**session, "holds": [], "waits": []} for session in sessions]
+        return sessions
+
+    async def _encode_document(self, view: PageQuery) -> bytes:
+        document = await self._build_document(view)
+        return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
+
+    async def _build_document(self, view: PageQuery) -> OverviewDocument:
         statuses = await self._statuses()
         own = statuses[self._own_address]
         freshest = next(iter(statuses.values()))  # the leader's, if it has answered
         rights = Rights(namespaces=view.namespaces)
         # Chains and problems must not depend on the viewer's filter, so the objects are also listed without it.
-        busiest = await self._first_answer(statuses, "locks", "", LISTED_MAX, view.namespaces)
-        matching = await self._first_answer(statuses, "locks", view.part, LISTED_MAX, view.namespaces)
-        endangered = await self._first_answer(statuses, "endangered", LISTED_MAX, view.namespaces)
+        busiest = await self._list_objects(statuses, view._replace(part=""))
+        matching = await self._list_objects(statuses, view)
+        endangered = await self._list_endangered(statuses, view)
         deadlocks = list(sections.visible_deadlocks(freshest.get("deadlocks", ()), rights))
         objects = sections.listed_objects(by_urgency(matching), busiest, deadlocks, view.opened)
         servers_in_group = [address for address, status in statuses.items() if status["cluster"]]
-        await self._add_stacks(objects, servers_in_group)
+        await self._stacks.add_stacks(objects, servers_in_group)
         totals = {}
-        if view.namespaces:  # totals, and what a session holds or waits for, may reveal other namespaces
-            endangered = [{**session, "holds": [], "waits": []} for session in endangered]
-        else:
+        if not view.namespaces:  # a restricted viewer must not learn of other namespaces from the totals
             totals = {"sessions": freshest["sessions"], "objects": freshest["objects"], "waiting": freshest["waiting"]}
         now_s = time.time()
-        document: OverviewDocument = {
+        return {
             "at": now_s,
             "group": own["cluster"],
             "served_by": self._own_address,
@@ -166,53 +157,3 @@ class Overview:
             "endangered": endangered,
             "events": [event for event in self._health.timeline() if sections.is_visible(event, rights)],
         }
-        return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
-
-    async def _add_stacks(self, objects: list[OverviewObject], servers: list[str]) -> None:
-        """Adds to holders and waiters their stack, as `places`, and the program's innermost frame, as `line`."""
-        parties = _parties_to_locate(objects)
-        threads = list(dict.fromkeys(map(_ThreadKey.of, parties)))[:LOCATED_MAX]
-        tasks = {thread: self._cache.once(thread, partial(self._fetch_stack, servers, thread)) for thread in threads}
-        stacks = await self._cache.latest_results(tasks)
-        for party in parties:
-            places = stacks.get(_ThreadKey.of(party))
-            if places is not None:
-                party["places"] = places
-                party["line"] = own_line(places)
-
-    async def _fetch_stack(self, servers: list[str], key: _ThreadKey) -> list[str] | None:
-        """Fetches a thread's stack from the server that its program is connected to; None if there is none."""
-        for server in servers:
-            match await self._members.ask(server, "where", key.session, key.thread):
-                case [places, *_]:
-                    return [place[-PLACE_CHARACTERS_MAX:] for place in places[:PLACES_MAX]]
-                case []:  # the program has not answered
-                    return []
-                case _:  # this server does not know the session, or has not answered
-                    continue
-        return None
-
-
-def _parties_to_locate(objects: list[OverviewObject]) -> list[ShownParty]:
-    """The holders and waiters (*parties*) whose stacks are worth showing, the most important first.
-
-    They are the first holder of each object that is shown in detail and of those in its chain, then the first waiters
-    of the detailed objects, and then all holders that have held an object for some time.
-    """
-    detailed = [entry for entry in objects if "chain" in entry]  # the stuck objects and the open one
-    detailed.sort(key=lambda entry: entry["is_open"], reverse=True)
-    parties: list[ShownParty] = []
-    for entry in detailed:
-        for link in (entry, *entry["chain"]):
-            parties += link["holders"][:1]
-    for entry in detailed:
-        count = OPEN_WAITERS_MAX if entry["is_open"] else 1
-        parties += entry["waiters"][:count]
-    for entry in objects:
-        parties += [holder for holder in entry["holders"] if holder.get("for_s")]
-    return list(filter(_has_stack, parties))
-
-
-def _has_stack(party: ShownParty) -> bool:
-    """Whether the party is a known thread, and not of `dthreading lock`, whose stack is of no interest."""
-    return party.get("thread", 0) > 0 and not command_of(party)

@@ -40,7 +40,11 @@ STUCK_S: Final = 1
 
 
 def is_visible(event: ShownEvent, rights: Rights) -> bool:
-    """Whether the viewer may see the event. An event without a namespace may mention any object."""
+    """Whether the viewer may see the event.
+
+    Everybody sees elections. Any other event without a namespace may mention any object, so it is hidden from a viewer
+    who is restricted to some namespaces.
+    """
     sees_all_namespaces = not rights.namespaces
     if sees_all_namespaces or event["kind"] == "election":
         return True
@@ -51,7 +55,8 @@ def visible_deadlocks(deadlocks: Sequence[ShownDeadlock], rights: Rights) -> Ite
     """The deadlocks that touch the viewer's namespaces. Waits in other namespaces show only whom they wait for."""
     for deadlock in deadlocks:
         waits = [_visible_wait(wait, rights) for wait in deadlock["waits"]]
-        if any(wait["operation"] for wait in waits):
+        has_visible_wait = any(wait["operation"] for wait in waits)
+        if has_visible_wait:
             yield {"size": deadlock["size"], "waits": waits}
 
 
@@ -63,9 +68,20 @@ def _visible_wait(wait: ShownWait, rights: Rights) -> ShownWait:
 
 
 def listed_objects(
-    listed: list[ShownObject], busiest: list[ShownObject], deadlocks: list[ShownDeadlock], opened: tuple[str, ...]
+    listed: list[ShownObject],
+    busiest: list[ShownObject],
+    deadlocks: list[ShownDeadlock],
+    opened: tuple[str, str] | None,
 ) -> list[OverviewObject]:
-    """The listed objects. The `opened` one and the first stuck ones get a `chain`, which leads through `busiest`."""
+    """Converts the `listed` objects for the overview. The open one and the first stuck ones get a `chain`.
+
+    Args:
+        listed: the objects that match the viewer's filter, the most urgent first.
+        busiest: the objects without that filter, among which the chains are followed.
+        deadlocks: the deadlocks that the viewer sees.
+        opened: the namespace and name of the open object, if any.
+
+    """
     waits = (wait for deadlock in deadlocks for wait in deadlock["waits"])
     deadlocked_waits = Counter((wait.get("namespace"), wait.get("name")) for wait in waits)
     in_chains: set[tuple[str, str]] = set()  # (namespace, name) of the objects in the stuck ones' chains so far
@@ -96,6 +112,8 @@ def _is_stuck(entry: ShownObject) -> bool:
     first = entry["waiters"][0]
     if first["for_s"] < STUCK_S:
         return False
+    # Members describe an object only by its fields and the names of its operations. Locks have a fence; at any other
+    # object, such as a semaphore, only a call that acquires is waiting for the holders.
     is_lock = "fence" in entry
     return is_lock or "acquire" in first["operation"]
 
