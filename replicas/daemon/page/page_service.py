@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.overview import PageAddress
@@ -40,6 +40,17 @@ _WILDCARDS: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - they are only c
 """Hosts that can be bound, but are of no use in a URL."""
 
 
+class _OpenPage(NamedTuple):
+    """A page whose port is bound."""
+
+    server: PageServer
+    url: str
+    certificate: Certificate | None
+    """None if the page is served without TLS."""
+    opening: asyncio.Task[None]
+    """Kept only because asyncio holds no strong reference to a task."""
+
+
 class PageService:
     """Serves the page. A group on one machine needs no option: its page is opened on loopback on demand."""
 
@@ -48,11 +59,7 @@ class PageService:
         self._loop = daemon.loop
         self._overview = Overview(daemon, health)
         self._keys = PageKeys(daemon.credentials)
-        self._server: PageServer | None = None
-        self._certificate: Certificate | None = None
-        self._url = ""
-        self._opening: asyncio.Task[None] | None = None
-        """Kept only because asyncio holds no strong reference to a task."""
+        self._page: _OpenPage | None = None
 
     def start(self) -> None:
         """Opens the page's port, if the options name one.
@@ -62,35 +69,37 @@ class PageService:
 
         """
         if self._daemon.options.page is not None:
-            self._open(self._daemon.options.page)
+            self._page = self._open(self._daemon.options.page)
 
     def close(self) -> None:
         self._overview.close()
-        if self._server is not None:
-            self._server.close()
+        if self._page is not None:
+            self._page.server.close()
 
-    def _open(self, address: Address) -> None:
+    def _open(self, address: Address) -> _OpenPage:
         """Starts the HTTP server at that address, with TLS unless the address is local."""
         options = self._daemon.options
         scheme = "http"
+        certificate = None
         tls = None
         if not address.is_local:
-            self._certificate = _load_certificate(address, options.certificates)
+            certificate = _load_certificate(address, options.certificates)
             scheme = "https"
-            tls = self._certificate.context
+            tls = certificate.context
         listening = bind_service("--page", address)
         listening.listen()
         _, port, *_ = listening.getsockname()
         host = address.host
         if host in _WILDCARDS:
             host = options.address.host or "localhost"
-        self._url = f"{scheme}://{Address(host, port)}/"
+        url = f"{scheme}://{Address(host, port)}/"
         host_names = [host]
         if options.address.host:
             host_names.append(options.address.host)
-        self._server = PageServer(self._overview, self._keys, host_names, tls)
-        self._opening = self._loop.spawn(self._server.open(listening), "open the page")
-        log.info("the page is at %s; `dthreading page` opens it", self._url)
+        server = PageServer(self._overview, self._keys, host_names, tls)
+        opening = self._loop.spawn(server.open(listening), "open the page")
+        log.info("the page is at %s; `dthreading page` opens it", url)
+        return _OpenPage(server, url, certificate, opening)
 
     def on_query(self, connection: int, query: Query) -> None:
         """Answers the query `page` or `overview`.
@@ -118,22 +127,24 @@ class PageService:
         rights = clients.rights(connection)
         if reason := _refusal_of(patterns, rights):
             return {"refused": reason}
-        if self._server is None:
+        if self._page is None:
             if not self._daemon.options.address.is_local:
                 return {}
             try:
-                self._open(Address("127.0.0.1", port=0))
+                self._page = self._open(Address("127.0.0.1", port=0))
             except BadOptions as error:
                 return {"refused": str(error)}
+        certificate = self._page.certificate
         fingerprint = ""
-        if self._certificate is not None:
-            fingerprint = self._certificate.fingerprint
-            with contextlib.suppress(OSError):  # its files may be in the middle of being replaced
-                self._certificate.reload()
+        if certificate is not None:
+            fingerprint = certificate.fingerprint
+            # A browser is about to connect, so pick up a renewed certificate, unless its files are just being replaced.
+            with contextlib.suppress(OSError):
+                certificate.reload()
         now_s = time.time()
         key = self._keys.issue(clients.proof(connection), patterns or rights.namespaces, now_s)
         ticket = self._keys.issue_ticket(key, now_s)
-        return {"url": self._url, "key": key, "ticket": ticket, "fingerprint": fingerprint}
+        return {"url": self._page.url, "key": key, "ticket": ticket, "fingerprint": fingerprint}
 
     async def _send_overview(self, connection: int, number: int, view: PageQuery) -> None:
         try:
