@@ -60,19 +60,17 @@ silent. The request's timeout is extended by the time that this takes.
 UNSEEN_S_MAX: Final = 10.0
 """The longest extension of a request's timeout."""
 
+_NO_DESCRIPTOR: Final = -1
+
 _SUCCESS: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
 
 
 @dataclass(slots=True)
 class _Backend:
-    """An open connection, with all the state that ends with it."""
+    """An open connection, with the state of its session and of the statement in progress."""
 
     connection: DatabaseConnection
     location: Location
-    descriptor: int
-    """A duplicate of the socket: libpq closes its own when the connection breaks, before we can take it from epoll."""
-    silence: Silence
-    """Replaced for each statement."""
     batch_bytes: int = 0
     """The size of the batch in the last request, if that had one."""
     has_upload_timeout: bool = False
@@ -115,6 +113,8 @@ class PostgresLink:
         self._on_answer = on_answer
         self._on_fatal_error = on_fatal_error
         self._backend: _Backend | None = None
+        self._descriptor = _NO_DESCRIPTOR  # our duplicate of the connection's socket
+        self._silence = Silence(_NO_DESCRIPTOR, now_s=0.0)  # replaced for each request
         self._abandoned: DatabaseConnection | None = None  # its statement is cancelled before the next connection
         self._request: DatabaseRequest | None = None
         self._error = ""  # why the request, or the next one, is lost
@@ -145,7 +145,7 @@ class PostgresLink:
         if backend is None or self._request is None:
             return
         limit_s = timeout_s + min(backend.batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
-        if backend.silence.seconds(self._loop.time()) > limit_s:
+        if self._silence.seconds(self._loop.time()) > limit_s:
             backend.connection.fell_silent()
             self._disconnect(f"it has not answered within {limit_s:g} s: is a standby down that commits wait for?")
 
@@ -175,10 +175,11 @@ class PostgresLink:
             self._loop.call_soon_threadsafe(report_outcome)
 
     def _on_connected(self, connection: DatabaseConnection, location: Location) -> None:
+        self._backend = _Backend(connection, location)
         connection.add_notice_handler(self._on_warning)
-        descriptor = os.dup(connection.fileno())
-        self._backend = _Backend(connection, location, descriptor, Silence(descriptor, self._loop.time()))
-        self._loop.sockets.watch(descriptor, select.EPOLLIN, self._on_socket_ready)
+        # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
+        self._descriptor = os.dup(connection.fileno())
+        self._loop.sockets.watch(self._descriptor, select.EPOLLIN, self._on_socket_ready)
         if self._request is not None:  # otherwise `close` was called meanwhile
             self._send(self._backend)
 
@@ -193,8 +194,8 @@ class PostgresLink:
         backend, self._backend = self._backend, None
         if backend is not None:
             connection = backend.connection
-            self._loop.sockets.forget(backend.descriptor)
-            os.close(backend.descriptor)
+            self._loop.sockets.forget(self._descriptor)
+            os.close(self._descriptor)
             if connection.pgconn.transaction_status == pq.TransactionStatus.ACTIVE:
                 self._abandoned = connection
             else:
@@ -219,7 +220,7 @@ class PostgresLink:
         assert self._request is not None
         connection = backend.connection
         self.asked_s = self._loop.time()
-        backend.silence = Silence(backend.descriptor, self.asked_s)
+        self._silence = Silence(self._descriptor, self.asked_s)
         backend.batch_bytes = 0
         if type(self._request) is Append:
             backend.batch_bytes = len(self._request.batch.entries)
@@ -232,9 +233,9 @@ class PostgresLink:
                 connection.pgconn.send_query(f"SET idle_session_timeout = '{timeout}'".encode())
             else:
                 statement = bind_request(self._request, connection.group, self._replica, backend.location)
-                connection.pgconn.send_query_prepared(*statement, result_format=pq.Format.BINARY)
+                connection.pgconn.send_query_prepared(*statement, pq.Format.BINARY)
             if connection.pgconn.flush():  # true while some bytes are unsent
-                self._loop.sockets.watch_for(backend.descriptor, select.EPOLLIN | select.EPOLLOUT)
+                self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN | select.EPOLLOUT)
         except psycopg.Error as error:
             self._disconnect(reason(error))
 
@@ -242,7 +243,7 @@ class PostgresLink:
         """Continues the statement in progress, and delivers the answer once it is complete."""
         backend = self._backend
         assert backend is not None
-        backend.silence.since_s = self._loop.time()
+        self._silence.since_s = self._loop.time()
         try:
             answer = self._advance(backend, events)
         except psycopg.Error as error:
@@ -275,7 +276,7 @@ class PostgresLink:
         """
         libpq = backend.connection.pgconn
         if events & select.EPOLLOUT and not libpq.flush():
-            self._loop.sockets.watch_for(backend.descriptor, select.EPOLLIN)
+            self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN)
         libpq.consume_input()
         while self._request is not None and not libpq.is_busy():
             result = libpq.get_result()
