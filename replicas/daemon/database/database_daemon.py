@@ -74,7 +74,7 @@ class DatabaseDaemon(Daemon):
         self._heartbeats = Heartbeats(self._tables, self.replica)
         self._is_appending = False  # whether the pending request is an `Append`
         self._connection_error = ""  # why the connection was lost, until this replica leads or follows again
-        self._is_synchronous = False  # `Found.synchronous` of the last read
+        self._is_synchronous = False  # whether commits wait for a standby, as the group's row last said
         self._snapshot_tasks = SnapshotTasks(self, storage, self._tables, self._database_log, self._give_up)
         self._secret_recorder = SecretRecorder(self._tables, self.snapshots, loop)
 
@@ -108,6 +108,7 @@ class DatabaseDaemon(Daemon):
         }
 
     async def hand_over(self) -> None:
+        """Also waits until `DatabaseLog` has finished its own hand-over, for another `HAND_OVER_S` at most."""
         await super().hand_over()
         deadline_s = self.loop.time() + HAND_OVER_S
         while self._database_log.hands_over and self.loop.time() < deadline_s:  # noqa: ASYNC110 - the core has no events

@@ -5,17 +5,12 @@ A snapshot is first written in parts under a new name. It takes effect when one 
 group's row, so a reader never sees half a snapshot.
 """
 
-# ruff: noqa: S608 - statements are put together of constants, and values are parameters
-
 from __future__ import annotations
 
 import secrets
 from typing import Final, NamedTuple
 
-from replicas.daemon.database.dialing import (
-    UPLOAD_TIMEOUT,
-    DatabaseConnection,
-)
+from replicas.daemon.database.dialing import UPLOAD_TIMEOUT, DatabaseConnection
 from replicas.daemon.database.statements import HOLDS_OUR_GROUP
 from replicas.database.requests import Doubt, Location
 from replicas.storage import SnapshotHeader
@@ -62,7 +57,10 @@ def insert_group(connection: DatabaseConnection, name: str, header: SnapshotHead
 def switch_to(
     connection: DatabaseConnection, name: str, header: SnapshotHeader, leadership: Leadership, *, renews: bool
 ) -> bool:
-    """Names the snapshot in the group's row. Returns False if the term is over, or the row has a newer snapshot."""
+    """Names the snapshot in the group's row. Returns False if the term is over, or the row has a newer snapshot.
+
+    `renews` means that the snapshot has ended all sessions after a loss, which clears the row's `Doubt`.
+    """
     statement = """
         UPDATE dthreading_group SET id = %(id)s, snapshot = %(name)s, slot = %(slot)s, chain = %(chain)s,
             doubt = least(doubt, %(doubt_max)s)
@@ -84,6 +82,7 @@ def delete_unused(connection: DatabaseConnection, name: str, leadership: Leaders
 
 
 def delete_parts(connection: DatabaseConnection, name: str) -> None:
+    """Deletes a snapshot that the group's row does not name."""
     connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (name,))
 
 

@@ -22,12 +22,7 @@ import psycopg
 
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.database import snapshot_rows
-from replicas.daemon.database.dialing import (
-    DatabaseConnection,
-    DatabaseDialer,
-    closing_on_error,
-    first_row,
-)
+from replicas.daemon.database.dialing import DatabaseConnection, DatabaseDialer, closing_on_error, first_row
 from replicas.daemon.database.schemas import choose_schema
 from replicas.daemon.database.statements import HOLDS_OUR_GROUP, IS_CONNECTED, STATEMENTS
 from replicas.daemon.process.exits import ExitCode, FatalError

@@ -12,15 +12,7 @@ from collections.abc import Callable
 from dthreading._system.nonces import process_in
 from dthreading._system.platforms import IS_LINUX
 from dthreading._system.processes import EMBEDDED_PID_SPACE
-from dthreading.wire.messages import (
-    NOTICE,
-    Attach,
-    Open,
-    Query,
-    QueryAnswer,
-    Resume,
-    ToReplica,
-)
+from dthreading.wire.messages import NOTICE, Attach, Open, Query, QueryAnswer, Resume, ToReplica
 from dthreading.wire.notes import note_in
 from replicas.daemon.embedded.legacy_moves import LegacyMoves
 from replicas.daemon.embedded.owner_watch import OwnerWatch
@@ -59,8 +51,8 @@ class ClientPrograms:
             case Resume(session=session_id) if session_id in core.machine.sessions:
                 session = core.machine.sessions[session_id]
                 # Of the processes among the session's owners, the client is a user of its own only.
-                runs = [key for key in session.owners if key == session.process or not lifetimes.is_process(key)]
-                self._owners.add_user(core, self._pid_at(connection), [*session.namespaces, *runs])
+                owners = [key for key in session.owners if key == session.process or not lifetimes.is_process(key)]
+                self._owners.add_user(core, self._pid_at(connection), [*session.namespaces, *owners])
 
     def client_gone(self, connection: int) -> None:
         """Forgets a connection that has ended."""

@@ -112,8 +112,7 @@ def _is_stuck(entry: ShownObject) -> bool:
     first = entry["waiters"][0]
     if first["for_s"] < STUCK_S:
         return False
-    # Members describe an object only by its fields and the names of its operations. Locks have a fence; at any other
-    # object, such as a semaphore, only a call that acquires is waiting for the holders.
+    # All kinds of locks show a fence. At other objects, such as semaphores, only an acquire waits for the holders.
     is_lock = "fence" in entry
     return is_lock or "acquire" in first["operation"]
 

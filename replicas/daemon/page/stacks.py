@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Adds to the overview where holders and waiters (*parties*) are in their programs.
 
-A stack has to be fetched from the program itself, so only the most important ones are.
+A stack has to be fetched from the program itself, so only the most important ones are. `sections.py` defines
+*stuck*, *open* and *chain*.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ PLACES_MAX: Final = 8
 """The most stack frames that are kept of a thread; our clients send no more."""
 
 OPEN_WAITERS_MAX: Final = 8
-"""The most waiters of the opened object whose stacks are fetched."""
+"""The most waiters of the open object whose stacks are fetched."""
 
 
 class _ThreadKey(NamedTuple):
