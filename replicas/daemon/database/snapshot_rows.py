@@ -15,13 +15,13 @@ from replicas.daemon.database.statements import HOLDS_OUR_GROUP
 from replicas.database.requests import Doubt, Location
 from replicas.storage import SnapshotHeader
 
-__all__ = ["Leadership", "delete_parts", "delete_unused", "insert_group", "new_name", "switch_to", "write_parts"]
+__all__ = ["LeaderTerm", "delete_parts", "delete_unused", "insert_group", "new_name", "switch_to", "write_parts"]
 
 PART_BYTES: Final = 4 * 1024 * 1024
 """The size of a snapshot's parts. PostgreSQL limits a value to 1 GB, and copies it several times on its way."""
 
 
-class Leadership(NamedTuple):
+class LeaderTerm(NamedTuple):
     """The term and leader that the group's row must still have for a snapshot to be saved."""
 
     term: int
@@ -55,7 +55,7 @@ def insert_group(connection: DatabaseConnection, name: str, header: SnapshotHead
 
 
 def switch_to(
-    connection: DatabaseConnection, name: str, header: SnapshotHeader, leadership: Leadership, *, renews: bool
+    connection: DatabaseConnection, name: str, header: SnapshotHeader, leader: LeaderTerm, *, renews: bool
 ) -> bool:
     """Names the snapshot in the group's row. Returns False if the term is over, or the row has a newer snapshot.
 
@@ -66,19 +66,19 @@ def switch_to(
             doubt = least(doubt, %(doubt_max)s)
         WHERE id = %(group)s AND term = %(term)s AND leader = %(replica)s AND slot < %(slot)s"""
     doubt_max = Doubt.NONE if renews else max(Doubt)  # the highest leaves the stored doubt as it is
-    values = {**_snapshot_values(name, header), **leadership._asdict(), "doubt_max": int(doubt_max)}
+    values = {**_snapshot_values(name, header), **leader._asdict(), "doubt_max": int(doubt_max)}
     if not connection.execute_for_group(statement, **values).rowcount:
         return False
     connection.group = header.configuration.cluster  # a renewed group may have a new id
     return True
 
 
-def delete_unused(connection: DatabaseConnection, name: str, leadership: Leadership) -> None:
+def delete_unused(connection: DatabaseConnection, name: str, leader: LeaderTerm) -> None:
     """Deletes our snapshot `name` if it was refused, and all others if we still lead."""
     statement = """
         DELETE FROM dthreading_snapshot USING dthreading_group
         WHERE name <> snapshot AND (name = %s OR id = %s AND term = %s AND leader = %s)"""
-    connection.execute(statement, (name, connection.group, leadership.term, leadership.replica))
+    connection.execute(statement, (name, connection.group, leader.term, leader.replica))
 
 
 def delete_parts(connection: DatabaseConnection, name: str) -> None:

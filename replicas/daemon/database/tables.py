@@ -232,14 +232,14 @@ class Tables:
         No transaction stays open between two statements: a new leader would wait for a process that has stalled.
         `renews` means that the snapshot has ended all sessions after a loss, so storing it clears the doubt.
         """
-        leadership = snapshot_rows.Leadership(term, replica)
+        leader = snapshot_rows.LeaderTerm(term, replica)
         with self.connect() as connection:
             previous_row = first_row(connection, "SELECT slot FROM dthreading_group")
             name = snapshot_rows.new_name()
             is_saved = False
             if self._upload(connection, name, header, contents):
-                is_saved = snapshot_rows.switch_to(connection, name, header, leadership, renews=renews)
-            snapshot_rows.delete_unused(connection, name, leadership)
+                is_saved = snapshot_rows.switch_to(connection, name, header, leader, renews=renews)
+            snapshot_rows.delete_unused(connection, name, leader)
             if is_saved:
                 # Keep the log since the previous snapshot, so that followers that are slightly behind need no snapshot.
                 (previous_slot,) = previous_row
