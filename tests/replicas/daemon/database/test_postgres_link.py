@@ -27,6 +27,15 @@ def test_failed_connect_loses_request_and_next_request_reconnects(loop: ManualLo
         assert answers.pop() == ConnectionLost(expected)
 
 
+def test_connection_whose_socket_cannot_be_duplicated_is_lost(loop: ManualLoop) -> None:
+    """This happens when the connection has taken the process's last descriptor."""
+    answers: list[Answer] = []
+    connection = Mock(fileno=lambda: -1)
+    PostgresLink(loop, 1, lambda: (connection, Mock()), answers.append, pytest.fail).ask(Read(0))
+    assert loop.until(lambda: answers) == [ConnectionLost("[Errno 9] Bad file descriptor")]
+    connection.close.assert_called_once()
+
+
 def test_fatal_error_is_reported_instead_of_answer(loop: ManualLoop) -> None:
     refusals: list[FatalError] = []
     error = FatalError(ExitCode.FAILED, "another group")
