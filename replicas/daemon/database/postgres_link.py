@@ -175,10 +175,15 @@ class PostgresLink:
             self._loop.call_soon_threadsafe(report_outcome)
 
     def _on_connected(self, connection: DatabaseConnection, location: Location) -> None:
+        try:
+            # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
+            self._descriptor = os.dup(connection.fileno())
+        except OSError as error:
+            connection.close()
+            self._disconnect(str(error))
+            return
         self._backend = _Backend(connection, location)
         connection.add_notice_handler(self._on_warning)
-        # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
-        self._descriptor = os.dup(connection.fileno())
         self._loop.sockets.watch(self._descriptor, select.EPOLLIN, self._on_socket_ready)
         if self._request is not None:  # otherwise `close` was called meanwhile
             self._send(self._backend)
