@@ -26,7 +26,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.local.condition_waiters import ConditionWaiter, wake_all
 from dthreading._client.local.lock_closing import is_local
 from dthreading._client.local.locks import LocalLock, LocalOwnable, LocalRLock
-from dthreading._client.local.monitor import BUSY_S, attach
+from dthreading._client.local.monitored import BUSY_S, attach
 from dthreading._client.primitives.conditions import Condition
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
 from dthreading._client.process.interpreter import run_uninterrupted

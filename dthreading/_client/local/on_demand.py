@@ -21,7 +21,8 @@ from typing import Final
 from dthreading._client.calls import runtime
 from dthreading._client.local import lending
 from dthreading._client.local.lending import MovedQueue, MoveFailure, Offer, OfferState
-from dthreading._client.local.monitor import ErrorFactory, Monitored, Moved, attach
+from dthreading._client.local.monitor import ErrorFactory, Moved
+from dthreading._client.local.monitored import Monitored, attach
 from dthreading._client.naming.names import Name, mint
 from dthreading._client.primitives.locks import Lock
 from dthreading._client.process.logger import logger

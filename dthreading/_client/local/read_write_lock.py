@@ -14,7 +14,8 @@ from __future__ import annotations
 import _thread
 from itertools import takewhile
 
-from dthreading._client.local.monitor import Monitor, Monitored, Moved, moved_to
+from dthreading._client.local.monitor import Monitor, Moved
+from dthreading._client.local.monitored import Monitored, moved_to
 from dthreading._client.primitives.read_write_lock import ReadWriteLock
 from dthreading._client.process.interpreter import holder_of
 from dthreading._client.process.thread_ids import token_of

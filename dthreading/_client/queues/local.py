@@ -17,7 +17,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from dthreading._client.connection.unused_objects import is_collecting
-from dthreading._client.local.monitor import ErrorFactory, Monitor, Moved, moved_to
+from dthreading._client.local.monitor import ErrorFactory, Monitor, Moved
+from dthreading._client.local.monitored import moved_to
 from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.durations import Duration

@@ -9,7 +9,7 @@ import time
 from dthreading._client.proxies import local
 from tests.tracing import local_files
 
-MOVING = local_files("monitor", "signals", "queues/local", "queues/local_simple")
+MOVING = local_files("monitor", "monitored", "signals", "queues/local", "queues/local_simple")
 
 
 def is_local(thing):

@@ -7,7 +7,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.local import monitor as local_monitor
+from dthreading._client.local import monitored
 from dthreading._client.naming.names import PrivateNameWarning
 from dthreading._client.proxies import local
 from tests.dthreading._client.local.moves import MOVING, is_local
@@ -131,7 +131,7 @@ def test_new_object_reusing_id_is_not_treated_as_migrated(late_group):
 
 def test_sharing_from_signal_handler_during_call_raises(late_group, monkeypatch):
     """A handler that forks, or pickles, would wait for the call that it has interrupted."""
-    monkeypatch.setattr(local_monitor, "BUSY_S", 0.01)
+    monkeypatch.setattr(monitored, "BUSY_S", 0.01)
     line = dthreading.queue.Queue()
     line.put(1)
     with line._local.mutex, pytest.raises(RuntimeError, match="in the middle of one of its own calls"):

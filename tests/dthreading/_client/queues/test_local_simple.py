@@ -24,7 +24,7 @@ WAIT_S = 60
 @pytest.mark.parametrize("operation", ["put", "get", "move"])
 def test_simple_queue_reentrant_put_at_any_line(operation, late_group):
     """By a finalizer or signal handler: all items come out, once each."""
-    files = local_files("monitor", "queues/local_simple")
+    files = local_files("monitor", "monitored", "queues/local_simple")
     step, places = 0, ["somewhere"]
     while places:
         step, places = step + 1, []
