@@ -18,7 +18,7 @@ from unittest import mock
 
 import dthreading
 from dthreading._client.calls import keep_protocol
-from dthreading._client.primitives import kept_locks, locks, signals
+from dthreading._client.primitives import keepable, kept_locks, locks, signals
 from dthreading._client.proxies import process_records
 from dthreading._client.proxies.holding import forks, holds
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
@@ -42,7 +42,9 @@ __all__ = ["KeepingSimulation", "plan_of"]
 FAULTS_US: Final = 12_000_000
 USES: Final = 3
 """Replaces the product's threshold, so that a simulation starts and stops keeping more often."""
-STOPPED_IN: Final = frozenset(module.__file__ for module in (keep_protocol, forks, holds, kept_locks, locks, signals))
+STOPPED_IN: Final = frozenset(
+    module.__file__ for module in (keep_protocol, forks, holds, keepable, kept_locks, locks, signals)
+)
 PARTS: Final = ("c1", "c2")
 
 
