@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Maps a file into memory without keeping a descriptor.
 
-A program may close all descriptors that it does not know (see `os_calls.Descriptor`). Before Python 3.13, an `mmap`
+A program may close all descriptors that it does not know (see `descriptors.Descriptor`). Before Python 3.13, an `mmap`
 object always keeps one, and would later close whichever file has that number by then.
 """
 

@@ -11,7 +11,7 @@ import os
 import socket
 from errno import errorcode
 
-from dthreading._system.os_calls import Descriptor, move_to_high_number
+from dthreading._system.descriptors import Descriptor, move_to_high_number
 from dthreading._system.platforms import IS_LINUX, IS_POSIX
 from dthreading.wire.sockets.unix_sockets import AF_UNIX
 

@@ -2,7 +2,7 @@
 """The part of `select.epoll` that `ParentSocket` needs, on top of `poll`, for systems other than Linux."""
 
 from dthreading._system import os_calls
-from dthreading._system.os_calls import Descriptor, Pipe
+from dthreading._system.descriptors import Descriptor, Pipe
 from dthreading._system.platforms import POLLIN
 
 __all__ = ["PortableEpoll"]

@@ -15,7 +15,7 @@ import os
 from collections.abc import Iterator
 from typing import Final
 
-from dthreading._system.os_calls import Descriptor, move_to_high_number
+from dthreading._system.descriptors import Descriptor, move_to_high_number
 from dthreading._system.platforms import IS_POSIX
 
 __all__ = ["BASE", "is_listening", "reserve_address", "try_lock"]

@@ -11,7 +11,7 @@ import zlib
 from typing import Any, Final
 
 from dthreading._client.settings.projects import place_of
-from dthreading._system.os_calls import Descriptor, move_to_high_number
+from dthreading._system.descriptors import Descriptor, move_to_high_number
 from dthreading._system.platforms import IS_LINUX
 
 if IS_LINUX:

@@ -8,7 +8,8 @@ import socket
 import weakref
 from typing import Final
 
-from dthreading._system.os_calls import Pipe, Poller
+from dthreading._system.descriptors import Pipe
+from dthreading._system.os_calls import Poller
 from dthreading._system.platforms import IS_POSIX, POLLIN
 from dthreading.errors import GroupUnreachable
 

@@ -18,7 +18,7 @@ from dthreading._client.containers.keys import decode_key, encode_key
 from dthreading._client.discovery import embedded
 from dthreading._client.naming import source_marks
 from dthreading._client.settings import workers
-from dthreading._system import os_calls
+from dthreading._system import descriptors
 from dthreading.errors import GroupUnreachable
 from dthreading.testing.groups.sites import PortableLoopback
 from dthreading.wire.classes import standard_types
@@ -30,7 +30,7 @@ from replicas.storage.disk import Directory
 
 def test_reused_descriptor_is_noticed_where_all_tcp_sockets_have_one_inode(monkeypatch):
     monkeypatch.setattr(sockets, "IS_LINUX", False)
-    monkeypatch.setattr(os_calls, "_fstat", lambda _: SimpleNamespace(st_dev=0, st_ino=0))
+    monkeypatch.setattr(descriptors, "os_fstat", lambda _: SimpleNamespace(st_dev=0, st_ino=0))
     ours, descriptor = sockets.open_socket(socket.AF_INET)
     with ours, socket.create_server(("127.0.0.1", 0)) as other:
         ours.connect(other.getsockname())
