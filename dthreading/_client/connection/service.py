@@ -37,7 +37,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading._system.os_calls import NEVER, Poller, sleep
 from dthreading._system.os_calls import poll as new_poll
 from dthreading._system.platforms import POLLIN, POLLOUT
-from dthreading._system.processes import fresh_nonce
+from dthreading._system.session_processes import fresh_nonce
 
 if TYPE_CHECKING:
     from dthreading._client.settings.config import Settings

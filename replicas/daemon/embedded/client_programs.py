@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from dthreading._system.nonces import process_in
 from dthreading._system.platforms import IS_LINUX
-from dthreading._system.processes import EMBEDDED_PID_SPACE
+from dthreading._system.session_processes import EMBEDDED_PID_SPACE
 from dthreading.wire.messages import NOTICE, Attach, Open, Query, QueryAnswer, Resume, ToReplica
 from dthreading.wire.notes import note_in
 from replicas.daemon.embedded.legacy_moves import LegacyMoves

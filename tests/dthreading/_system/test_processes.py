@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from dthreading._system import nonces, processes
+from dthreading._system import nonces, processes, session_processes
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -48,7 +48,7 @@ def test_is_alive_is_false_for_reused_pid_or_malformed_name():
 
 
 def test_fresh_nonces_differ_but_name_same_process():
-    one, other = processes.fresh_nonce(), processes.fresh_nonce()
+    one, other = session_processes.fresh_nonce(), session_processes.fresh_nonce()
     assert one != other
     assert nonces.process_in(one, processes.pid_space()) == os.getpid()
     assert nonces.program_in(one) == nonces.program_in(other) is not None
@@ -56,13 +56,13 @@ def test_fresh_nonces_differ_but_name_same_process():
 
 def test_contained_ignores_process_of_another_boot():
     namespace = processes.pid_space().partition(b" ")[2]
-    assert processes.contained(nonces.make_nonce(bytes(16), b"other " + namespace, os.getpid())) == 0
+    assert session_processes.contained(nonces.make_nonce(bytes(16), b"other " + namespace, os.getpid())) == 0
 
 
 def test_lock_file_holds_shared_lock_until_closed(tmp_path):
     path = tmp_path / "present"
-    with os.fdopen(processes.lock_file(str(path))) as held, path.open() as observer:
-        os.close(processes.lock_file(str(path)))
+    with os.fdopen(session_processes.lock_file(str(path))) as held, path.open() as observer:
+        os.close(session_processes.lock_file(str(path)))
         with pytest.raises(BlockingIOError):
             fcntl.flock(observer, fcntl.LOCK_EX | fcntl.LOCK_NB)
         held.close()
@@ -73,5 +73,5 @@ def test_lock_file_removes_file_that_it_cannot_lock(tmp_path):
     with (tmp_path / "present").open("w") as observer:
         fcntl.flock(observer, fcntl.LOCK_EX)
         with pytest.raises(BlockingIOError):
-            processes.lock_file(observer.name)
+            session_processes.lock_file(observer.name)
     assert not list(tmp_path.iterdir())

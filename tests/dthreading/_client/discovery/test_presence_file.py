@@ -8,7 +8,7 @@ import pytest
 from dthreading._client.discovery import embedded, presence_file
 from dthreading._client.discovery.presence_file import present_nonce
 from dthreading._system.nonces import presence_of
-from dthreading._system.processes import PRESENT
+from dthreading._system.session_processes import PRESENT
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dthreading._system.nonces import presence_of
-from dthreading._system.processes import PRESENT, fresh_nonce, lock_file
+from dthreading._system.session_processes import PRESENT, fresh_nonce, lock_file
 from replicas.daemon.embedded.presence import Presence
 
 ENDED, RUNNING, UNKNOWN = b"e" * 16, b"r" * 16, b"u" * 16
