@@ -39,7 +39,7 @@ taken_counters: Final[list[_CountTaken]] = []
 class _HoldRecord(Protocol):
     """Who in this process holds a Lock or a semaphore. `proxies.process_records` documents the members."""
 
-    label: str
+    kind: str
 
     def fences(self, thread: int, session: int) -> bool: ...
     def takers(self, session: int) -> dict[int, int]: ...
@@ -136,8 +136,7 @@ def _is_held_by(record: _HoldRecord, thread: int, session_id: int) -> bool:
 
     Neither method serves both kinds: a Lock has no takers, and a semaphore's `fences` sees only the calling thread.
     """
-    is_lock = record.label.startswith("Lock")  # a label begins with the object's kind
-    if is_lock:
+    if record.kind == "Lock":
         return record.fences(thread, session_id)
     return thread in record.takers(session_id)
 

@@ -30,11 +30,14 @@ _POOLS: Final = frozenset({
 _WRAPPERS: Final = frozenset({"__enter__", "enter_context"})
 """The functions that acquire for their caller's `with` statement."""
 
+_OWNED_KINDS: Final = frozenset({"RLock", "ReadWriteLock"})
+"""The kinds that only the acquiring thread can release."""
+
 
 class _Record(Protocol):
     """The record of a lock or semaphore: a `process_records.Record`, which is in a higher layer."""
 
-    label: str
+    kind: str
 
 
 class _Place(NamedTuple):
@@ -79,7 +82,7 @@ def note_grant(record: _Record, skip: int = 0) -> bool:
         False if nothing was noted, because only the acquiring thread can release an object of this kind.
 
     """
-    if record.label.startswith(("RLock", "ReadWriteLock")):  # a label begins with the object's kind
+    if record.kind in _OWNED_KINDS:
         return False
     # Find the frame that holds the object: the first that does not merely acquire it for its caller.
     frame = sys._getframe(1 + skip)
