@@ -215,7 +215,7 @@ class Service(ServiceThread):
             self.wake()
         if self.threaded and not self.is_served_here():
             self._wait_while_in_doubt(session)
-        return session.holds(self._clock())
+        return session.settle_lease(self._clock())
 
     def _wait_while_in_doubt(self, session: CallSession) -> None:
         for _ in range(int(self._doubt_s / DOUBT_POLL_S)):

@@ -11,7 +11,7 @@ parked, withdrawn, undone and so on. `lease` defines when a lease is *in doubt*.
 Many threads use one session and share no lock: a call may be nested in another call of the same thread (a signal
 handler, `__del__`), and would deadlock. So there are two kinds of methods:
 
-- *any thread* (`begin`, `try_reply`, `finish`, `reclaim`, `holds` and the like) touch only their own call slot, and
+- *any thread* (`begin`, `try_reply`, `finish`, `reclaim`, `settle_lease` etc.) touch only their own call slot, and
   containers that are atomic in C.
 - *one thread* (all others) are for the thread that serves the connection.
 
@@ -283,10 +283,10 @@ class ClientSession:
         """Calls that were answered early, and are not known to be in the log."""
         return [call for call in list(self._call_slots.unwaited) if call.is_copy]
 
-    def holds(self, now: float) -> bool:
-        """Whether this session's grants are valid by the local clock. Once False, it stays False.
+    def settle_lease(self, now: float) -> bool:
+        """Expires the lease if its deadline has passed, even if it is in doubt. Returns whether the session `runs`.
 
-        To ensure that, it expires a lease whose deadline has passed, even if that lease is in doubt.
+        So once this has returned False for an open session, no late answer makes that session's grants valid again.
         """
         if not self.id or self.over:
             return False
@@ -294,7 +294,7 @@ class ClientSession:
         return not self._lease.is_expired
 
     def runs(self, now: float) -> bool:
-        """Like `holds`, but never expires the lease, so a lease that is in doubt can still be renewed."""
+        """Whether this session's grants are valid by the local clock. A lease in doubt may still be renewed."""
         return self.id != 0 and not self.over and self._lease.is_valid(now)
 
     def in_doubt(self, now: float) -> bool:

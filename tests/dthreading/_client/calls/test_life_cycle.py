@@ -143,7 +143,8 @@ def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: Make
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "get", (True, 1), GET)
     call.record(int(Status.OK), b"item", 1000.0)
-    call.session = SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)  # type: ignore[assignment]
+    ended = SimpleNamespace(why_over="", settle_lease=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)
+    call.session = ended  # type: ignore[assignment]
     assert not client._service.received(call)
     assert client._collect_failure(call, None) is AGAIN
 
@@ -155,8 +156,8 @@ def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) 
     read.session, read.lost, read.sent = SimpleNamespace(why_over="it ended"), True, True  # type: ignore[assignment]
     slept = Deadline(10.0, 0.0, client._clock() - 100.0)
     assert client._lost(read, slept) is AGAIN
-    assert client._clock() < slept.at(read)
+    assert client._clock() < slept.update(read)
     waited = Deadline(10.0, 0.0, client._clock() - 11.0)
     assert type(client._lost(read, waited)) is GroupUnreachable
     acquire = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
-    assert Deadline(10.0, 0.0, 1000.0).left(acquire, 1100.0) == -90.0, "a user's timeout is not extended"
+    assert Deadline(10.0, 0.0, 1000.0).plan_wait(acquire, 1100.0) == -90.0, "a user's timeout is not extended"

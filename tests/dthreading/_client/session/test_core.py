@@ -505,8 +505,8 @@ def test_lease_counts_from_keepalive_send_time() -> None:
     script = opened()
     script.now += 3
     script.receive(Alive(7, 1))
-    assert script.session.holds(1000.0 + LEASE_S - 0.001)
-    assert not script.session.holds(1000.0 + LEASE_S)
+    assert script.session.settle_lease(1000.0 + LEASE_S - 0.001)
+    assert not script.session.settle_lease(1000.0 + LEASE_S)
 
 
 def test_lease_is_extended_by_new_ack_and_ignores_duplicate() -> None:
@@ -516,7 +516,7 @@ def test_lease_is_extended_by_new_ack_and_ignores_duplicate() -> None:
     script.session.tick(script.now)
     script.receive(Alive(7, 2))
     script.receive(Alive(7, 1))
-    assert script.session.holds(script.now + LEASE_S - 0.001)
+    assert script.session.settle_lease(script.now + LEASE_S - 0.001)
 
 
 def test_jeopardy_starts_at_half_lease_and_ends_on_ack() -> None:
@@ -544,7 +544,7 @@ def test_late_ack_does_not_revive_lost_session() -> None:
     script.receive(Alive(7, 1))
     script.receive(Reply(0, 1, Status.OK, 1))
     assert script.session.state is State.LOST
-    assert not script.session.holds(script.now)
+    assert not script.session.settle_lease(script.now)
     assert call.value is None
 
 
@@ -552,7 +552,7 @@ def test_expiry_seen_by_holds_is_final() -> None:
     """Once a thread was told that its hold is lost, an acknowledgement in flight must not make it valid again."""
     script = opened()
     sent = script.now
-    assert not script.session.holds(sent + LEASE_S)
+    assert not script.session.settle_lease(sent + LEASE_S)
     script.receive(Alive(7, 1))
     assert script.session.state is State.LOST
 
@@ -634,7 +634,7 @@ def test_reconnect_does_not_extend_lease() -> None:
     script = opened()
     script.now += TTL_S / 2
     script.reconnect()
-    assert not script.session.holds(1000.0 + LEASE_S)
+    assert not script.session.settle_lease(1000.0 + LEASE_S)
 
 
 # --- the end ---

@@ -34,7 +34,7 @@ def test_grant_read_after_pause_needs_fresh_keepalive_ack(session: ClientSession
         assert (call.completed, session.runs(60.0), session.in_doubt(60.0)) == (False, False, True)
     session.step(message, 60.1)
     is_in_grace_period = type(message) is wire.Alive
-    assert (call.completed, call.lost, session.holds(60.1)) == (True, not is_in_grace_period, is_in_grace_period)
+    assert (call.completed, call.lost, session.settle_lease(60.1)) == (True, not is_in_grace_period, is_in_grace_period)
 
 
 def test_unconfirmed_session_ends_soon_after_pause(session: ClientSession) -> None:
@@ -53,9 +53,9 @@ def test_session_in_jeopardy_gets_no_extra_time(session: ClientSession) -> None:
 
 def test_hold_reported_lost_stays_lost(session: ClientSession) -> None:
     session.tick(60.0)
-    assert not session.holds(60.0)
+    assert not session.settle_lease(60.0)
     session.step(wire.Alive(5, 2), 60.1)
-    assert not session.holds(60.1)
+    assert not session.settle_lease(60.1)
 
 
 def test_starved_process_renews_lease_with_late_acknowledgement(session: ClientSession) -> None:
@@ -64,7 +64,7 @@ def test_starved_process_renews_lease_with_late_acknowledgement(session: ClientS
         session.tick(now)
     assert (session.runs(12.0), session.in_doubt(12.0)) == (False, True)
     session.step(wire.Alive(5, 2), 15.0)
-    assert session.holds(15.0)
+    assert session.settle_lease(15.0)
 
 
 def test_starved_process_loses_lease_after_limited_number_of_stalls(session: ClientSession) -> None:

@@ -70,22 +70,22 @@ def test_lost_error_of_sent_call_follows_its_policy(policy, error):
 
 def test_deadline_of_read_is_extended_while_process_is_starved():
     deadline, read = Deadline(10.0, 0.0, 100.0), call_in("sent", "READ")
-    assert deadline.left(read, 104.0) == 6.0
-    assert deadline.left(read, 111.0) == -1.0
-    assert 0 < deadline.left(read, 111.0, starved_s=5.0) <= 4.0
-    assert deadline.left(read, 200.0, starved_s=5.0) < 0
+    assert deadline.plan_wait(read, 104.0) == 6.0
+    assert deadline.plan_wait(read, 111.0) == -1.0
+    assert 0 < deadline.plan_wait(read, 111.0, starved_s=5.0) <= 4.0
+    assert deadline.plan_wait(read, 200.0, starved_s=5.0) < 0
 
 
 def test_deadline_is_not_restarted_in_new_session() -> None:
     """It counts from when the call was first reported as parked, also for a retry."""
     deadline = Deadline(10.0, 2.0, 1000.0)
     first, again = (PendingCall(target(), "acquire", (True, 1), ACQUIRE) for _ in range(2))
-    assert deadline.at(first) == 1012.0
+    assert deadline.update(first) == 1012.0
     first.record(int(Status.PARKED), None, 1001.0)
-    assert deadline.at(first) == 1011.0
-    assert deadline.at(again) == 1011.0, "also before the retry is reported as parked"
+    assert deadline.update(first) == 1011.0
+    assert deadline.update(again) == 1011.0, "also before the retry is reported as parked"
     again.record(int(Status.PARKED), None, 1009.0)
-    assert deadline.at(again) == 1011.0
+    assert deadline.update(again) == 1011.0
 
 
 def test_patience_is_counted_once_per_call() -> None:
@@ -93,4 +93,4 @@ def test_patience_is_counted_once_per_call() -> None:
     deadline = Deadline(1.0, 2.0, 1000.0)
     call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
     call.record(int(Status.PARKED), None, 1002.5)
-    assert deadline.at(call) == deadline.last == 1003.0
+    assert deadline.update(call) == deadline.last == 1003.0

@@ -294,7 +294,7 @@ class CallChecker:
         beliefs = self.beliefs.get(key)
         if not beliefs:
             return
-        beliefs[:] = [b for b in beliefs if b.client.alive and b.session.holds(b.client.now())]
+        beliefs[:] = [b for b in beliefs if b.client.alive and b.session.settle_lease(b.client.now())]
         model = self.reference.objects.get(key)
         if beliefs and beliefs[0].call.target.kind in SEMAPHORES and (model is None or _counts_things(model)):
             beliefs.clear()  # its permits have no owner, so it may be dropped and recreated

@@ -193,7 +193,7 @@ class LogMonitor:
             for client in self.clients:
                 session = client.session
                 if client.alive and session.id in reference.ended:
-                    assert not session.holds(client.now()), (
+                    assert not session.settle_lease(client.now()), (
                         f"session {session.id} of {client.name} has expired, and its client believes in it"
                     )
         for key in reference.touched:

@@ -274,7 +274,7 @@ class SimulatedClient:
         if call.lost:
             self.lost += 1
             deadline = running.deadline
-            next_step = when_lost(call, late=deadline is not None and self.now() >= deadline.at(call))
+            next_step = when_lost(call, late=deadline is not None and self.now() >= deadline.update(call))
             self._on_lost_call(running, call, next_step)
             if running.released is not None or next_step is NextStep.LOST:
                 outcome = Outcome("lost", None, session)
@@ -330,10 +330,14 @@ class SimulatedClient:
         if running.life != self._life or running.turn != turn or call is None or ask is None or call.completed:
             return
         assert deadline is not None
-        if self._defer(self._time_is_up, running, turn) or self.now() < deadline.at(call) - 0.001 or running.released:
+        if (
+            self._defer(self._time_is_up, running, turn)
+            or self.now() < deadline.update(call) - 0.001
+            or running.released
+        ):
             return
         session = self._session_of(call)
-        if session.id and not session.holds(self.now()):
+        if session.id and not session.settle_lease(self.now()):
             self._wake()  # its tick notices this and fails the call
             return
         next_step = when_late(call, over=False)
@@ -403,7 +407,7 @@ class SimulatedClient:
         elif call.parked_at is not None and not running.parked and running.ask and running.ask.timeout is not None:
             running.parked = True
             assert running.deadline is not None
-            self._set_alarm(running, max(0.0, running.deadline.at(call) - self.now()))
+            self._set_alarm(running, max(0.0, running.deadline.update(call) - self.now()))
 
     def _plan(self, now: float) -> None:
         """Schedule the next wake-up of the service thread."""

@@ -194,7 +194,7 @@ class Process(SimulatedClient):
     def losses(self) -> int:
         """How many sessions it has lost, by its own clock."""
         session = self.session
-        return self._lost + (session.over or (session.id != 0 and not session.holds(self.now())))
+        return self._lost + (session.over or (session.id != 0 and not session.settle_lease(self.now())))
 
     @property
     def known_losses(self) -> int:

@@ -72,7 +72,7 @@ class Sharing(Program):
         others = [
             other_writes
             for other, session, other_writes in self._inside.values()
-            if other.alive and session.holds(other.now())
+            if other.alive and session.settle_lease(other.now())
         ]
         assert not (others if writes else any(others)), f"{process.name} enters, and others are inside: {others}"
         self.scene.saw("read-write: readers met", bool(others))

@@ -32,7 +32,7 @@ def padded(rng: random.Random, item: bytes) -> bytes:
 def lives(client: SimulatedClient, outcome: Outcome) -> bool:
     """Return whether the client may still use that outcome's grant. Otherwise a proxy would raise LockLost."""
     session = outcome.session
-    return session is not None and session is client.session and session.holds(client.now())
+    return session is not None and session is client.session and session.settle_lease(client.now())
 
 
 def repeat_until_done(*asks: Ask) -> Generator[Ask, Outcome, None]:
@@ -163,13 +163,13 @@ class Inside:
         """Record and check a grant to `who`. Return False if it already knows that its session has expired."""
         session = outcome.session
         assert session is not None
-        if not session.holds(client.now()):
+        if not session.settle_lease(client.now()):
             return False
         self.entered += 1
         believing = [
             (other.name, belief.id)
             for other, belief in self._believers.values()
-            if other.alive and belief.holds(other.now())
+            if other.alive and belief.settle_lease(other.now())
         ]
         assert len(believing) < self.limit, f"{client.name} enters {self.name}, where {believing} believe to be"
         self._believers[who] = (client, session)
