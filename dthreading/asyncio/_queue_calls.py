@@ -61,13 +61,11 @@ class TaskCalls(Calls):
         event_loops.send_call(request._replace(within=session), self._shared)
 
     def note_taken(self, session: int, n: int) -> None:
-        record = self._shared._proxy_granted
-        grant = TaskGrant(self._task, self._ticket, session)
         self._ticket.count = n
-        if n > 0:
-            record.note(grant)
-        else:  # an interrupted get is putting its items back
-            record.forget(grant)
+        self._shared._proxy_granted.note(TaskGrant(self._task, self._ticket, session))
+
+    def forget_taken(self, session: int, n: int) -> None:  # noqa: ARG002 - one grant covers all the items
+        self._shared._proxy_granted.forget(TaskGrant(self._task, self._ticket, session))
 
 
 async def _call_with_timeout(request: Request, seconds: float) -> Answer:

@@ -50,6 +50,7 @@ class MonitoredQueue(SharedOnDemand):
     _proxy_taken: Taken
     _proxy_priority: Callable[..., Priority | None]
     _proxy_note_taken: Callable[..., None]
+    _proxy_forget_taken: Callable[..., None]
 
     def _local_begin(self, *arguments: Any) -> None:
         options = QueueOptions(*arguments)

@@ -44,7 +44,7 @@ class KeptHandover(NamedTuple):
     """The holds that pass to the group when this process stops keeping a lock or semaphore."""
 
     holders: list[KeptWaiter]
-    held: int
+    holder_or_permits: int
     """The argument for `give_back`: the thread that holds a lock, or the number of permits that are held."""
     holds: Iterator[object]
     """The holds for the record's `note_once`."""
@@ -113,7 +113,7 @@ class Holds(KeepableRecord):
         hold = self._by_thread.get(thread)
         return hold is not None and hold.session == session and hold.left < hold.depth + hold.inner
 
-    def inner(self, fence: int) -> int:
+    def inner_levels_of(self, fence: int) -> int:
         """The inner levels of the hold with that fence, whatever thread of this process has it."""
         for hold in list(self._by_thread.values()):
             if hold.fence == fence:

@@ -50,7 +50,7 @@ def test_ticket_leads_to_its_task_while_it_is_referenced():
 def test_thread_token_follows_rename() -> None:
     """This includes a thread that has played another process and has its own token again."""
     own = thread_ids.thread_token()
-    assert thread_ids.rename(0) == thread_ids.token_of(threading.get_ident()) != own
+    assert thread_ids.rename(thread_ids.new_token()) == thread_ids.token_of(threading.get_ident()) != own
     assert thread_ids.rename(own) == thread_ids.token_of(threading.get_ident()) == own
 
 
