@@ -62,6 +62,27 @@ class _SentWrite(NamedTuple):
     """The contents of the loose parts in it."""
 
 
+class _Attempt:
+    """The latest attempt of a compare-and-set. Each one sets all fields, so the successful one remains."""
+
+    __slots__ = ("base", "contents", "surveyed")
+
+    base: Row
+    """The entry that it replaces."""
+    contents: Contents
+    """The new content of the part that it changes, if any."""
+    surveyed: Survey
+    """The survey of the new value."""
+
+
+class _Outcome:
+    """What the program's call has produced in the latest attempt."""
+
+    result: object = None
+    content: object = None
+    """For a loose part, the copy that the call has changed."""
+
+
 def _no_change() -> Contents:
     return {}
 
@@ -163,38 +184,37 @@ class Source(HeldValue):
 
         Each attempt makes the call on a fresh copy, so the node stays as it was if the call or the write fails.
         """
-        result: object = None
-
-        def apply_change() -> Contents:
-            nonlocal result
-            conflict = node._node_conflict
-            # A call that does not depend on the order, such as `append`, is valid on a changed list too.
-            if conflict is Conflict.PART_REMOVED or (conflict is Conflict.LIST_CHANGED and call.depends_on_order):
-                raise self._refusal(conflict.value)
-            part = node._node_part
-            if type(part) is list and conflict is None:
-                content = parts.shallow_copy(node)  # `heapq` may have changed the node alone
-            else:
-                content = self._content_with_nodes(parts.shallow_copy(part))
-            result = call.apply(content)
-            if result is content:  # as after `+=`
-                result = part
-            result = parts.map_value(result, self._part_of)
-            return {id(part): content}
-
+        outcome = _Outcome()
         self._write_earlier_changes()
         with self.lock:
             if node._node_source is not self or self.is_released:  # another thread has just removed it
                 return call.apply(node)
             formerly_loose = self.loose  # the program has these parts directly, even if the call removes them
-            surveyed = self._write(apply_change, node)
+            surveyed = self._write(functools.partial(self._apply_to_node, node, call, outcome), node)
             # Parts that have left the value and have no node are returned as they are.
-            if any(part_id in surveyed or self._node(part_id) is not None for part_id in parts.survey(result)):
-                result = self.with_nodes(result, formerly_loose)
+            if any(key in surveyed or self._node(key) is not None for key in parts.survey(outcome.result)):
+                outcome.result = self.with_nodes(outcome.result, formerly_loose)
             self._detach_nodes(surveyed)
             if call.is_pop:
-                self.mark_popped(result)
-            return result
+                self.mark_popped(outcome.result)
+            return outcome.result
+
+    def _apply_to_node(self, node: Node, call: MethodCall, outcome: _Outcome) -> Contents:
+        """One attempt of `change`: makes the call on a copy of the node, and sets `outcome.result`."""
+        conflict = node._node_conflict
+        # A call that does not depend on the order, such as `append`, is valid on a changed list too.
+        if conflict is Conflict.PART_REMOVED or (conflict is Conflict.LIST_CHANGED and call.depends_on_order):
+            raise self._refusal(conflict.value)
+        part = node._node_part
+        if type(part) is list and conflict is None:
+            content = parts.shallow_copy(node)  # `heapq` may have changed the node alone
+        else:
+            content = self._content_with_nodes(parts.shallow_copy(part))
+        outcome.result = call.apply(content)
+        if outcome.result is content:  # as after `+=`
+            outcome.result = part
+        outcome.result = parts.map_value(outcome.result, self._part_of)
+        return {id(part): content}
 
     def change_loose(self, part: object, call: MethodCall) -> object:
         """As `change`, for a loose part that the program changes through its parent: `job["log"].append(line)`.
@@ -217,30 +237,31 @@ class Source(HeldValue):
         """Writes the change that `call` makes to a copy of the loose part, and then makes it to the part itself."""
         part_id = id(part)
         original = self.loose[part_id].content
-        content = None
-        result = None
-
-        def apply_change() -> Contents:
-            nonlocal content, result
-            if part_id not in self.loose:
-                raise self._refusal(Conflict.PART_REMOVED.value)
-            latest = self.loose[part_id].content
-            needs_same_list = type(part) is list and call.depends_on_order
-            # Catching up replaces the content, even if the other writer has left this list as it was.
-            if needs_same_list and latest is not original and not parts.is_equal(latest, original):
-                raise self._refusal(Conflict.LIST_CHANGED.value)
-            content = parts.shallow_copy(part)
-            result = call.apply(content)
-            return {part_id: content}
-
-        surveyed = self._write(apply_change)
+        outcome = _Outcome()
+        surveyed = self._write(functools.partial(self._apply_to_loose, part, original, call, outcome))
         self._detach_nodes(surveyed)
-        if part_id not in surveyed or surveyed[part_id].content is not content:
-            return result  # a signal handler has used the source meanwhile, which has brought the part up to date
+        if part_id not in surveyed or surveyed[part_id].content is not outcome.content:
+            return (
+                outcome.result
+            )  # a signal handler has used the source meanwhile, which has brought the part up to date
         # Another thread may have changed the part, so repeat the call on it, and write any difference.
-        result = call.apply(part)
+        outcome.result = call.apply(part)
         self._finish_loose_change(surveyed, to_recheck)
-        return result
+        return outcome.result
+
+    def _apply_to_loose(self, part: object, original: object, call: MethodCall, outcome: _Outcome) -> Contents:
+        """One attempt of `_write_loose_change`. `original` is the part's last content before the first attempt."""
+        part_id = id(part)
+        if part_id not in self.loose:
+            raise self._refusal(Conflict.PART_REMOVED.value)
+        latest = self.loose[part_id].content
+        needs_same_list = type(part) is list and call.depends_on_order
+        # Catching up replaces the content, even if the other writer has left this list as it was.
+        if needs_same_list and latest is not original and not parts.is_equal(latest, original):
+            raise self._refusal(Conflict.LIST_CHANGED.value)
+        outcome.content = parts.shallow_copy(part)
+        outcome.result = call.apply(outcome.content)
+        return {part_id: outcome.content}
 
     def _finish_loose_change(self, surveyed: Survey, to_recheck: list[Source]) -> None:
         """Writes what `change_loose` has left unwritten, and sets `_recheck_opaque`.
@@ -272,34 +293,31 @@ class Source(HeldValue):
         Each attempt first catches up with other writers, and then calls `apply_change`, which returns `{id(part): new
         content}` for the part that is changed. `node`, if given, stands for that part, and gets the new content too.
         """
-        # Each attempt sets these three, so afterwards they describe the attempt that has succeeded.
-        surveyed: Survey = {}
-        contents: Contents = {}
-        base = self.row
-
-        def encode(row: Row | None) -> bytes:
-            nonlocal surveyed, base, contents
-            self._catch_up(row)
-            base = self.row
-            contents = apply_change()
-            surveyed = self._survey(contents)
-            body = self._encode(surveyed)
-            loose_contents = {part_id: surveyed[part_id].content for part_id in self.loose.keys() & surveyed}
-            self._sent = _SentWrite(body, loose_contents)
-            return body
-
-        row = self._compare_and_set(encode)
-        if self.row is not base:  # a signal handler or a greenlet has used this source during the write
+        attempt = _Attempt()
+        row = self._compare_and_set(functools.partial(self._encode_attempt, attempt, apply_change))
+        if self.row is not attempt.base:  # a signal handler or a greenlet has used this source during the write
             if row.version > self.row.version:
                 self._catch_up(row)
             # The source now includes this write, and perhaps later ones. Its state replaces that of the attempt.
-            surveyed = self._survey()
+            attempt.surveyed = self._survey()
             row = self.row
-            contents = {}
+            attempt.contents = {}
             if node is not None:
-                contents = {id(node._node_part): self._content_with_nodes(node._node_part)}
-        self._finish_write(row, surveyed, contents, node)
-        return surveyed
+                attempt.contents = {id(node._node_part): self._content_with_nodes(node._node_part)}
+        self._finish_write(row, attempt.surveyed, attempt.contents, node)
+        return attempt.surveyed
+
+    def _encode_attempt(self, attempt: _Attempt, apply_change: Callable[[], Contents], row: Row | None) -> bytes:
+        """Fills in `attempt` for the entry `row`, and returns the value to write."""
+        self._catch_up(row)
+        attempt.base = self.row
+        attempt.contents = apply_change()
+        surveyed = self._survey(attempt.contents)
+        attempt.surveyed = surveyed
+        body = self._encode(surveyed)
+        loose_contents = {part_id: surveyed[part_id].content for part_id in self.loose.keys() & surveyed}
+        self._sent = _SentWrite(body, loose_contents)
+        return body
 
     def _compare_and_set(self, encode: Callable[[Row | None], bytes]) -> Row:
         """Replaces the entry's value by `encode(entry)`, which is repeated after a conflict. Returns the new entry."""
@@ -384,10 +402,10 @@ class Source(HeldValue):
         return body != self.row.value
 
     def flush(self) -> bool:
-        """Writes the changes of the loose parts, and returns whether there were any.
+        """Writes the changes of the loose parts. Returns whether the entry may have changed.
 
-        A failure only warns, since the caller's own call has not failed. If a write is in progress that this thread
-        must not wait for, the result is True, which keeps the source among those that `pending_writes` compares.
+        It may also have changed if a write is in progress that this thread must not wait for. A failure only warns,
+        since the caller's own call has not failed.
         """
         if self._write_in_progress and _waiting_may_deadlock():
             return True

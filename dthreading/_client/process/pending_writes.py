@@ -38,7 +38,7 @@ class _Source(Protocol):
     @property
     def loose_elements(self) -> int: ...
     def flush(self) -> bool:
-        """Writes the changes of the loose objects, and returns whether there were any."""
+        """Writes the changes of the loose objects. Returns whether the entry may have changed."""
 
 
 held: Final[dict[_Source, None]] = {}
