@@ -10,7 +10,7 @@ from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from dthreading._client.queues.batches import Progress
-from dthreading._client.queues.items import Timer
+from dthreading._client.queues.items import QueueProxy, Timer
 from dthreading._client.queues.tasks import Block
 
 __all__ = ["QueueInterface"]
@@ -32,6 +32,7 @@ class QueueInterface(Protocol):
     def qsize(self) -> int: ...
     def empty(self) -> bool: ...
     def full(self) -> bool: ...
+    def _proxy_end_block(self, block: Block, *, is_done: bool, needs_answer: bool) -> object: ...
 
     # --- the internals of `asyncio.Queue`
 
@@ -59,6 +60,9 @@ class QueueInterface(Protocol):
     def _local_finish(self, n: int) -> None: ...
 
     # --- once it is shared
+
+    _proxy: QueueProxy
+    """The proxy that threads would use for the same queue."""
 
     async def _proxy_put_many(self, items: list[object], timer: Timer, progress: Progress, delay_us: int) -> None: ...
     def _proxy_take(self, max_items: int, timer: Timer, block: Block | None) -> Coroutine[None, None, list[object]]: ...

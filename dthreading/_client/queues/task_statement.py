@@ -12,7 +12,7 @@ from __future__ import annotations
 import functools
 import weakref
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast
 
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.threads_only import ThreadsOnly
@@ -25,7 +25,7 @@ from dthreading.errors import DThreadingError
 from dthreading.wire.kinds.deliveries import REASON_CHARS_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 
 __all__ = ["BaseTaskBlock", "TaskBlock", "guarded"]
@@ -39,6 +39,15 @@ class _EndsBlocks(Protocol):
     def _proxy_end_block(self, block: Block, *, is_done: bool, needs_answer: bool) -> object: ...
 
 
+class _ThreadQueue(_EndsBlocks, Protocol):
+    """A queue of threads, local or shared."""
+
+    def _proxy_get_many(self, max_items: int, timer: Timer, block: Block | None) -> Sequence[object]: ...
+
+
+Q = TypeVar("Q", bound=_EndsBlocks)
+
+
 def guarded(exit_method: F) -> F:
     """Makes a block end even if an interrupt comes before the first statement of this `__exit__` or `__aexit__`.
 
@@ -47,7 +56,7 @@ def guarded(exit_method: F) -> F:
     If the object dies while the block is open, the reference's callback sends the items back.
     """
 
-    def bind(manager: BaseTaskBlock) -> object:
+    def bind(manager: BaseTaskBlock[Q]) -> object:
         method = functools.partial(exit_method, manager)
         manager._exit_method = weakref.ref(method)
         return method
@@ -55,11 +64,11 @@ def guarded(exit_method: F) -> F:
     return cast("F", Forwarded(bind))
 
 
-class BaseTaskBlock:
+class BaseTaskBlock(Generic[Q]):
     """The base of the context managers that `task()` and `tasks()` return, for threads and for asyncio.
 
     Args:
-        queue: an `_EndsBlocks`. Each subclass takes the items through further methods of its kind of queue.
+        queue: the queue to take the items from.
         max_items: the most items to take. None is for `task()`, which gives a single item instead of a list.
         waits: whether entering waits for an item.
         timeout: the most seconds that it waits.
@@ -72,7 +81,7 @@ class BaseTaskBlock:
     _block: Block
     """Set by `_begin`."""
 
-    def __init__(self, queue: Any, max_items: int | None, waits: bool, timeout: float | None) -> None:
+    def __init__(self, queue: Q, max_items: int | None, waits: bool, timeout: float | None) -> None:
         if max_items is not None:
             max_items = as_item_count(max_items, "max_items", 1)
         self._queue = queue
@@ -136,7 +145,7 @@ def _end_quietly(queue: _EndsBlocks, block: Block, *, is_done: bool) -> None:
         queue._proxy_end_block(block, is_done=is_done, needs_answer=False)
 
 
-class TaskBlock(BaseTaskBlock, ThreadsOnly):
+class TaskBlock(BaseTaskBlock[_ThreadQueue], ThreadsOnly):
     """The result of a thread's `task()` or `tasks()`."""
 
     def __enter__(self) -> Any:
