@@ -241,9 +241,8 @@ class Source(HeldValue):
         surveyed = self._write(functools.partial(self._apply_to_loose, part, original, call, outcome))
         self._detach_nodes(surveyed)
         if part_id not in surveyed or surveyed[part_id].content is not outcome.content:
-            return (
-                outcome.result
-            )  # a signal handler has used the source meanwhile, which has brought the part up to date
+            # A signal handler has used the source meanwhile, which has brought the part up to date.
+            return outcome.result
         # Another thread may have changed the part, so repeat the call on it, and write any difference.
         outcome.result = call.apply(part)
         self._finish_loose_change(surveyed, to_recheck)
@@ -404,8 +403,8 @@ class Source(HeldValue):
     def flush(self) -> bool:
         """Writes the changes of the loose parts. Returns whether the entry may have changed.
 
-        It may also have changed if a write is in progress that this thread must not wait for. A failure only warns,
-        since the caller's own call has not failed.
+        The entry may have changed by this write, or by one in progress that this thread must not wait for. A failure
+        only warns, since the caller's own call has not failed.
         """
         if self._write_in_progress and _waiting_may_deadlock():
             return True
