@@ -15,9 +15,11 @@ import dthreading._client.connection.dialer
 import dthreading._client.connection.link
 import dthreading._client.connection.reader
 import dthreading._client.connection.service
+import dthreading._client.session.attachments
 import dthreading._client.session.call_slots
 import dthreading._client.session.calls
 import dthreading._client.session.core
+import dthreading._client.session.forced_releases
 from dthreading._client.calls.client import Client
 from dthreading._client.session.calls import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
 from tests.call_helpers import target, until
@@ -34,6 +36,8 @@ FILES = {
         dthreading._client.connection.service,
         dthreading._client.session.calls,
         dthreading._client.session.core,
+        dthreading._client.session.attachments,
+        dthreading._client.session.forced_releases,
         dthreading._client.session.call_slots,
     )
 }

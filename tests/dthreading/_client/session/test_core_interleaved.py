@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two threads in one session: one thread's operation runs between any two lines of the other's.
 
-The threads share no lock, so correctness depends on statement order (`dthreading/_client/session/core.py`). A
+The threads share no lock, so correctness depends on statement order (`dthreading/_client/session/`). A
 call is published before the outbox is looked up, the outbox is opened before the call slots are read, and a
 handle becomes visible only once its Attach is queued. No thread is started: a tracer runs the other operation
 at each line.
@@ -16,15 +16,17 @@ from typing import Any
 
 import pytest
 
+from dthreading._client.session.attachments import Attachments
 from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import ACQUIRE, PendingCall, Target
 from dthreading._client.session.core import ClientSession
+from dthreading._client.session.forced_releases import ForcedReleases
 from dthreading.wire import codec
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.messages import Attach, Call, Lifetime, Opened, Reply, Resumed, Status
 from tests.tracing import calling_at
 
-FILES = {sys.modules[one.__module__].__file__ for one in (ClientSession, CallSlots)}
+FILES = {sys.modules[one.__module__].__file__ for one in (ClientSession, CallSlots, Attachments, ForcedReleases)}
 LINES_MAX = 200
 """More lines than any operation here runs."""
 
