@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 __all__ = ["HOLDS_OUR_GROUP", "IS_CONNECTED", "STATEMENTS", "BoundStatement", "bind_request", "parse_read"]
 
-# The condition of the writes that are not in `STATEMENTS`, since the tables may be replaced under a connection.
+# Makes a write conditional on our group, since the tables may be replaced under a connection.
 HOLDS_OUR_GROUP: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
 
 # Has a row if the server `s` is still connected.

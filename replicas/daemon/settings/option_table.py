@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of the server's options, which defines the command line, the keys of the TOML file and `--help`.
 
-This module parses each value by itself. `options.py` checks how they combine.
+This module parses each value by itself. `option_values.py` and `options.py` check how they combine.
 """
 
 from __future__ import annotations
