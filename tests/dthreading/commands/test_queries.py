@@ -55,6 +55,14 @@ def test_best_answer_asks_leader_then_most_current_follower(fake_group, capsys):
     assert capsys.readouterr().err == f"{LEADER} did not answer: timed out\n"
 
 
+def test_best_answer_prefers_members_to_the_leader_of_another_group(fake_group):
+    config.configure(servers=[FIRST, LEADER, FOURTH])
+    fake_group.statuses[FOURTH] = status(FOURTH, cluster="g2", servers=[FOURTH], leader=4, role="leader", applied=10**6)
+    fake_group.answer("sessions", ["listed"])
+    answer, _ = best_answer(config.current(), "sessions")
+    assert answer["address"] == LEADER
+
+
 def test_best_answer_fails_with_each_reason_if_nobody_answers(fake_group, capsys):
     fake_group.statuses.clear()
     with pytest.raises(CommandFailed, match="no replica answered"):

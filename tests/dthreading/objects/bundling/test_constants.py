@@ -18,3 +18,13 @@ def test_constant_may_contain_a_frozen_dataclass_itself(field: str, kinds: str, 
         "class It:\n    def run(self): return type(Point(1)) in KINDS\n"
     )
     assert Replica(module_of(text, tmp_path).It).call("run") is True
+
+
+@pytest.mark.parametrize("target", ["TABLE['twice']", "Holder.twice"])
+def test_lambda_that_is_not_assigned_to_a_name_is_refused(target: str, tmp_path: Path) -> None:
+    text = (
+        f"TABLE = {{}}\nclass Holder: pass\n{target} = lambda n: 2 * n\ntwice = {target}\n"
+        "class It:\n    def run(self): return twice(1)\n"
+    )
+    with pytest.raises(TypeError, match="lambda is not assigned to a name"):
+        Replica(module_of(text, tmp_path).It)

@@ -470,3 +470,11 @@ def test_barrier_may_break_by_its_default_timeout() -> None:
     with pytest.raises(threading.BrokenBarrierError):
         barrier.wait()
     history.check()
+
+
+def test_merged_history_remembers_ended_sessions(tmp_path: Path) -> None:
+    history = History("first", journal=tmp_path / "first")
+    history.declare("lock", "Lock")
+    history.returned(history.invoke("first", "lock", "acquire", (), 1.0), True, 2.0)
+    killed = History.from_journal(tmp_path / "first")
+    assert History.merged([killed]).session_of("first") == killed.session_of("first") != "first"
