@@ -55,7 +55,7 @@ class _Sample(NamedTuple):
 
 
 class Timeline:
-    """Up to `SAMPLES_MAX // coarseness` samples of the two counters."""
+    """Up to `SAMPLES_MAX // coarseness` samples of the two counters. `coarseness` also divides `PRECISION`."""
 
     def __init__(self, coarseness: int = 1) -> None:
         self._samples: list[_Sample] = []
@@ -90,10 +90,10 @@ class Timeline:
         return Age(least_ms, now_ms - self._samples[index - 1].last_ms)
 
     def _downsample(self, now_ms: int) -> None:
-        """Drops each sample that is close to the one before, relative to its age."""
+        """Drops each sample that ends soon after the one before, relative to its age."""
         kept = self._samples[:1]
         for sample in self._samples[1:]:
-            gap_ms = sample.first_ms - kept[-1].last_ms
+            gap_ms = sample.last_ms - kept[-1].last_ms
             age_ms = now_ms - sample.first_ms
             if gap_ms * PRECISION >= age_ms * self._coarseness:
                 kept.append(sample)
