@@ -57,7 +57,8 @@ class History(Recording):
 
     def __init__(self, process: str = "this process", journal: str | os.PathLike[str] | None = None) -> None:
         super().__init__(process, journal)
-        self._watcher: Watcher | None = None  # created by the first `watch`
+        self._watchers: list[Watcher] = []
+        """Filled by the first `watch`. If threads race to do that, all use the first entry."""
 
     def watch(self, proxy: T, name: str | None = None, *, made_with: tuple[Any, ...] | None = None) -> T:
         """Returns a wrapper of `proxy` that records every call made through it.
@@ -72,9 +73,9 @@ class History(Recording):
         from dthreading.testing.history.watcher import Watcher  # noqa: PLC0415 - only watching imports the client
         from dthreading.testing.history.watching import watch  # noqa: PLC0415
 
-        if self._watcher is None:
-            self._watcher = Watcher(self)
-        return cast("T", watch(self._watcher, proxy, name, made_with))  # it has the methods of what it wraps
+        if not self._watchers:
+            self._watchers.append(Watcher(self))
+        return cast("T", watch(self._watchers[0], proxy, name, made_with))  # it has the methods of what it wraps
 
     # --- checking
 
@@ -205,6 +206,10 @@ class History(Recording):
         for name, (kind, *arguments) in objects.items():
             self.declare(name, kind, *map(from_plain, arguments))
         self.calls += calls
+        self._continue_after_calls()
+
+    def _continue_after_calls(self) -> None:
+        """Makes further calls and sessions follow those that were added without being recorded here."""
         self._positions = itertools.count(max(map(_last_position, self.calls), default=0) + 1)
         self._numbers = itertools.count(_last_number(self.calls) + 1)
         self._ended_sessions.update(call.process for call in self.calls if call.operation == SESSION_ENDED)
@@ -222,9 +227,8 @@ class History(Recording):
                 merged.declare(name, kind, *arguments)
             merged.calls += [renumber(call, offset) for call in history.calls]
             offset += _last_number(history.calls) + 1
-        merged._numbers = itertools.count(offset + 1)
-        last_position = assign_positions(merged.calls)
-        merged._positions = itertools.count(last_position + 1)
+        assign_positions(merged.calls)
+        merged._continue_after_calls()
         return merged
 
 

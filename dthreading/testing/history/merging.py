@@ -34,8 +34,8 @@ def renumber(call: Call, offset: int) -> Call:
     return copy
 
 
-def assign_positions(calls: Iterable[Call]) -> int:
-    """Numbers the beginnings and ends of the calls in the order of their times, and returns the last position."""
+def assign_positions(calls: Iterable[Call]) -> None:
+    """Numbers the beginnings and ends of the calls in the order of their times."""
     boundaries = []
     for call in calls:
         assert call.at is not None
@@ -50,4 +50,3 @@ def assign_positions(calls: Iterable[Call]) -> int:
             boundary.call.returned = position
         else:
             boundary.call.called = position
-    return len(boundaries)
