@@ -335,7 +335,7 @@ class Container(ContainerDeferrals):
         match arguments:
             case ():
                 pass
-            case ((bytes(batch),),):
+            case ((bytes(batch),),):  # one argument, which is itself the tuple `(batch,)`
                 if not self.is_written:
                     self.machine.touch(self)
                     self._initialize(NO_SESSION, self._take_data(NO_SESSION, batch))
