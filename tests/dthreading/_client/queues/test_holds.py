@@ -60,6 +60,14 @@ def test_getter_inside_block_does_not_wait_for_blocks(make_queue, background):
             pass
 
 
+def test_new_proxy_inside_block_does_not_wait_for_that_block(late_group):
+    jobs = queue.Queue(name="jobs")
+    jobs.put(1)
+    jobs.shutdown()
+    with jobs.task(), pytest.raises(queue.ShutDown):
+        queue.Queue(name="jobs").get(timeout=0.1)
+
+
 def test_immediate_shutdown_does_not_wait_for_blocks(make_queue, background):
     jobs = make_queue()
     jobs.put(1)
