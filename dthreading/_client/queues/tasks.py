@@ -139,7 +139,11 @@ def entered_blocks() -> list[Block]:
 def is_inside_block_of(queue: QueueProxy) -> bool:
     """Whether the caller is inside a block of that shared queue."""
     for block in _entered.get():
-        if block.is_open and block.record is record_of(_OpenBlocks, queue._proxy_target):
+        if not block.is_open:
+            continue
+        if not queue._proxy_resolved:  # its target has no namespace yet
+            queue._proxy_resolve()
+        if block.record is record_of(_OpenBlocks, queue._proxy_target):
             return True
     return False
 
