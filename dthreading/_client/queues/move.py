@@ -3,6 +3,8 @@
 
 The group has no operation that loads a queue's state, so ordinary calls rebuild it. Items that the program has already
 taken are put and taken again while the new queue is still empty. The other items are put after that.
+
+A put cannot say how often its item has come back, so the retry delays of such items start again from the shortest.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
