@@ -204,3 +204,19 @@ def test_claim_beyond_the_cap_may_be_removed_by_another_thread(monkeypatch: pyte
 
     monkeypatch.setattr(holder_log, "_logged", Contended())
     assert not holder_log._claim_log_line(Mock(target=target()))
+
+
+def test_wait_stays_registered_after_long_wait_of_signal_handler(monkeypatch: pytest.MonkeyPatch) -> None:
+    outer, inner = Mock(is_long=True), Mock(is_long=True)
+    registered = []
+
+    def wait(call: Any, _most_s: float) -> None:
+        if call is outer:
+            long_waits.sleep(inner, long_waits.NO_LIMIT, Mock())
+        registered.extend(entry.call for entry in long_waits.endless.values())
+
+    monkeypatch.setattr(long_waits, "endless", {})
+    monkeypatch.setattr(long_waits, "_wait", wait)
+    long_waits.sleep(outer, long_waits.NO_LIMIT, Mock())
+    assert registered == [inner, outer]
+    assert not long_waits.endless
