@@ -398,3 +398,15 @@ def test_import_creates_no_client_or_thread(run: Any) -> None:
         say("done")
     """)
     program.ends(says="done")
+
+
+def test_exit_goes_on_after_warning_that_is_an_error(fake: Fake, run: Any) -> None:
+    program = run("""
+        import warnings
+        warnings.simplefilter("error", RuntimeWarning)
+        runtime.exit_hooks.append(lambda: warnings.warn("never stored", RuntimeWarning))
+        runtime.exit_hooks.append(lambda: say("next hook"))
+        call(target(), "acquire", (True, 1), ACQUIRE)
+    """)
+    program.ends(says="next hook", complains="never stored")
+    until(lambda: any(isinstance(one, CloseAtEnd) for one in list(fake.state.heard)))
