@@ -410,3 +410,20 @@ def test_exit_goes_on_after_warning_that_is_an_error(fake: Fake, run: Any) -> No
     """)
     program.ends(says="next hook", complains="never stored")
     until(lambda: any(isinstance(one, CloseAtEnd) for one in list(fake.state.heard)))
+
+
+def test_condition_wait_at_shutdown_ends_with_the_time_for_calls(fake: Fake, run: Any) -> None:
+    program = run("""
+        from dthreading._client.connection import service_thread
+        service_thread.LAST_CALLS_S = 0
+        class Late:
+            def __del__(self):
+                try:
+                    call(lock, "wait", (1, None), WAIT_CONDITION)
+                except GroupUnreachable as error:
+                    os.write(1, str(error).encode())
+        lock = target()
+        call(lock, "acquire", (True, 1), ACQUIRE)
+        late = Late()
+    """)
+    program.ends(says="the interpreter is shutting down")
