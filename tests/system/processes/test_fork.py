@@ -565,3 +565,33 @@ def test_fork_with_unreachable_group_has_bounded_delay(group: Group, start: Prog
     group.cluster.kill()
     program.tell()
     program.ends(says=("3",), complains="before a fork")
+
+
+def test_child_writes_inserted_list_after_fork_during_write_of_another_thread(group: Group, start: Programs) -> None:
+    program = start(
+        """
+        from threading import Event, Thread
+        is_writing, may_finish = Event(), Event()
+        class Slow:
+            def __reduce__(self):
+                is_writing.set()
+                may_finish.wait()
+                return int, ()
+        # Hooks run in reverse order, so this one follows that of the containers, which waits for writes.
+        assert "dthreading._client.containers.sources" not in sys.modules
+        os.register_at_fork(before=lambda: (writer.start(), is_writing.wait()))
+        jobs = threading.Dict(job={}, name="jobs")
+        job = jobs["job"]
+        log = job["log"] = []
+        writer = Thread(target=job.update, args=({"n": Slow()},))
+        if not os.fork():
+            job.get("log").append(1)
+            say(jobs.copy()["job"]["log"])
+            os._exit(0)
+        os.wait()
+        may_finish.set()
+        writer.join()
+    """,
+        options=QUIET,
+    )
+    program.ends(says=("[1]",))
