@@ -129,8 +129,8 @@ class Source(HeldValue):
         self.row = row
         self.is_current = True
         """Whether its nodes show the value of `row`, so that another read may return them."""
-        self._write_in_progress = False
-        """Whether the holder of `lock` is in the middle of a compare-and-set."""
+        self._writing_pid: int | None = None
+        """The pid during a compare-and-set. A flag would stay set in a child that another thread forks meanwhile."""
         self._sent: _SentWrite | None = None
         """The write in progress, or the last one if it was interrupted."""
         self._recheck_opaque = False
@@ -322,12 +322,12 @@ class Source(HeldValue):
         """Replaces the entry's value by `encode(entry)`, which is repeated after a conflict. Returns the new entry."""
         was_writing = _this_thread.is_writing
         try:
-            self._write_in_progress = True
+            self._writing_pid = os.getpid()
             _this_thread.is_writing = True
             # A task of the event loop that this write blocks may have the turn, and could not pass it on.
             return self.owner._proxy_drive(turns.modify(self.row.key, encode, takes_turns=not _is_in_event_loop()))
         finally:
-            self._write_in_progress = False
+            self._writing_pid = None
             _this_thread.is_writing = was_writing
 
     def _finish_write(self, row: Row, surveyed: Survey, contents: Contents, node: Node | None) -> None:
@@ -406,13 +406,14 @@ class Source(HeldValue):
         The entry may have changed by this write, or by one in progress that this thread must not wait for. A failure
         only warns, since the caller's own call has not failed.
         """
-        if self._write_in_progress and _waiting_may_deadlock():
+        pid = os.getpid()
+        if self._writing_pid == pid and _waiting_may_deadlock():
             return True
         with self.lock:
             row_before = self.row
             try:
                 # The lock is reentrant, so it does not keep this thread out of its own write.
-                if not self.is_released and not self._write_in_progress:
+                if not self.is_released and self._writing_pid != pid:
                     if self._take_opaque_changes() or self._unwritten():
                         self._detach_nodes(self._write())
                     self._replace_unreferenced()
