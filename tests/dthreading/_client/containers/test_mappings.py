@@ -297,3 +297,18 @@ def test_namespace_shares_public_attributes():
 def test_namespace_subclass_with_default_raises_type_error():
     with pytest.raises(TypeError, match="would hide the shared attribute"):
         type("Settings", (Namespace,), {"debug": False})
+
+
+def test_del_reaches_property_of_namespace_subclass():
+    class Settings(Namespace):
+        doubled = functools.cached_property(lambda self: 2 * self.count)
+        alias = property(fdel=lambda self: delattr(self, "count"))
+
+    settings = Settings(name="n", count=1)
+    settings.count = settings.doubled
+    del settings.doubled
+    assert settings.doubled == 4
+    del settings.alias
+    assert not hasattr(settings, "count")
+    with pytest.raises(AttributeError, match="has no attribute 'name'"):
+        del settings.name
