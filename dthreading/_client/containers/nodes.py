@@ -239,7 +239,7 @@ class NestedDict(Node, dict[Any, Any]):
             return super().setdefault(key, default)
         source.change(self, MethodCall("setdefault", (key, default), {}))
         del default  # with no reference left, the read below can replace the inserted object by a node
-        return self[key]
+        return self[key]  # not atomic with the write: raises KeyError if another thread has just removed the key
 
     def _node_refill(self, content: object) -> None:
         super()._node_refill(content)
