@@ -85,3 +85,10 @@ def test_sharing_barrier_from_its_action_raises(late_group):
     with pytest.raises(RuntimeError, match="by its own action"):
         barrier.wait()
     assert barrier.broken
+
+
+@pytest.mark.usefixtures("late_group")
+def test_semaphore_can_be_shared_after_release_of_a_float():
+    semaphore = dthreading.Semaphore(0)
+    semaphore.release(4 / 2)
+    assert moved(semaphore)._value == 2
