@@ -92,3 +92,12 @@ def test_bad_argument_error_names_public_class():
             with pytest.raises(TypeError) as refused:
                 getattr(module, name)(lease=3)
             assert str(refused.value).partition(".")[0] in module.__all__
+
+
+def test_positional_name_from_subclass_without_parameters_suggests_keyword():
+    class OrdersLock(dthreading.Lock):
+        def __init__(self):
+            super().__init__("orders")
+
+    with pytest.raises(TypeError, match="name='orders'"):
+        OrdersLock()
