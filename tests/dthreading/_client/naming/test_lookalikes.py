@@ -78,3 +78,16 @@ def test_processes_in_different_namespaces_do_not_warn(run_process, caplog, monk
         monkeypatch.setenv("DTHREADING_NAMESPACE", namespace)
         assert run_process("locks = [Lock()]") == [True]
     assert not logged_by(lookalikes, caplog)
+
+
+def test_threads_that_open_the_source_at_once_do_not_warn_of_each_other(run_process, caplog, monkeypatch):
+    move = source_marks.move_to_high_number
+
+    def move_after_another_thread(number):
+        monkeypatch.setattr(source_marks, "move_to_high_number", move)
+        source_marks.announce(vars(sys.modules["shop"]), "locks")
+        return move(number)
+
+    monkeypatch.setattr(source_marks, "move_to_high_number", move_after_another_thread)
+    assert run_process("locks = [Lock()]") == [True]
+    assert not logged_by(lookalikes, caplog)
