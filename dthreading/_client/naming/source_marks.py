@@ -81,7 +81,13 @@ def _open_source(path: str) -> Descriptor | None:
         return source
     if len(_sources) >= FILES_MAX:
         return None
-    source = _sources[path] = Descriptor(move_to_high_number(os.open(path, os.O_RDONLY)))
+    opened = Descriptor(move_to_high_number(os.open(path, os.O_RDONLY)))
+    if source is not None and _sources.get(path) is source:  # the one that the program has closed
+        _sources.pop(path, None)
+    # Racing threads must agree on one descriptor: a mark through a second one would look like another process's.
+    source = _sources.setdefault(path, opened)
+    if source is not opened:
+        opened.close()
     return source
 
 
