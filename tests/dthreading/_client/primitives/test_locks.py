@@ -17,6 +17,7 @@ import pytest
 import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.primitives import locks, with_statement
+from dthreading._client.process import pending_writes
 from dthreading._client.proxies import lifetimes, process_records, proxy
 from dthreading._client.proxies.holding import forks, holds
 from dthreading._client.session.calls import ACQUIRE, CHANGE, RELEASE, Target
@@ -766,3 +767,21 @@ def test_rlock_acquire_after_forced_release(group):
         assert lock.locked()
         assert lock.fence > fence
     assert not lock.locked()
+
+
+def test_release_save_writes_pending_changes_while_hold_fences_them(monkeypatch):
+    """`threading.Condition.wait` releases an RLock in this way."""
+    lock = dthreading.RLock(name="orders")
+    lock.acquire()
+    session = lock._own_hold().session
+    fenced = []
+
+    class Source:
+        def flush(self):
+            pending_writes.forget(self)
+            fenced.append(lock._proxy_holds.fences(runtime.thread_token(), session))
+            return True
+
+    monkeypatch.setitem(pending_writes.sources, Source(), None)
+    lock._release_save()
+    assert fenced == [True]
