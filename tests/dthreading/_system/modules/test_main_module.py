@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import sys
 from pathlib import Path
 from types import ModuleType
@@ -44,3 +45,17 @@ def test_find_loaded_matches_remote_file_by_name() -> None:
 
 def test_find_loaded_returns_main_for_this_program() -> None:
     assert find_loaded(MainModule.here()) == "__main__"
+
+
+def test_find_loaded_does_not_load_lazy_modules(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    optional = file.with_name("optional.py")
+    optional.write_text("raise ImportError('a dependency is missing')")
+    spec = importlib.util.spec_from_file_location("optional", optional)
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    monkeypatch.setitem(sys.modules, "optional", module)
+    importlib.util.LazyLoader(spec.loader).exec_module(module)
+    sender = file.with_name("sender.py")
+    sender.touch()
+    assert find_loaded(MainModule("sender", str(sender))) is None
