@@ -109,3 +109,12 @@ async def test_release_of_another_process_hold_explains_locked():
 def test_within_has_no_truth_value():
     with pytest.raises(TypeError, match="use it in an `async with` statement"):
         bool(asyncio.Lock(name="guard").within(0))
+
+
+async def test_within_raises_busy_for_private_subclass_with_own_proxy_attribute():
+    class Connections(asyncio.Semaphore):
+        _proxy = "gateway"
+
+    with pytest.raises(Busy, match="a private Connections"):
+        async with Connections(0, private=True).within(0):
+            pass
