@@ -67,3 +67,17 @@ async def test_shutdown_wakes_getters_and_putters(make_queue, granted):
     assert await full.get() == 1
     with pytest.raises(SHUT_DOWN):
         full.get_nowait()
+
+
+async def test_subclass_may_store_items_in_container_without_indexes():
+    class Unique(asyncio.LifoQueue):
+        def _init(self, maxsize):
+            self._queue = set()
+
+        def _put(self, item):
+            self._queue.add(item)
+
+    jobs = Unique(private=True)
+    await jobs.put("job")
+    assert await jobs.get() == "job"
+    assert jobs.empty()
