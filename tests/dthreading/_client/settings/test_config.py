@@ -72,6 +72,12 @@ def test_enum_members_are_converted_to_their_values() -> None:
     assert (os.environ["DTHREADING_SERVERS"], os.environ["DTHREADING_NAMESPACE"]) == ("a:1", "tests")
 
 
+def test_children_inherit_value_of_enum_member_for_on_deadlock() -> None:
+    mode = enum.Enum("Mode", {"RAISE": "raise"}, type=str)
+    config.configure(on_deadlock=mode.RAISE)
+    assert os.environ["DTHREADING_ON_DEADLOCK"] == "raise"
+
+
 def test_configure_keeps_omitted_settings() -> None:
     config.configure(servers="a:1", namespace="tests")
     config.configure(lease=3)
