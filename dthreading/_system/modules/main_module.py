@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import sys
+from types import ModuleType
 from typing import NamedTuple
 
 from dthreading._system.modules.module_names import file_of, module_name, readable
@@ -77,7 +78,11 @@ def is_own_program(name: str) -> bool:
 
 
 def _absolute_file(module: object) -> str:
-    path = file_of(getattr(module, "__dict__", {}))  # reading `__file__` could load a lazy module
+    if issubclass(type(module), ModuleType):
+        # Any ordinary access to an attribute, even to `__dict__`, would load a module of `importlib.util.LazyLoader`.
+        path = file_of(object.__getattribute__(module, "__dict__"))
+    else:
+        path = file_of(getattr(module, "__dict__", {}))
     if not path:
         return ""
     return os.path.join(STARTED_IN, path)
