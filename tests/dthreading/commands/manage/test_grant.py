@@ -39,3 +39,10 @@ def test_operator_grant_with_namespace_sees_status_but_makes_no_backup(tmp_path:
         assert ask(cluster, "status", "--secret-file", str(grant)).returncode == 0
         refused = ask(cluster, "backup", str(tmp_path / "backup"), "--secret-file", str(grant))
         assert "is not for all namespaces" in refused.stderr
+
+
+def test_grant_with_closed_output_does_not_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    secret = tmp_path / "secret"
+    make_keys(secret)
+    monkeypatch.setattr(sys, "stdout", None)
+    assert main(["grant", "--namespace", "orders*", "--secret-file", str(secret)]) == 0

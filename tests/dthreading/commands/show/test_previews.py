@@ -99,3 +99,25 @@ def test_other_output_of_serializer_is_shown_as_bytes(body, size):
 def test_pickled_tuple_of_one_element_has_its_comma():
     body = encode_item(Job([(), (3,), (3, 4), [3]]))
     assert preview(body, len(body))["text"].endswith("Job({'data': [(), (3,), (3, 4), [3]]})")
+
+
+class Zone:
+    """Is pickled as `zoneinfo.ZoneInfo` is, and needs no database of time zones."""
+
+    @classmethod
+    def load(cls, key):
+        loaded.append(key)
+
+    def __reduce__(self):
+        return Zone.load, ("UTC",)
+
+
+def test_object_that_a_class_method_rebuilds_is_shown_by_its_class():
+    body = encode_item(Job(Zone()))
+    assert preview(body, len(body))["text"].endswith("Job({'data': Zone('UTC')})")
+    assert not loaded
+
+
+def test_pickled_empty_set_differs_from_empty_dict():
+    body = encode_item(Job([set(), {}, {1}]))
+    assert preview(body, len(body))["text"].endswith("Job({'data': [set(), {}, {1}]})")
