@@ -134,6 +134,8 @@ def _result(opcode_name: str, kind: str, argument: object, operands: list[_Node]
 def _call_result(called: _Node, arguments: _Node) -> _Node:
     """The node of the object that a class or factory would make from the tuple `arguments`."""
     parts = arguments.parts[:TEXT_MAX]  # more could not be shown, since each takes a character at least
+    if called.value is _NO_VALUE:  # a method that `getattr` has looked up, as for ZoneInfo; its kind is its class
+        return _Node(called.kind, parts)
     is_factory = str(called.value).startswith(_FACTORIES)
     starts_with_name = bool(parts) and isinstance(parts[0].value, str)
     if is_factory and starts_with_name:
@@ -148,6 +150,9 @@ def _pieces(node: _Node, depth: int) -> Iterator[str]:
         return
     if not depth:
         yield "..."
+        return
+    if node.kind == "set" and not node.parts:
+        yield "set()"
         return
     _, _, class_name = node.kind.rpartition(".")
     opening, closing = _BRACKETS.get(node.kind, (f"{class_name}(", ")"))
