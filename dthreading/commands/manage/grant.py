@@ -61,6 +61,8 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _make_output_private() -> None:
     """Makes a redirected output file private: the usual umask lets others read it, and programs refuse such a file."""
+    if sys.stdout is None:  # it was closed
+        return
     with contextlib.suppress(OSError, ValueError):  # the output has no descriptor, or is another user's file
         output = sys.stdout.fileno()
         if IS_POSIX and stat.S_ISREG(os.fstat(output).st_mode):
