@@ -23,3 +23,9 @@ def test_forgotten_group_is_left_alone():
         reaper.forget(process)
         reaper.close()
     assert process.returncode == 0
+
+
+def test_close_does_not_wait_for_child_that_has_inherited_the_pipe():
+    with Reaper() as reaper:
+        child = reaper.start(["sleep", "20"], pass_fds=[reaper._helper.stdin.fileno()])  # as after a fork
+    assert child.wait() == -signal.SIGKILL
