@@ -5,6 +5,7 @@ import asyncio
 import inspect
 from unittest import mock
 
+import numpy as np
 import pytest
 
 from dthreading.objects import awaited, named, replicated
@@ -49,3 +50,12 @@ def test_method_can_be_patched_and_restored(till):
 def test_repr_wraps_that_of_proxy(group):
     proxy = named("till", Till)
     assert repr(awaited(proxy)) == f"awaited({proxy!r})"
+
+
+@replicated
+class Scale:
+    WEIGHTS = np.array([1, 2])
+
+
+def test_class_constant_needs_no_truth_value(group):
+    assert awaited(named("scale", Scale)).WEIGHTS is Scale.WEIGHTS
