@@ -95,7 +95,7 @@ class AttachingProxy(Proxy):
     def _shared_request_upgrade(self) -> None:
         """Asks the embedded group to upgrade. A mismatch is ignored here, and left to the call that follows."""
         first = self._proxy_target
-        with contextlib.suppress(TypeError, ObjectMismatch):
+        with contextlib.suppress(TypeError, ObjectMismatch):  # TypeError: ClassMismatch, or an old group's refusal
             self._proxy_call("machine_version", (), READ)  # asking makes the embedded group upgrade
         self._shared_known.has_asked_for_upgrade = True
         if not first.known:  # the attachment was refused, perhaps by the older version

@@ -113,6 +113,8 @@ class NameBinder:
         """Bundles or imports a class or function, and returns its name: a generated one, unless it is built in."""
         if target.__module__ == "builtins" and vars(builtins).get(target.__name__) is target:
             return ast.Name(target.__name__, ast.Load())
+        # Limit: targets of one name in one constant, as in `[math.sqrt, cmath.sqrt]`, all become the last of them.
+        # Distinct names would change the digests of registered classes, which may use only the other entries.
         name = f"${target.__name__}"
         names = {name: target, "__name__": scope.names.get("__name__")}
         self.bind(Use(name, use.line), scope._replace(names=names))
@@ -255,7 +257,7 @@ class NameBinder:
         self._draft.bind(name, sentinel, enum)
         self._draft.assign(name, sentinel, ast.Attribute(ast.Name(use.name, ast.Load()), SENTINEL_MEMBER, ast.Load()))
         self._draft.define(name, sentinel)
-        self._draft.classes[str(name)] = sentinel  # type: ignore[assignment]
+        self._draft.classes[str(name)] = sentinel  # type: ignore[assignment]  # it stands for the worker's enum
 
     def _import_submodules(self, module: ModuleType, use: Use, scope: Scope) -> None:
         """Imports the submodules that are used, such as `xml.dom` for `xml.dom.Node`."""

@@ -54,6 +54,8 @@ def global_uses(statement: ast.stmt) -> list[Use]:
     while pending:
         code = pending.pop()
         instructions = list(dis.get_instructions(code))
+        # Limit: the global in a class body's `LIMIT = LIMIT` is missed, so the worker has it only if other code uses
+        # it. Finding it could reorder the statements of such a class, and so change its digest.
         defined = {instruction.argval for instruction in instructions if instruction.opname == "STORE_NAME"}
         for instruction in instructions:
             is_global = instruction.opname in {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}

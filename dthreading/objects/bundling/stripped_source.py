@@ -116,6 +116,7 @@ class _Stripper(GlobalsRewriter):
 
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
         """Keeps the annotated name, of which a dataclass makes a field, and drops the type."""
+        # Limit: a quoted "ClassVar[int]" is not recognized, and becomes a field. Recognizing it would change digests.
         dotted_name, _, _ = ast.unparse(node.annotation).partition("[")
         _, _, type_name = dotted_name.rpartition(".")
         if type_name == "ClassVar" and not self._keeps_annotations:

@@ -52,7 +52,7 @@ class Group:
         options: further options of `dthreading-server`, for all of them.
         directory: where data, logs and the secret go; None: a temporary one, removed at the end.
         secret: whether the group has a secret.
-        keeper: the `Reaper` that kills the replicas; None: one of this group's own.
+        keeper: the `Reaper` that kills the replicas, and is closed with the group; None: one of this group's own.
 
     """
 
@@ -110,7 +110,7 @@ class Group:
             raise
 
     def close(self) -> None:
-        """Kills the replicas, and removes their files."""
+        """Kills the replicas, and removes their files unless a `directory` was given."""
         self.kill()
         for replica in self.replicas:
             replica.forget()

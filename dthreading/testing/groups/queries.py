@@ -60,7 +60,7 @@ def ask_each(
 
 
 def until(condition: Callable[[], Any], replicas: Sequence[_HasLog], timeout_s: float = READY_S) -> Any:
-    """Polls `condition` until it returns a true value, and returns that. A connection error counts as false.
+    """Polls `condition` until it returns a true value, and returns that. OSError and EOFError count as false.
 
     Raises:
         TimeoutError: `timeout_s` seconds have passed. The message includes the logs of `replicas`.
