@@ -22,6 +22,7 @@ come back.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from datetime import timedelta
 from typing import ClassVar, Final, NamedTuple
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, may_fail, ranked
@@ -370,6 +371,8 @@ def _mark_arrived(taken: TakenItem, session: str, thread: str) -> TakenItem:
 
 
 def delay_of(put: Call) -> float | None:
-    """The delay of a put or put_many, if it has one."""
-    delay: float | None = put.argument(_DELAY_POSITION, default=None)
+    """The delay of a put or put_many in seconds, if it has one."""
+    delay: float | timedelta | None = put.argument(_DELAY_POSITION, default=None)
+    if isinstance(delay, timedelta):
+        return delay.total_seconds()
     return delay
