@@ -96,3 +96,22 @@ def test_finalizers_and_proxy_collection_are_safe_at_any_time() -> None:
         said = [items.get(timeout=WAIT_S) for _ in range(600)]
         assert said.count("made") == said.count("ended") == 300
         assert not group.faults
+
+
+def test_losing_client_without_session_does_nothing() -> None:
+    with local.group() as group:
+        lock = dthreading.Lock(name="lock")
+        lock.locked()
+        group.lose(group.own)
+        group.lose(group.own)
+        group.lose(group.client("unused"))
+        assert not lock.locked()
+
+
+def test_client_can_be_closed_after_its_group_has_stopped() -> None:
+    with local.group() as group:
+        client = group.client("late")
+    closer = threading.Thread(target=client.close, daemon=True)
+    closer.start()
+    closer.join(WAIT_S)
+    assert not closer.is_alive()
