@@ -49,12 +49,14 @@ class LocalLeader:
 
     # --- any thread
 
-    def encode_expire(self, session: int) -> bytes:
-        """Returns the command that ends a session because its lease has expired."""
+    def encode_expire(self, session: int) -> bytes | None:
+        """Returns the command that ends a session because its lease has expired; None if there is no such session."""
         from replicas.machine.log_commands import Expire, codec  # noqa: PLC0415
 
-        epoch = self.machine.sessions[session].epoch
-        return codec.encode(Expire(session, epoch, *self._ballot))
+        state = self.machine.sessions.get(session)
+        if state is None:
+            return None
+        return codec.encode(Expire(session, state.epoch, *self._ballot))
 
     def encode_define(self, namespace: str, version: int, program: bytes, replaces: bool) -> bytes:
         """Returns the command that adds a user's class."""
