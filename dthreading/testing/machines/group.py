@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import threading
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -53,6 +54,7 @@ class MachineGroup(Group):
     def __init__(self, size: int = 3, **options: Any) -> None:
         self.network = Network()
         self._asker: subprocess.Popen[str] | None = None  # the helper process of `_ask_each`, started on first use
+        self._asker_lock = threading.Lock()
         super().__init__(size, keeper=self.network.keeper, **options)
 
     def machine(self, name: str) -> Host:
@@ -103,13 +105,14 @@ class MachineGroup(Group):
 
     def _ask_each(self, servers: list[str], question: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
         """Sends the query through a helper process inside the network, since this process cannot reach the replicas."""
-        if self._asker is None:
-            command = sys.executable, "-m", "dthreading.testing.machines.asker"
-            environment = {**self.terms.environment, **self.environment()}
-            operator = self.network.host("operator")
-            self._asker = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)
-        write_json(self._asker, [servers, question, about, timeout_s])
-        answers: list[Any] = json.loads(read_line(self._asker))
+        with self._asker_lock:  # a nemesis asks from another thread
+            if self._asker is None:
+                command = sys.executable, "-m", "dthreading.testing.machines.asker"
+                environment = {**self.terms.environment, **self.environment()}
+                operator = self.network.host("operator")
+                self._asker = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)
+            write_json(self._asker, [servers, question, about, timeout_s])
+            answers: list[Any] = json.loads(read_line(self._asker))
         return answers
 
     def _make_site(self, name: str) -> HostSite:
