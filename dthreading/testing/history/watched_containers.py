@@ -54,7 +54,7 @@ class _ChangeAttempts:
         self._watcher = watcher
         self._name = name
         self._key = key
-        self._default = default
+        self._default = default  # not copied, so a later change by the caller also changes the history
         self.latest: Call | None = None
         """The call of the latest attempt; None until the function has returned in that attempt."""
         # The arguments are not known until the function runs. So a placeholder is recorded and removed, only to obtain
@@ -77,7 +77,10 @@ class _ChangeAttempts:
 
 
 class _Wrapper:
-    """The base class of the wrappers. `watched` is the container itself."""
+    """The base class of the wrappers. `watched` is the container itself.
+
+    A wrapper compares by identity. To compare the content of a collection, use its `copy()`.
+    """
 
     watched: Any
     _watcher: Watcher
