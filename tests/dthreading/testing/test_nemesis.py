@@ -182,3 +182,10 @@ def test_one_way_cuts_are_healed_if_one_fails() -> None:
     with pytest.raises(OSError, match="no answer"), NEMESES["one-way-cuts"](group, random.Random(0)):
         pass
     assert not group.harm
+
+
+def test_invalid_seed_raises_on_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Nemesis, "_timeout_s", lambda _: 10.0)  # else a failure would hang
+    seed: Any = (1, 2)
+    with pytest.raises(TypeError, match="seed"), Nemesis(Group(), "pause", seed=seed):
+        pass
