@@ -146,8 +146,8 @@ class Striker:
         self._thread.join()
 
     def _run(self) -> None:
-        rng = random.Random(self.seed)
         try:
+            rng = random.Random(self.seed)
             while not self._ending.is_set():
                 began = time.monotonic()
                 kind = rng.choice(self._kinds)
