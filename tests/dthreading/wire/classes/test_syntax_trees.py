@@ -65,6 +65,8 @@ def test_plain_refuses_deep_tree_and_names_line():
         ("Pass", "1"),
         ("Pass", 1, "extra"),
         ("parse", 1),
+        ("Constant", 0, ()),
+        ("Constant", 0, ("text",)),
         ("Module", 0, "body"),
         functools.reduce(lambda inner, _: ("Await", 0, inner), range(DEPTH_MAX), ("Constant", 0, 1)),
     ],
