@@ -166,8 +166,10 @@ def _decode_constant(value: Any) -> Any:
         return value
     if value == (_ELLIPSIS,):
         return ...
-    imaginary_part = value[0]
-    return 1j * imaginary_part
+    match value:
+        case (float() | int() as imaginary_part, *_):
+            return 1j * imaginary_part
+    raise ProtocolError("a syntax tree with an invalid constant")
 
 
 def _is_node(value: object) -> bool:
