@@ -129,3 +129,11 @@ def test_large_error_is_truncated():
     found = CALLER.loads_error(name, details)
     assert len(details) <= 2000
     assert (type(found), str(found)) == (ValueError, "x" * 1000)
+
+
+def test_answer_whose_getattr_raises_key_error_is_sent():
+    class Dotted(dict):
+        __getattr__ = dict.__getitem__
+
+    codec = DataCodec({"Dotted": Dotted})
+    assert codec.loads(codec.dumps_answer(Dotted(port=80))).port == 80
