@@ -382,7 +382,10 @@ def _needs_pickle(value: object) -> bool:
     """Whether the value has a writer, but not every caller could make the same value from what that writes."""
     if value.__class__ is defaultdict:  # unlike `type()`, this is also true of a worker's `Table`
         return True  # it would arrive as a dict
-    zone = getattr(value, "tzinfo", None)
+    try:
+        zone = getattr(value, "tzinfo", None)
+    except KeyError:  # from a `__getattr__` that looks the name up in a dict
+        return False
     return type(zone).__name__ == "ZoneInfo"  # by name, since `zoneinfo` is imported only on demand
 
 
