@@ -165,6 +165,6 @@ def _caller_line(frame: FrameType | None) -> str:
     if frame is None:
         return ""
     file = frame.f_code.co_filename
-    with contextlib.suppress(ValueError):  # it is on another drive
+    with contextlib.suppress(ValueError, FileNotFoundError):  # another drive, or the working directory is gone
         file = os.path.relpath(file)
     return f"{file}:{frame.f_lineno} in {frame.f_code.co_name}"
