@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import subprocess
 import sys
@@ -100,3 +101,18 @@ def test_changing_a_read_value_does_not_write_it(tmp_path: Path) -> None:
     with pytest.raises(Outdated):
         store.write(orders, 5)
     assert store.read(6) == {"open": []}
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_child_forked_while_lines_are_applied_can_use_resource(store: Resource) -> None:
+    def add_one() -> None:
+        assert not store._state_lock.locked()  # else a failure would hang
+        store.write(store.read() + 1)
+
+    Resource(store.path).write(200)
+    child = multiprocessing.get_context("fork").Process(target=add_one)
+    with store._state_lock:  # as a thread that has read the line, and has yet to apply it
+        store._offset = store.path.stat().st_size
+        child.start()
+    child.join()
+    assert Resource(store.path).read() == 201
