@@ -13,6 +13,8 @@ It is a file to which each process appends one line for each operation. The outc
 it, so nothing has to be locked, and a process may be killed or stopped at any moment.
 """
 
+# ruff: noqa: SLF001 - the fork handler resets the private state of resources
+
 from __future__ import annotations
 
 import itertools
@@ -175,6 +177,19 @@ class Resource:
         while part := os.pread(self._file, READ_BYTES, start + len(data)):
             data += part
         return data[: data.rfind(b"\n") + 1]
+
+
+def _after_fork_in_child() -> None:
+    """Resets each resource whose lines a thread of the parent was applying, so that its file is read again."""
+    for resource in list(_instances.values()):
+        if resource._state_lock.locked():
+            resource._state_lock = threading.Lock()
+            resource._state = State(resource._initial)
+            resource._offset = 0
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
 def in_use() -> list[Resource]:
