@@ -2,7 +2,7 @@
 """Encodes the arguments, answers and errors of replicated classes.
 
 They are plain data, or instances of the classes that are bundled with the replicated one. A decoded value is an equal
-copy, and no user code runs to make it.
+copy, and no constructor of a user's class runs to make it.
 
 Values that msgpack cannot represent travel as a tag and their parts (see `standard_types`). An answer that is not plain
 data is pickled, and only callers load it.
@@ -293,7 +293,10 @@ def _message_of(error: Exception) -> str:
 
 
 def _read_instance(cls: type, attributes: dict[str, object], *rest: Any) -> object:
-    """Makes an instance without running its class's code. For a subclass of a data type, `rest` is `(contents,)`."""
+    """Makes an instance without calling its class. For a subclass of a data type, `rest` is `(contents,)`.
+
+    If a property keeps its value in `__dict__` under its own name, its setter runs again, on the stored value.
+    """
     base: Any = data_type_of(cls)
     if base is None:
         instance: object = object.__new__(cls)
@@ -410,6 +413,8 @@ def is_record(cls: object) -> bool:
 
 def data_type_of(cls: type) -> type | None:
     """The data type that `cls` derives from, as in `class Row(dict)`; None if its instances have only attributes."""
-    if issubclass(cls, Enum) or hasattr(cls, "_fields"):  # enums and named tuples have tags of their own
+    # Enums and named tuples have tags of their own. `_fields` also matches a subclass of `dict`, say, with such an
+    # attribute, whose instances then cannot be decoded. A stricter test would make `@replicated` refuse that class.
+    if issubclass(cls, Enum) or hasattr(cls, "_fields"):
         return None
     return next((base for base in cls.__mro__ if base in _DATA_TYPES), None)
