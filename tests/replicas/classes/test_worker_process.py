@@ -19,6 +19,11 @@ class A:
         print("two\\nlines")
         return sys.path[0], resource.getrlimit(resource.RLIMIT_CORE)
     def crash(self): os._exit(3)
+    def fork(self):
+        if os.fork() == 0:
+            sys.exit()
+        os.wait()
+        return "parent"
 """
 
 
@@ -44,6 +49,7 @@ def serve(folder: Path, method: str) -> Outcome:
             check=False,
         )
         steps = [step for fields in frames(bytearray(done.stdout)) for step in Done(*fields).steps]
+        assert len(steps) <= 1, "the call was answered twice"
         return Outcome(done.returncode, answers(steps), done.stderr.decode(), BOARD.unpack(board.read()))
 
 
@@ -51,6 +57,10 @@ def test_worker_answers_prefixes_output_and_exits_at_end_of_input(tmp_path: Path
     outcome = serve(tmp_path, "probe")
     assert (outcome.code, outcome.errors) == (0, "'it': two\n'it': lines\n")
     assert outcome.answers == {8: ("/program", (0, 0))}
+
+
+def test_child_forked_by_method_does_not_answer(tmp_path: Path) -> None:
+    assert serve(tmp_path, "fork").answers == {8: "parent"}
 
 
 def test_board_names_call_that_ended_process(tmp_path: Path) -> None:
