@@ -82,6 +82,14 @@ class Frozen(Exception):
     code: int
 
 
+@dataclass(frozen=True)
+class FrozenReduced(Exception):
+    code: int
+
+    def __reduce__(self) -> Any:
+        return FrozenReduced, (self.code,)
+
+
 class Short(Exception):
     """Defines its own pickling, incorrectly."""
 
@@ -172,6 +180,7 @@ def sight(error: BaseException | None) -> Any:
         raised(lambda: threading.Lock().nothing),  # type: ignore[attr-defined]
         raised(fails_from(RuntimeError("no such key"), None)),
         raised(fails_from(Reduced(3), None)),
+        raised(fails_from(FrozenReduced(3), None)),
         raised(fails_from(Stateful("text"), None)),
         Frozen(3),
         raised(fails_during(Keyword("no", status=1), Keyword("first", status=2))),
