@@ -119,6 +119,8 @@ def _reduce_by_own_hooks(error: BaseException, links: dict[str, object]) -> str 
         raise TypeError("its __reduce__ returns more than a state, which leaves no place for its cause")
     if has_own_state:
         return _with_state_setter(make, arguments, own_state=state, attributes=links)
+    if _overrides(type(error), "__setattr__"):  # it may refuse the links, as that of a frozen dataclass does
+        return _with_state_setter(make, arguments, own_state={**(state or {})}, attributes=links)
     return make, arguments, {**(state or {}), **links}
 
 
