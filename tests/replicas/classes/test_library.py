@@ -82,6 +82,11 @@ def test_stable_hash_of_text_is_same_in_every_process() -> None:
     assert stable_hash(("orders", 1)) == hash((HASH_OF_ORDERS, 1))
 
 
+def test_stable_hash_accepts_lone_surrogates() -> None:
+    """`os.listdir` returns them for a name that is not in UTF-8."""
+    assert stable_hash("\udce9") != stable_hash("\udce8")
+
+
 def test_stable_hash_inside_hash_method_is_builtin_hash() -> None:
     class Name:
         def __hash__(self) -> int:
