@@ -72,7 +72,7 @@ class AtSchedule:
             return None
         due_ms = min(moments)
         if due_ms <= self._clock.time_ms():
-            return max(due_ms, self._retry_at_ms)
+            return max(due_ms, self._retry_at_ms)  # another method that falls due meanwhile waits as long
         return due_ms
 
     def _due_ms_of(self, function: Callable[..., object]) -> int | None:

@@ -101,7 +101,7 @@ if sys.platform != "win32":
             return
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         bytes_max = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // MEMORY_SHARE
-        with contextlib.suppress(ValueError):  # it is lower already
+        with contextlib.suppress(ValueError):  # the hard limit is lower already
             resource.setrlimit(resource.RLIMIT_DATA, (bytes_max, bytes_max))
         with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
             file.write("1000")  # the kernel kills this process first when memory runs out
