@@ -3,11 +3,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from dthreading.wire.messages import MoveOn
+from replicas.daemon import lifecycle
+from replicas.daemon.process.loop import Loop
 from tests.cluster import Cluster
 
 
@@ -22,6 +26,17 @@ def test_sigterm_hands_leadership_over(three: Cluster) -> None:
     assert "handing over" in log
     assert "stopped" in log
     assert three.leader() is not leader
+
+
+def test_error_during_hand_over_is_reported() -> None:
+    error = RuntimeError("a bug")
+    reported = []
+    with asyncio.Runner(loop_factory=Loop) as runner:
+        loop = runner.get_loop()
+        loop.set_exception_handler(lambda _, context: reported.append(context["exception"]))
+        daemon = Mock(loop=loop, hand_over=AsyncMock(side_effect=error))
+        runner.run(lifecycle._hand_over(daemon, asyncio.Event()))
+    assert reported == [error]
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
