@@ -150,7 +150,10 @@ class PostgresLink:
             self._disconnect(f"it has not answered within {limit_s:g} s: is a standby down that commits wait for?")
 
     def close(self) -> None:
-        """Closes the connection; a pending request gets no answer."""
+        """Closes the connection; a pending request gets no answer.
+
+        A connection that is still being made is left to the exit of the process.
+        """
         self._request = None
         self._disconnect("")
         if self._abandoned is not None:

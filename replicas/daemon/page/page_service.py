@@ -137,7 +137,7 @@ class PageService:
         certificate = self._page.certificate
         fingerprint = ""
         if certificate is not None:
-            fingerprint = certificate.fingerprint
+            fingerprint = certificate.fingerprint  # only a self-signed one has it, and `reload` leaves that alone
             # A browser is about to connect, so pick up a renewed certificate, unless its files are just being replaced.
             with contextlib.suppress(OSError):
                 certificate.reload()

@@ -56,7 +56,8 @@ class LineWriter:
         """Queues the text, and waits briefly for it to be written. Returns False if the queue is full.
 
         Raises:
-            OSError: the write has failed, because the reader has gone or the disk is full.
+            OSError: the write has failed, because the reader has gone, the disk is full, or the descriptor is
+                non-blocking and has no room. The rest of the text is lost.
 
         """
         with self._changed:
