@@ -4,24 +4,28 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from dthreading.wire.auth.keys import Keys
+from dthreading.wire.auth.keys import Certificates, Keys
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import QueryAnswer, Welcome
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings import options as options_module
 from replicas.daemon.sockets.connections import Connection, Outgoing
-from replicas.daemon.sockets.credentials import Credentials
+from replicas.daemon.sockets.credentials import Credentials, IssuedFiles
 from replicas.daemon.sockets.streams import Server
 from replicas.daemon.startup.join_request import JoinRequest
 from replicas.replica.members import member_requests
 from replicas.replica.members.answers import wait
+from tests.replicas.daemon.certificate_authority import Authority
+from tests.replicas.daemon.harness import Running
 
 
 class Handler:
@@ -148,3 +152,34 @@ def test_member_that_skips_challenge_is_not_trusted(words: list[Any], tmp_path: 
     with socket.create_server(("127.0.0.1", 0)) as listening, asyncio.Runner(loop_factory=Loop) as runner:
         listening.setblocking(False)
         runner.run(main(listening))
+
+
+@pytest.mark.parametrize("servers", [1, 2])
+@pytest.mark.parametrize("accepts", ["secret", "certificate", "neither"])
+def test_each_server_is_tried_with_each_identity(running: Running, tmp_path: Path, servers: int, accepts: str) -> None:
+    authority, names, keys = Authority(tmp_path), tmp_path / "names", Keys.of(b"s" * 32)
+    names.write_text("name=replica role=peer")
+    issued = IssuedFiles(Certificates(str(authority.issue("replica", "127.0.0.1")), "", str(authority.file)), names)
+    loop, clients, handler = running.loop, running.daemon.clients, Mock()
+    clients.credentials = {
+        "secret": Credentials(keys),
+        "certificate": Credentials(Keys(()), issued=issued),
+        "neither": Credentials(Keys.of(b"x" * 32)),
+    }[accepts]
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(servers)]
+        for listening in sockets:
+            stack.callback(Server(loop, listening, clients.accept, 1).close)
+        join = ",".join(f"127.0.0.1:{listening.getsockname()[1]}" for listening in sockets)
+        options = options_module.parse(["--join", join, "--memory", "--listen", f"unix:{tmp_path}/2"], {})
+        credentials = Credentials(keys, issued=issued)
+        request = JoinRequest(
+            options, b"i" * 16, 0, "", credentials=credentials, outgoing=clients.outgoing, loop=loop, handler=handler
+        )
+        for server in options.join * 3:
+            task = loop.create_task(request._ask_and_decide(server))
+            loop.until(task.done)
+            task.result()
+    is_refused = accepts == "neither"
+    assert (handler.fail.called, bool(request.hindrance)) == (is_refused, is_refused), request.hindrance
+    assert len(request._servers.incompatible) == (servers if is_refused else 0)
