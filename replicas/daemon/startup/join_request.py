@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from enum import Enum, auto
 from typing import Final, Protocol
 
@@ -19,6 +20,7 @@ from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire.admin.requests import RequestAnswer
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.auth.handshake import Relayed
+from dthreading.wire.auth.keys import Identity
 from dthreading.wire.messages import Welcome
 from replicas.daemon.process.exits import ExitCode
 from replicas.daemon.process.log_output import log
@@ -107,8 +109,8 @@ class JoinRequest:
         self._join_arguments = (self._address, incarnation, options.replace, replica)
         self._is_in_memory = options.memory
         self._credentials = credentials
-        self._tries = 0
-        """Counts the requests, so that each uses the next identity (secret or certificate)."""
+        self._failed_handshakes: Counter[Address] = Counter()
+        """By server. Each failure moves on to the next identity (secret or certificate)."""
         self._relayed: set[Address] = set()
         """Addresses behind a relay, which are dialed with encryption from now on."""
         self._outgoing = outgoing
@@ -220,17 +222,18 @@ class JoinRequest:
     async def _ask(self, server: Address) -> RequestAnswer:
         """Connects to the server, and returns its answer to one request."""
         identities = self._credentials.identities(server)
-        identity = identities[self._tries % len(identities)]
-        self._tries += 1
+        identity = identities[self._failed_handshakes[server] % len(identities)]
         connection = AdminConnection(self._outgoing, identity, str(server))
         async with asyncio.timeout(ANSWER_S):
             try:
-                await dial(self._loop, server, connection, identity, relayed=server in self._relayed)
+                self._check_group(await self._connect(connection, server, identity), server)
                 answer = await self._check_and_join(connection, server)
             except Relayed as error:
                 self._relayed.add(server)
                 raise _NotAdmitted(str(error)) from None
             except NotAuthenticated as error:
+                if self._failed_handshakes[server] < len(identities):  # the server may accept the next one
+                    raise _NotAdmitted(str(error)) from None
                 if error is connection.error:  # the handshake has failed
                     raise NotAuthenticated(NOT_SHARED) from None
                 raise  # our own certificate cannot be used
@@ -242,9 +245,20 @@ class JoinRequest:
             raise _NotAdmitted(f"{server} does not know how to let a replica in: is it an older version?")
         return answer
 
+    async def _connect(self, connection: AdminConnection, server: Address, identity: Identity | None) -> Welcome:
+        """Dials the server, and returns its welcome. Counts a failure that may be due to the identity."""
+        is_relayed = server in self._relayed
+        try:
+            await dial(self._loop, server, connection, identity, relayed=is_relayed)
+            return await connection.welcome()
+        except DThreadingError as error:
+            only_lacks_tls = isinstance(error, Relayed) and not is_relayed
+            if not only_lacks_tls:
+                self._failed_handshakes[server] += 1
+            raise
+
     async def _check_and_join(self, connection: AdminConnection, server: Address) -> RequestAnswer | None:
-        """Checks that the server's group suits this replica, sets `former_id`, and then asks to join."""
-        self._check_group(await connection.welcome(), server)
+        """Checks the group's durability, sets `former_id`, and then asks to join."""
         self._has_reached_group = True
         status: ReplicaStatus | None = await connection.ask("status")
         if not isinstance(status, dict):
