@@ -122,3 +122,17 @@ def test_secret_and_issued_certificate_are_both_tried_over_tcp(secret_file: Path
 def test_accept_without_secret_raises_unencrypted(keys: Keys | None) -> None:
     with pytest.raises(Unencrypted, match="has no secret"):
         Credentials(keys).new_server_channel()
+
+
+def test_replica_without_secret_or_certificate_dials_without_identity() -> None:
+    assert Credentials(Keys(())).identities(Address("localhost", 7450)) == [None]
+
+
+def test_reload_reports_certificate_that_only_openssl_can_read(secret_file: Path, tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    write(tmp_path / "names", "name=replica role=peer")
+    files = {"cert": authority.issue("replica"), "ca": authority.file, "names": tmp_path / "names"}
+    loaded = load(secret_file, *(f"--tls-{name}={path}" for name, path in files.items()))
+    files["cert"].write_text(files["cert"].read_text().replace(" CERTIFICATE", " TRUSTED CERTIFICATE"))
+    assert loaded.reload() == ""
+    assert "cannot be parsed" in loaded.error
