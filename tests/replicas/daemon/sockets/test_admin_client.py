@@ -85,6 +85,10 @@ def test_absent_member_gives_none(loop: ManualLoop, members: MemberClient, other
     assert ask(loop, members, other, "status") is None
 
 
+def test_member_with_invalid_address_gives_none(loop: ManualLoop, members: MemberClient) -> None:
+    assert ask(loop, members, "nonsense", "status") is None
+
+
 def test_each_member_is_tried_with_each_identity(
     running: Running, members: MemberClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
