@@ -17,7 +17,7 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import ConnectorRole, Message, Query, QueryAnswer, Rejected, Welcome
 from dthreading.wire.sockets.unix_sockets import private_pair
 from replicas.daemon.process.loop import Loop
-from replicas.daemon.settings.address import Address
+from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.streams import Stream
@@ -139,6 +139,8 @@ class MemberClient:
                     self._connections[server] = connection  # before dialing, so that concurrent queries share it
                     await self._dial(server, connection, identity)
                 return await connection.ask(query_name, *arguments)
+        except BadOptions:  # the log has an invalid address for this member, which `dialable` reports
+            return None
         except (OSError, DThreadingError):
             assert connection is not None
             connection.abort()
