@@ -6,12 +6,16 @@ from __future__ import annotations
 import resource
 import signal
 import socket
+from collections.abc import Callable
 
 import pytest
 
 from dthreading.wire.messages import Call, MoveOn, Reply, Resume, Resumed, Status, Welcome
+from replicas.daemon import server
+from replicas.machine.core import Machine
 from tests.cluster import Cluster, Node
 from tests.raw_client import Raw
+from tests.replicas.daemon.harness import Running
 
 
 def held(cluster: Cluster, node: Node, name: str) -> list[int]:
@@ -267,3 +271,14 @@ def test_disk_write_failure_exits_with_one_line_error(one: Cluster) -> None:
     node.start()
     with one.client() as client:
         client.open()
+
+
+def test_only_core_keeps_state_loaded_at_start(
+    start_daemon: Callable[..., Running], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise that state would stay in memory after another replica's snapshot has replaced it."""
+    loaded = Machine()
+    monkeypatch.setattr(server, "_load_snapshot", lambda _: loaded)
+    daemon = start_daemon().daemon
+    assert daemon.core.machine is loaded
+    assert loaded not in vars(daemon).values()
