@@ -89,6 +89,7 @@ def _command_line(environment: tuple[str, ...], files: list[int]) -> list[str]:
         python, *user_paths = environment
     own_paths = [path for path in sys.path if path]
     if python != sys.executable:  # another interpreter has its own standard library
+        # This drops all else under the prefix too. If our code is there, that interpreter needs its own copy.
         own_paths = [path for path in own_paths if not path.startswith(sys.base_prefix)]
     if not user_paths:
         user_paths = own_paths
