@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 from typing import Any
 
@@ -90,3 +91,15 @@ def test_hung_lookup_does_not_block_others(system: Found, monkeypatch: pytest.Mo
     monkeypatch.setattr(asyncio.BaseEventLoop, "getaddrinfo", look_up)
     monkeypatch.setattr(addresses, "LOOK_UP_S", 0.01)
     assert looked_up(HostResolver(), ONE, TWO) == [(), ("192.0.2.2",)]
+
+
+def test_source_address_skips_family_that_kernel_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    real_socket = socket.socket
+
+    def without_ipv6(family: int, kind: int) -> socket.socket:
+        if family == socket.AF_INET6:
+            raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
+        return real_socket(family, kind)
+
+    monkeypatch.setattr(socket, "socket", without_ipv6)
+    assert addresses._source_address(["::1", "127.0.0.1"]) == ("127.0.0.1",)
