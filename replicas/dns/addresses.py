@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
 import socket
 from collections.abc import Sequence
@@ -112,11 +113,9 @@ def _source_address(others: Sequence[str]) -> tuple[str, ...]:
     """The local address from which this machine reaches the others, as a cache entry; () without a route."""
     for other in others:
         family = socket.AF_INET6 if ":" in other else socket.AF_INET
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            try:
-                probe.connect((other, DISCARD_PORT))  # connecting a UDP socket sends nothing
-            except OSError:
-                continue
+        # There may be no route, or the kernel may lack the address family.
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((other, DISCARD_PORT))  # connecting a UDP socket sends nothing
             host, *_ = probe.getsockname()
             return (host,)
     return ()
