@@ -52,7 +52,10 @@ class Bundle(NamedTuple):
 
     @property
     def name(self) -> str:
-        """A name that changes whenever the contents do."""
+        """A name that changes with the code, the versions of `libraries`, the ABI and the processor.
+
+        It covers neither the libraries' own dependencies nor `glibc`, so a host keeps its bundle if only those change.
+        """
         contents = (version(), _digest(self.modules), requirements(self.libraries), self.abi, self.machine)
         return f"dthreading-{hashlib.sha256(repr(contents).encode()).hexdigest()[:12]}"
 
