@@ -9,11 +9,13 @@ import pytest
 
 import dthreading.queue
 from dthreading.testing.local import local_group
-from dthreading.wire.messages import Query
+from dthreading.wire.messages import Call, Query
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.replica.admin import ages as ages_module
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
 from replicas.replica.admin.timeline import SAMPLE_MS, SAMPLES_MAX
+from tests.replicas.replica.harness import Group
 
 YEAR_MS = 365 * 86_400_000
 
@@ -123,3 +125,19 @@ def test_many_queues_take_turns_and_keep_few_samples(group, monkeypatch) -> None
         jobs.task_done(600)
     watch.wait(2)
     assert not watch.ages._queues
+
+
+def test_oldest_blocks_are_listed_if_not_all_fit(monkeypatch) -> None:
+    monkeypatch.setattr("replicas.replica.admin.observer.WAITERS_MAX", 2)
+    group = Group(version=MACHINE_VERSION)
+    leader = group.leader()
+    sessions = {connection: group.open(leader, connection) for connection in (7, 8)}
+    for connection, session in sessions.items():
+        group.attach(leader, connection, session, "Queue", 0, False)
+    for block, connection in enumerate((7, 8, 7), 1):
+        session = sessions[connection]
+        group.send(leader, connection, Call(session, block, 1, 1, "put", (True, b"job"), False))
+        group.send(leader, connection, Call(session, block, 2, 1, "get_many", (True, 1, 1, block), False))
+    group.send(leader, 9, Query(1, "locks", ()))
+    (shown,) = group.received[9][0].value
+    assert [holder["thread"] for holder in shown["holders"]] == [1, 2]
