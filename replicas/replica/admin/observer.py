@@ -8,7 +8,7 @@ or a session in a report.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from heapq import nsmallest
 from typing import Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
@@ -20,6 +20,7 @@ from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.core import Machine
 from replicas.machine.reports.inspection import WAITERS_MAX, holder_of, session_of
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.queues.deliveries import Deliveries, Delivery
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.replica.admin.ages import Ages
 from replicas.replica.leases.leader_tasks import LeaderTasks
@@ -33,6 +34,26 @@ _JEOPARDY_QUERY: Final = "endangered"
 
 COUNTED_AT_ONCE: Final = 500
 """How many sessions `counts_in_jeopardy` examines in one step, which takes a quarter of a millisecond."""
+
+
+class _Block(NamedTuple):
+    """An open `task()` block. An older one has a lower ticket."""
+
+    ticket: int
+    session: int
+    delivery: Delivery
+
+
+def _open_blocks(deliveries: Deliveries) -> Iterator[_Block]:
+    """Yields a queue's open `task()` blocks. It does not search the deliveries that follow the last one."""
+    items_left = deliveries.in_blocks
+    for session, taker in deliveries.takers.items():
+        for ticket, delivery in taker.items.items():
+            if not items_left:
+                return
+            if delivery.is_block:
+                items_left -= len(delivery.entries)
+                yield _Block(ticket, session, delivery)
 
 
 class Observer(NamedTuple):
@@ -91,23 +112,18 @@ class Observer(NamedTuple):
 
     def _add_blocks(self, machine: Machine, queue: SimpleQueue, shown: ShownObject) -> None:
         """Lists each open `task()` block among the holders in the place of its session, the oldest first."""
-        # Stopping at the last block saves a search through the remaining deliveries.
-        count = min(queue.contents.deliveries.in_blocks, WAITERS_MAX)
-        holders = list(islice(self._open_blocks(machine, queue), count))
-        holders.sort(key=lambda holder: -holder["for_s"])
+        oldest = nsmallest(WAITERS_MAX, _open_blocks(queue.contents.deliveries), key=lambda block: block.ticket)
+        holders = [self._shown_block(machine, queue, block) for block in oldest]
         self.add_times(holders)
         sessions = {holder["session"] for holder in holders}
         holders += [holder for holder in shown["holders"] if holder["session"] not in sessions]
         shown["holders"] = holders[:WAITERS_MAX]
 
-    def _open_blocks(self, machine: Machine, queue: SimpleQueue) -> Iterator[ShownParty]:
-        """The queue's open `task()` blocks, with their ages."""
-        for session, taker in queue.contents.deliveries.takers.items():
-            for ticket, delivery in taker.items.items():
-                if delivery.is_block:
-                    holder = ShownHolder(session=session, thread=delivery.thread, block_items=len(delivery.entries))
-                    age = self.ages.of_delivery(queue, ticket, self.now_ms)
-                    yield {**holder_of(machine, holder), **age.shown()}
+    def _shown_block(self, machine: Machine, queue: SimpleQueue, block: _Block) -> ShownParty:
+        delivery = block.delivery
+        holder = ShownHolder(session=block.session, thread=delivery.thread, block_items=len(delivery.entries))
+        age = self.ages.of_delivery(queue, block.ticket, self.now_ms)
+        return {**holder_of(machine, holder), **age.shown()}
 
     def counts_in_jeopardy(self, machine: Machine) -> Iterator[int]:
         """Counts the sessions in jeopardy. Yields partial counts, so that the caller can do other work in between."""
