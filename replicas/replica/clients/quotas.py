@@ -191,10 +191,19 @@ class Quotas:
             return False
         key = _finished_owner(machine, namespace, needs_bytes=quota is Quota.NAMESPACE_BYTES)
         if key is None:
-            self._search_failed_ms[namespace] = now_ms
+            self._record_failed_search(namespace, now_ms)
             return False
         self._submit(Reset(key, machine.registry.owners.idle[key], *machine.ballot_in_force))
         return True
+
+    def _record_failed_search(self, namespace: str, now_ms: int) -> None:
+        """Starts the namespace's pause, and forgets the pauses that are over."""
+        self._search_failed_ms = {
+            other: failed_ms
+            for other, failed_ms in self._search_failed_ms.items()
+            if now_ms - failed_ms < _SEARCH_PAUSE_MS
+        }
+        self._search_failed_ms[namespace] = now_ms
 
 
 def _finished_owner(machine: Machine, namespace: str, *, needs_bytes: bool) -> str | None:
