@@ -53,7 +53,7 @@ class DeadlockReporter:
         """The reports of the present deadlocks that were sent already, and are not to be repeated."""
 
     def forget_waiters(self) -> None:
-        """Lets go of the waiters of a state that a snapshot has replaced."""
+        """Lets go of the waiters of a state that a snapshot has replaced. A lasting deadlock is counted again."""
         self._counted = set()
 
     def report_all(
