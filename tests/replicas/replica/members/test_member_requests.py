@@ -211,3 +211,15 @@ def test_former_leader_does_not_claim_to_lead_after_transfer() -> None:
     answers = [message.value for message in made.received[-1] if isinstance(message, wire.QueryAnswer)]
     assert answers[-1]["say"] != f"replica {leader} leads"
     assert not answers[-1]["done"]
+
+
+def test_replace_by_address_is_done_once_successor_has_that_address() -> None:
+    made, leader = group(3)
+    old = leader % 3 + 1
+    address = f"r{old}"
+    made.isolate(old)
+    made.ask(leader, "replace", address, address, address.encode())
+    new = made.join(address)
+    said = made.until_done(leader, "replace", address, address, address.encode())
+    assert said == f"{address} is a member: replica {new}"
+    assert old not in made.members(leader)
