@@ -65,6 +65,7 @@ class MemberRequests:
         submit: Callable[[log_commands.Logged], None],
     ) -> None:
         self._paxos = paxos
+        # An `Adopt` replaces the machine's roster, but the upgrade that follows it begins a new leadership.
         self._roster = machine.roster
         self._reconfiguration = reconfiguration
         self._genesis = genesis
@@ -295,7 +296,9 @@ class MemberRequests:
         new_id = self._roster.find(incarnation)
         if old_id in self._roster.learners:
             return refuse(f"replica {old_id} is not a member yet: run `dthreading members remove {old_id}`")
-        if old_id not in self._paxos.configuration.ids:
+        # If the new replica has taken over the address `old`, a repeated request finds the new one under it.
+        is_replaced_in_place = old_id == new_id and old in self._roster.gone.values()
+        if is_replaced_in_place or old_id not in self._paxos.configuration.ids:
             if new_id in self._roster.members or new_id in self._roster.learners:
                 return self._add(address, incarnation, now_ms)  # the old one is gone, so only the addition is left
             return refuse(
