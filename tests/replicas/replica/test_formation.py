@@ -323,3 +323,19 @@ def test_status_is_resent_at_fixed_interval() -> None:
     replica.tick(20)
     assert replica.take().send == []
     assert [tag for tag, kind in peer_messages._MESSAGES.items() if kind is FormationStatus] == [20]
+
+
+def test_two_mismatched_members_are_not_reported_repeatedly() -> None:
+    simulation = Simulation()
+    simulation.start()
+    first = simulation.replicas[1]
+    for other in 2, 3:
+        first.step(other, simulation.replicas[other]._status())
+    foreign = first.configuration._replace(cluster="another")
+    notices = []
+    for other in 2, 3, 2, 3:
+        first.step(other, FormationStatus(int(Phase.PREPARED), ADDRESSES, b"first-%d" % other, foreign))
+        notices.append(first.take().notice or "")
+    assert "Replica 2 belongs" in notices[0]
+    assert "Replica 3 belongs" in notices[1]
+    assert notices[2:] == ["", ""]

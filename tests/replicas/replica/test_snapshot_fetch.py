@@ -108,3 +108,11 @@ def test_snapshot_fetch_reports_bytes_received() -> None:
     assert fetching.received == (20, 25)
     fetching.done()
     assert fetching.received == (0, 0)
+
+
+def test_new_fetch_does_not_report_size_of_previous_snapshot() -> None:
+    fetching = SnapshotFetch()
+    fetching.want(2, 0)
+    fetching.on_part(2, part(50, 0, b"abc", total=5), 10, 0)
+    fetching.want(3, PART_RETRY_MS)
+    assert fetching.received == (0, 0)
