@@ -230,17 +230,20 @@ class Formation:
 
     def _report_mismatches(self) -> None:
         """Tells the operator of members whose data directories do not fit our configuration."""
+        mismatches = []
         for other, status in self._heard.items():
             if status.phase > Phase.EMPTY and status.configuration.cluster != self.configuration.cluster:
-                self._notice(
+                mismatches.append(
                     f"Replica {other} belongs to the group {status.configuration.cluster}, this one to"
                     f" {self.configuration.cluster}: one of them has another group's data directory."
                 )
             elif status.phase == Phase.EMPTY and status.incarnation != self._member(other).incarnation:
-                self._notice(
+                mismatches.append(
                     f"Replica {other} lost its data while the group was being formed: unless another member is formed"
                     " already, clear the data directories of all members and start them again."
                 )
+        if mismatches:
+            self._notice(" ".join(mismatches))
 
     def _enter_phase(self, phase: Phase, configuration: Configuration) -> None:
         assert phase > self.phase
