@@ -54,6 +54,7 @@ class SnapshotFetch:
         self._source = source
         self._slot = 0
         self._offset = 0
+        self._total = 0
         return self._ask(source, now_ms)
 
     def on_part(
