@@ -115,10 +115,11 @@ class NameBinder:
             return ast.Name(target.__name__, ast.Load())
         # Limit: targets of one name in one constant, as in `[math.sqrt, cmath.sqrt]`, all become the last of them.
         # Distinct names would change the digests of registered classes, which may use only the other entries.
+        # So `Draft.wrong_targets` finds such constants, and the client warns.
         name = f"${target.__name__}"
         names = {name: target, "__name__": scope.names.get("__name__")}
         self.bind(Use(name, use.line), scope._replace(names=names))
-        return ast.Name(name, ast.Load())
+        return self._draft.reference_to(GlobalName(scope.module, name))
 
     def add_table_checks(self) -> None:
         """Adds statements that raise unless the tables which a worker fills again have their size here."""
