@@ -113,10 +113,7 @@ class NameBinder:
         """Bundles or imports a class or function, and returns its name: a generated one, unless it is built in."""
         if target.__module__ == "builtins" and vars(builtins).get(target.__name__) is target:
             return ast.Name(target.__name__, ast.Load())
-        # Limit: targets of one name in one constant, as in `[math.sqrt, cmath.sqrt]`, all become the last of them.
-        # Distinct names would change the digests of registered classes, which may use only the other entries.
-        # So `Draft.wrong_targets` finds such constants, and the client warns.
-        name = f"${target.__name__}"
+        name = f"${target.__name__}"  # it may not be unique: see `name_clashes`
         names = {name: target, "__name__": scope.names.get("__name__")}
         self.bind(Use(name, use.line), scope._replace(names=names))
         return self._draft.reference_to(GlobalName(scope.module, name))

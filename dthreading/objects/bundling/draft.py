@@ -13,12 +13,11 @@ from typing import Any, NamedTuple
 
 from dthreading.objects.bundling.class_attributes import ClassSource, computed_attributes
 from dthreading.objects.bundling.own_modules import is_in_every_worker, package_of
-from dthreading.objects.bundling.statements import assigned_names
 from dthreading.wire.classes.data import DataCodec, NotPlain
 from dthreading.wire.classes.program import Part
-from dthreading.wire.classes.syntax_trees import Refusal, decode_tree, encode_tree
+from dthreading.wire.classes.syntax_trees import Refusal, encode_tree
 
-__all__ = ["Draft", "GlobalName"]
+__all__ = ["Binding", "Draft", "GlobalName"]
 
 
 class GlobalName(NamedTuple):
@@ -31,7 +30,7 @@ class GlobalName(NamedTuple):
         return f"{self.module}.{self.name}"
 
 
-class _Binding(NamedTuple):
+class Binding(NamedTuple):
     """A generated statement, and the value that it is meant to give to a name."""
 
     name: GlobalName
@@ -61,16 +60,16 @@ class Draft:
         """The statements that were passed to `append_set_up`."""
         self._keep_alive: list[object] = []
         """References that keep the ids in `definitions` from being reused."""
-        self._bindings: dict[int, _Binding] = {}
+        self.bindings: dict[int, Binding] = {}
         """The generated statements, by the id of their part."""
-        self._references: dict[ast.AST, _Binding] = {}
+        self.references: dict[ast.AST, Binding] = {}
         """For each result of `reference_to`, the binding that it is meant to read."""
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
         """Undoes the block's statements and bindings if it raises Refusal.
 
-        `packages` and the private attributes only grow. An extra entry in one of them adds no statement.
+        The attributes that are not restored only grow. An extra entry in one of them adds no statement.
         """
         parts = self.parts.copy()
         classes = self.classes.copy()
@@ -118,15 +117,15 @@ class Draft:
         statement.lineno = 1  # `encode_tree` needs a line, and a generated statement has none
         part = Part(name.module, encode_tree(statement))
         self.parts.append(part)
-        self._bindings[id(part)] = _Binding(name, value, statement, part)
+        self.bindings[id(part)] = Binding(name, value, statement, part)
 
     def reference_to(self, name: GlobalName) -> ast.expr:
         """Returns an expression that reads a generated name, and records what that name means now."""
         node = ast.Name(name.name, ast.Load())
         for part in reversed(self.parts):
-            binding = self._bindings.get(id(part))
+            binding = self.bindings.get(id(part))
             if binding is not None and binding.name == name:
-                self._references[node] = binding
+                self.references[node] = binding
                 break
         return node
 
@@ -160,65 +159,3 @@ class Draft:
                 with contextlib.suppress(NotPlain):
                     constants[f"{class_names[source.cls]}.{name}"] = codec.dumps(value, exactly=True)
         return constants
-
-    def wrong_targets(self) -> tuple[str, ...]:
-        """Describes each function or class in a constant for which a worker gets another one of the same name."""
-        targets = {(binding.name, id(binding.value)) for binding in self._references.values()}
-        if len(targets) == len({name for name, _ in targets}):  # no two have the same name
-            return ()
-        latest: dict[GlobalName, _Binding] = {}
-        mistakes: dict[GlobalName, list[str]] = {}
-        for binding in self._bindings_in_worker_order():
-            mistakes[binding.name] = [
-                f"{binding.name} has {_title(latest[meant.name].value)} in place of {_title(meant.value)}"
-                for meant in self._read_by(binding)
-                if not self._is_same_in_worker(meant, latest[meant.name])
-            ]
-            latest[binding.name] = binding
-        return tuple(sorted({text for texts in mistakes.values() for text in texts}))
-
-    def _bindings_in_worker_order(self) -> Iterator[_Binding]:
-        """Yields the generated statements as a worker runs them: one that lacks a name is retried after the others.
-
-        The user's own statements are assumed to succeed at the first attempt.
-        """
-        defined: set[GlobalName] = set()
-        pending = self.parts
-        while True:
-            later = []
-            for part in pending:
-                binding = self._bindings.get(id(part))
-                if binding is None:
-                    defined |= _defined_by(part)
-                elif self._needed_by(binding) <= defined:
-                    defined.add(binding.name)
-                    yield binding
-                else:
-                    later.append(part)
-            if len(later) == len(pending):
-                return
-            pending = later
-
-    def _read_by(self, binding: _Binding) -> list[_Binding]:
-        return [self._references[node] for node in ast.walk(binding.statement) if node in self._references]
-
-    def _needed_by(self, binding: _Binding) -> set[GlobalName]:
-        if isinstance(binding.statement, ast.ImportFrom) and id(binding.value) in self.definitions:
-            return {self.definitions[id(binding.value)]}
-        return {meant.name for meant in self._read_by(binding)}
-
-    def _is_same_in_worker(self, one: _Binding, other: _Binding) -> bool:
-        if id(one.value) in self.definitions:
-            return one.value is other.value
-        return one.part == other.part  # `dthreading.queue.Queue` and `queue.Queue` become the same import
-
-
-def _defined_by(part: Part) -> set[GlobalName]:
-    statement = decode_tree(part.tree)
-    if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-        return {GlobalName(part.module, statement.name)}
-    return {GlobalName(part.module, node.id) for node in assigned_names(statement)}
-
-
-def _title(target: Any) -> str:
-    return f"{target.__module__}.{target.__name__}"
