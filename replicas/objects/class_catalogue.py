@@ -82,8 +82,7 @@ class Catalogue:
         """Does the work of `define`. Returns the reason for a refusal, or None on success."""
         if len(data) > PROGRAM_BYTES_MAX:
             return f"a class of {len(data)} bytes; PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX} are the most"
-        # Known limit: the digest of a tree that is nested about 1,000 deep raises RecursionError. That cannot become a
-        # refusal here, since the exact depth depends on the stack, and replicas would disagree.
+        # The leader has checked the depth of the trees, through which the digest recurses.
         try:
             new = Definition(namespace, version, data)
         except ProtocolError as error:

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 
-__all__ = ["DEPTH_MAX", "Refusal", "decode_tree", "encode_tree", "inner_codes", "without_line_numbers"]
+__all__ = ["DEPTH_MAX", "Refusal", "check_depth", "decode_tree", "encode_tree", "inner_codes", "without_line_numbers"]
 
 DEPTH_MAX: Final = 90
 """How deep a tree may be: everything that walks through it recurses, and each version of Python has its own limit."""
@@ -178,6 +178,22 @@ def _is_node(value: object) -> bool:
         return False
     name, line = value[:2]
     return type(name) is str and type(line) is int
+
+
+def check_depth(value: object) -> None:
+    """Raises ProtocolError if `value` is nested deeper than any result of `encode_tree`. It does not recurse."""
+    level = [value]
+    for _ in range(2 * DEPTH_MAX + 1):  # a node, and a list of its children, take one tuple each
+        children: list[object] = []
+        for item in level:
+            if isinstance(item, tuple):
+                children += item
+            elif isinstance(item, dict):
+                children += [*item, *item.values()]
+        if not children:
+            return
+        level = children
+    raise ProtocolError(f"a syntax tree of more than DEPTH_MAX = {DEPTH_MAX} levels")
 
 
 def without_line_numbers(value: object) -> object:
