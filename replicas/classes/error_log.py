@@ -26,8 +26,10 @@ class ErrorLog:
     def log_exception(self, error: BaseException) -> None:
         """Logs a summary of the exception, with its place in the program."""
         module, line = self._loaded.place_of(error)
-        summary, *_ = traceback.format_exception_only(error)
-        text = summary.strip()[:_LOGGED_TEXT_MAX].encode(errors="backslashreplace").decode()
+        lines = traceback.format_exception_only(error)
+        # The indented place of a SyntaxError precedes its summary, and any notes follow.
+        summary = next((text for text in lines if not text.startswith(" ")), lines[0])
+        text = summary.strip()[:_LOGGED_TEXT_MAX].encode(errors="backslashreplace").decode()  # escapes lone surrogates
         self.log(f"{text} ({module}, line {line})")
 
     def log(self, error: str) -> None:
