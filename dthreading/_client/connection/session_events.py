@@ -116,10 +116,11 @@ class Reporter:
         what = f"{call} was refused"
         try:
             logger.error("%s, and nobody waits for it: %s", what, call.error)
-        except BaseException:  # noqa: BLE001 - from the user's log record factory; other callers are yet to be woken
+        except Exception:  # noqa: BLE001 - from the user's log record factory; other callers are yet to be woken
             client_logging.report_exception()
-        if call.is_copy and call.session is not None:
-            self._on_lost.handle(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
+        finally:
+            if call.is_copy and call.session is not None:
+                self._on_lost.handle(Lost(call.session.id, f"{what} after it had returned: {call.error}"))
 
     def _has_state_to_lose(self, session: ClientSession) -> bool:
         """Whether the session's end loses anything, or the user has set `on_lost`."""
