@@ -7,7 +7,7 @@ from typing import Final
 
 from dthreading._client.kinds import KINDS
 
-__all__ = ["CONSTRUCTOR_MODULES", "calling_frame", "makes_another"]
+__all__ = ["CONSTRUCTOR_MODULES", "calling_frame", "is_unrelated_init"]
 
 CONSTRUCTOR_MODULES: Final = frozenset(
     f"dthreading.{module}"
@@ -17,7 +17,10 @@ CONSTRUCTOR_MODULES: Final = frozenset(
 
 
 def calling_frame(instance: object) -> FrameType | None:
-    """The frame whose call made `instance`: the first above its constructors."""
+    """The frame whose call made `instance`: the first above its constructors. None if there is no such frame.
+
+    The search skips this function and its caller, which must not be a constructor itself.
+    """
     frame: FrameType | None = sys._getframe(2)  # noqa: SLF001 - the only way to see who calls
     has_passed_constructor = False
     while frame is not None:
@@ -37,10 +40,10 @@ def _constructs(frame: FrameType, instance: object) -> bool:
     return code.co_argcount > 0 and frame.f_locals.get(code.co_varnames[0]) is instance
 
 
-def makes_another(frame: FrameType, instance: object) -> bool:
+def is_unrelated_init(frame: FrameType, instance: object) -> bool:
     """Whether that `__init__` is certainly not a constructor of `instance`, as in `self.lock = Lock(name="orders")`.
 
-    That is certain when the class's `__init__` is ours and the frame is not.
+    That is certain when the class's `__init__` is ours and the frame is not. It saves a call of `calling_frame`.
     """
     init_globals = getattr(type(instance).__init__, "__globals__", {})
     return (

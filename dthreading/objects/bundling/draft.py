@@ -17,7 +17,7 @@ from dthreading.wire.classes.data import DataCodec, NotPlain
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import Refusal, encode_tree
 
-__all__ = ["Binding", "Draft", "GlobalName"]
+__all__ = ["Draft", "GlobalName", "NameBinding"]
 
 
 class GlobalName(NamedTuple):
@@ -30,7 +30,7 @@ class GlobalName(NamedTuple):
         return f"{self.module}.{self.name}"
 
 
-class Binding(NamedTuple):
+class NameBinding(NamedTuple):
     """A generated statement, and the value that it is meant to give to a name."""
 
     name: GlobalName
@@ -60,9 +60,9 @@ class Draft:
         """The statements that were passed to `append_set_up`."""
         self._keep_alive: list[object] = []
         """References that keep the ids in `definitions` from being reused."""
-        self.bindings: dict[int, Binding] = {}
+        self.bindings: dict[int, NameBinding] = {}
         """The generated statements, by the id of their part."""
-        self.references: dict[ast.AST, Binding] = {}
+        self.references: dict[ast.AST, NameBinding] = {}
         """For each result of `reference_to`, the binding that it is meant to read."""
 
     @contextlib.contextmanager
@@ -117,7 +117,7 @@ class Draft:
         statement.lineno = 1  # `encode_tree` needs a line, and a generated statement has none
         part = Part(name.module, encode_tree(statement))
         self.parts.append(part)
-        self.bindings[id(part)] = Binding(name, value, statement, part)
+        self.bindings[id(part)] = NameBinding(name, value, statement, part)
 
     def reference_to(self, name: GlobalName) -> ast.expr:
         """Returns an expression that reads a generated name, and records what that name means now."""

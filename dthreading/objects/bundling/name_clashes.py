@@ -11,7 +11,7 @@ import ast
 from collections.abc import Iterator
 from typing import Any
 
-from dthreading.objects.bundling.draft import Binding, Draft, GlobalName
+from dthreading.objects.bundling.draft import Draft, GlobalName, NameBinding
 from dthreading.objects.bundling.statements import assigned_names
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import decode_tree
@@ -24,7 +24,7 @@ def wrong_targets(draft: Draft) -> tuple[str, ...]:
     targets = {(binding.name, id(binding.value)) for binding in draft.references.values()}
     if len(targets) == len({name for name, _ in targets}):  # no two have the same name
         return ()
-    latest: dict[GlobalName, Binding] = {}
+    latest: dict[GlobalName, NameBinding] = {}
     mistakes: dict[GlobalName, list[str]] = {}
     for binding in _bindings_in_worker_order(draft):
         mistakes[binding.name] = [
@@ -36,7 +36,7 @@ def wrong_targets(draft: Draft) -> tuple[str, ...]:
     return tuple(sorted({text for texts in mistakes.values() for text in texts}))
 
 
-def _bindings_in_worker_order(draft: Draft) -> Iterator[Binding]:
+def _bindings_in_worker_order(draft: Draft) -> Iterator[NameBinding]:
     """Yields the generated statements as a worker runs them: one that lacks a name is retried after the others.
 
     The user's own statements are assumed to succeed at the first attempt.
@@ -59,17 +59,17 @@ def _bindings_in_worker_order(draft: Draft) -> Iterator[Binding]:
         pending = later
 
 
-def _read_by(draft: Draft, binding: Binding) -> list[Binding]:
+def _read_by(draft: Draft, binding: NameBinding) -> list[NameBinding]:
     return [draft.references[node] for node in ast.walk(binding.statement) if node in draft.references]
 
 
-def _needed_by(draft: Draft, binding: Binding) -> set[GlobalName]:
+def _needed_by(draft: Draft, binding: NameBinding) -> set[GlobalName]:
     if isinstance(binding.statement, ast.ImportFrom) and id(binding.value) in draft.definitions:
         return {draft.definitions[id(binding.value)]}
     return {meant.name for meant in _read_by(draft, binding)}
 
 
-def _is_same_in_worker(draft: Draft, one: Binding, other: Binding) -> bool:
+def _is_same_in_worker(draft: Draft, one: NameBinding, other: NameBinding) -> bool:
     if id(one.value) in draft.definitions:
         return one.value is other.value
     return one.part == other.part  # `dthreading.queue.Queue` and `queue.Queue` become the same import

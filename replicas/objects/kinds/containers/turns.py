@@ -65,7 +65,10 @@ class ContainerTurns(ContainerEntries):
 
     @operation(since=CONTAINER_TURNS_SINCE)
     def whole_turn(self, call: Caller, for_ms: int, thread: int) -> bool:
-        """Takes the turn for the whole container. The call is deferred while another caller has that turn."""
+        """Takes the turn for the whole container, and answers True.
+
+        Nobody else has that turn now, since `ContainerDeferrals` holds this call back until then.
+        """
         ticks = min(for_ms, TURN_MS_MAX) // TICK_MS + 2  # rounded up, and the first tick may come at once
         self._begin_turn(WHOLE_CONTAINER, ticks)
         self.rewriter = call.session
@@ -74,7 +77,10 @@ class ContainerTurns(ContainerEntries):
 
     @operation(since=CONTAINER_TURNS_SINCE)
     def end_turn(self, call: Caller, key: bytes | None) -> None:
-        """Passes on a turn in which the caller has written nothing."""
+        """Passes on a turn in which the caller has written nothing. A `key` of None means the whole container.
+
+        The turn for a key has no owner, so a late call ends the next caller's turn. That costs only a retry.
+        """
         if key is not None:
             self._end_turn(identity_of(key))
         elif call.session == self.rewriter:

@@ -548,7 +548,7 @@ def test_late_ack_does_not_revive_lost_session() -> None:
     assert call.value is None
 
 
-def test_expiry_seen_by_holds_is_final() -> None:
+def test_expiry_seen_by_settle_lease_is_final() -> None:
     """Once a thread was told that its hold is lost, an acknowledgement in flight must not make it valid again."""
     script = opened()
     sent = script.now

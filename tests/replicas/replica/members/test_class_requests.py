@@ -36,7 +36,7 @@ def test_changed_source_for_same_version_is_refused_with_hint(tmp_path: Path) ->
 
 def test_program_that_is_nested_too_deeply_never_enters_the_log() -> None:
     """Its digest would raise RecursionError in every replica."""
-    nested = b"\x91" * 1015 + b"\x01"  # too deep for msgpack's packer
+    nested = b"\x91" * 1015 + b"\x01"  # deeper than Python's recursion limit
     program = b"\x92\xa3a.B\x91\x92\xa1a" + nested
     group = Group(version=1)
     answer = until_done(group, group.leader(), "add", "", 1, program, False)
