@@ -71,5 +71,5 @@ class AttemptTimer:
 
     def adapt(self, now: float) -> None:
         """Allows later attempts twice the time of the current one, which has just succeeded."""
-        took_s = now - self.give_up_at + self.timeout_s
+        took_s = now - self.started_at
         self.timeout_s = max(self._initial_s, min(2 * took_s, ATTEMPT_S_FAR))

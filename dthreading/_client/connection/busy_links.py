@@ -33,18 +33,18 @@ class WriteWatch:
 
     @property
     def stuck_at(self) -> float:
-        """When the watched write counts as stuck."""
+        """When the watched write counts as stuck; NEVER if none is watched."""
         if self._link is None:
             return NEVER
         return self._since + STUCK_S + self._link.slack_s
 
     def check(self, link: Link, now: float) -> None:
-        """Called whenever another thread is found writing to `link`."""
+        """Notes that another thread is writing to `link`, and marks the link as broken if that write is stuck."""
         if link is not self._link or link.written != self._written:
             self._link = link
             self._written = link.written
             self._since = now
-        elif now - self._since >= STUCK_S + link.slack_s:
+        elif now >= self.stuck_at:
             link.broken = link.broken or "a thread did not come back from a write"
 
     def clear(self) -> None:
