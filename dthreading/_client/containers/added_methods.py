@@ -18,7 +18,10 @@ def is_library_class(cls: type) -> bool:
 
 
 def prefer_users_attribute(cls: type, name: str) -> None:
-    """Keeps the library's method `name` from hiding what a new subclass gets from another base or `__getattr__`."""
+    """Keeps the library's method `name` from hiding what a new subclass gets from another base or `__getattr__`.
+
+    `cls` must define or inherit that method.
+    """
     provider, *others = (base for base in cls.__mro__ if name in vars(base))
     if not is_library_class(provider) or provider is cls:
         return  # the user's definition already comes first, or `cls` defines the name itself
@@ -43,6 +46,6 @@ class _LeftToSubclass:
         if instance is not None:
             with suppress(AttributeError, KeyError):
                 entry = instance.__getattr__(self._name)
-                if entry is not None:
+                if entry is not None:  # a `__getattr__` that calls `get` returns None for a missing entry
                     return entry
         return self._method.__get__(instance, owner)

@@ -47,6 +47,8 @@ def next_method(frame: FrameType | None) -> str | None:
 
     For `x[a].append(b)` this is "append", and for `x[a][b + 1] = c` it is "__setitem__". The scan skips the
     instructions that compute the next key, and tracks the stack's depth to find the one that consumes the result.
+
+    The result is None if there is no frame, if it is not running a subscript, or if the code is not recognised.
     """
     if frame is None:
         return None
@@ -75,13 +77,14 @@ def next_method(frame: FrameType | None) -> str | None:
 def _leaves_result_alone(operation: str, argument: int, above: int) -> bool:
     """Whether an instruction is known not to use the subscript's result, above which it leaves `above` values."""
     if operation == "COPY":
-        return argument < above
+        return argument < above  # it has copied the value at depth `argument`, when the result was at depth `above`
     if operation.startswith(_WITH_RESULT):
         return above >= 1
     return operation.startswith(_WITHOUT_RESULT) and above >= 0
 
 
 def _attribute_name(code: CodeType, argument: int) -> str:
+    """The name that a LOAD_ATTR or LOAD_METHOD with this argument looks up."""
     if sys.version_info >= (3, 12):
         argument >>= 1  # the lowest bit says whether it is called
     return code.co_names[argument]

@@ -22,7 +22,7 @@ _US_PER_S: Final = 1_000_000
 
 
 def ttl_in_us(ttl: Duration | None) -> int | None:
-    """Converts a time to live to microseconds. Returns None, which means for ever, also beyond `DELAY_US_MAX`."""
+    """Converts a time to live to microseconds. None means for ever, and is also the result above `DELAY_US_MAX`."""
     if ttl is None:
         return None
     seconds = in_seconds(ttl)
@@ -67,7 +67,7 @@ class Expiring(Container):
         return bool(exists)
 
     def _proxy_increment(self, key: bytes, n: Any, ttl: Duration | None) -> Steps[Any]:
-        """Adds `n` to an entry atomically, and returns the sum.
+        """Adds `n` to an entry atomically, and returns the sum. `ttl` applies only if this creates the entry.
 
         The group adds ints and floats in one call. Other numbers, such as Decimals, are added in this process.
         """

@@ -43,6 +43,7 @@ class Keyed(Container):
             self._proxy_serializer = keywords.pop("serializer")
 
     def _proxy_lookup(self, key: object, default: object = MISSING) -> Steps[Any]:
+        """The key's value, or else `default`. Here and below, a default of MISSING makes that case a KeyError."""
         value = yield from self._proxy_get(self._proxy_key(key))
         if value is MISSING:
             return _default_for(key, default)
@@ -73,15 +74,15 @@ class Keyed(Container):
             return row.value  # `modify` writes nothing if the value stays the same
 
         place = self._proxy_key(key)
-        yield from self._proxy_write_inserted(place)
+        yield from self._proxy_write_inserted(place)  # so that the row includes this process's pending changes
         row = yield from turns.modify(place, value_or_default)
         return nested.load(self, row)
 
     def _proxy_update(self, pairs: Mapping[Any, object]) -> Steps[None]:
-        strings = self._proxy_encode_pairs(pairs)
-        yield from steps.update(strings)
+        batch = self._proxy_encode_pairs(pairs)
+        yield from steps.update(batch)
         if nested.has_values(self):
-            for key, body, value in zip(strings[::2], strings[1::2], pairs.values(), strict=True):
+            for key, body, value in zip(batch[::2], batch[1::2], pairs.values(), strict=True):
                 nested.note_stored(self, Row(key, body, steps.UNKNOWN_VERSION, steps.UNKNOWN_VERSION), value)
 
     def _proxy_change_key(self, key: object, function: Callable[[Any], object], default: object) -> Steps[Any]:
@@ -92,9 +93,11 @@ class Keyed(Container):
         return [self._proxy_decode_key(row.key) for row in rows]
 
     def _proxy_items(self) -> Steps[Iterator[tuple[Any, Any]]]:
+        """The items of one snapshot. As after a lookup, changes to their values are written to the container."""
         rows = yield from self._proxy_rows()
         return ((self._proxy_decode_key(row.key), nested.load(self, row)) for row in rows)
 
     def _proxy_copy(self) -> Steps[dict[Any, Any]]:
+        """One snapshot as a plain dict, whose values are independent of the container."""
         rows = yield from self._proxy_rows()
         return {self._proxy_decode_key(row.key): self._proxy_decode(row.value) for row in rows}

@@ -29,6 +29,8 @@ def is_cheaper(key_count: int, size: int) -> bool:
 def present(identities: Collection[bytes]) -> Steps[set[bytes] | None]:
     """Returns the subset of `identities` that the Set contained at one moment.
 
+    An identity is the form of an encoded key by which the group compares it (see `identity_of`).
+
     At that moment the Set also had more elements than `identities`, on which comparisons of sets rely. The result is
     None if concurrent writes leave either fact in doubt. The caller then has to read the whole Set.
     """

@@ -19,6 +19,7 @@ CHANGING_METHODS: Final[dict[type, tuple[str, ...]]] = {
         "intersection_update", "pop", "remove", "symmetric_difference_update", "update",
     ),
 }  # fmt: skip
+"""For each type, the methods that change an instance in place."""
 
 
 class MethodCall(NamedTuple):
@@ -30,7 +31,10 @@ class MethodCall(NamedTuple):
 
     @classmethod
     def repeatable(cls, name: str, arguments: tuple[object, ...], keywords: dict[str, object]) -> MethodCall:
-        """The call with lists in the place of iterators, which a second attempt would find exhausted."""
+        """The call with lists in the place of iterators, which a second attempt would find exhausted.
+
+        That includes an iterator that the method only stores: `append(map(str, numbers))` appends a list.
+        """
         repeatable: list[object] = []
         for argument in arguments:
             if isinstance(argument, Iterator):
@@ -59,6 +63,6 @@ class MethodCall(NamedTuple):
     def depends_on_order(self) -> bool:
         """Whether this call of a list's method must be refused if another writer has changed the list."""
         if self.name in {"pop", "insert"}:
-            is_at_an_end = self.arguments[:1] in [(), (0,), (-1,)]
-            return not is_at_an_end
+            # An omitted index, 0 and -1 refer to an end of the list, and not to an element that the program has seen.
+            return self.arguments[:1] not in [(), (0,), (-1,)]
         return self.name in {"__setitem__", "__delitem__", "clear", "reverse", "sort"}

@@ -25,7 +25,7 @@ Site: TypeAlias = tuple[int, CodeType, int]
 
 
 def site_of(frame: FrameType | None) -> Site | None:
-    """The instruction that the frame is running. There is no frame if the caller is not Python code."""
+    """The instruction that the frame is running; None without a frame, as when the caller is not Python code."""
     if frame is None:
         return None
     return id(frame), frame.f_code, frame.f_lasti
@@ -53,7 +53,7 @@ class _Prefetched(_thread._local):
         return iter([key for key, _ in rows])
 
     def take(self, owner: Container, key: object, frame: FrameType | None) -> Row | None:
-        """Returns the next entry if that instruction looks it up. Any other lookup discards them all."""
+        """Returns the next entry if that instruction looks it up. Any other lookup gets None, and discards all."""
         if self.rows and self._reader == (id(owner), site_of(frame)):
             next_key, row = self.rows.popleft()
             if next_key is key:

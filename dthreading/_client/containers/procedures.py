@@ -27,17 +27,18 @@ def is_none_by_mistake(function: object, value: object, original: object) -> boo
     """
     if is_immutable(value):
         return False
-    if _only_edits(function):
+    if _looks_like_edit_in_place(function):
         return True
     if isinstance(value, dict | list | set) and not value:
         return False  # the function may have taken the last element, and then chosen None
     return not parts.is_equal(value, original)
 
 
-def _only_edits(function: object) -> bool:
+def _looks_like_edit_in_place(function: object) -> bool:
     """Whether the function's code edits something, and never chooses between returning None and a value.
 
-    Comparing the argument before and after the call is not enough: sorting a sorted list changes nothing.
+    Comparing the argument before and after the call is not enough: sorting a sorted list changes nothing. The test
+    goes by method names and instructions, so an edit of another object than the argument counts too.
     """
     function = getattr(function, "func", function)  # of a partial
     if (code := getattr(function, "__code__", None)) is None:

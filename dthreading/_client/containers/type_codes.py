@@ -36,7 +36,10 @@ def code_of(kind: object) -> str | None:
 
 
 def convert(code: str, value: Any) -> object:
-    """Returns the value as a variable of that type code holds it. An int is not limited to the type's range."""
+    """Returns the value as a variable of that type code holds it. `code` must be a key of `ZEROS`.
+
+    A number is not limited to the range or the precision of the C type.
+    """
     if code in _FLOAT_CODES:
         if not hasattr(value, "__float__"):
             raise TypeError(f"must be a real number, not {type(value).__name__}")
@@ -45,8 +48,13 @@ def convert(code: str, value: Any) -> object:
         return int(operator.index(value))
     if code == "?":
         return bool(value)
-    if code != "c":
-        return _check_character(value, str)
+    if code == "c":
+        return _as_byte(value)
+    return _check_character(value, str)  # "u" or "w"
+
+
+def _as_byte(value: object) -> object:
+    """Converts what `ctypes.c_char` takes to bytes of length 1."""
     if isinstance(value, int):
         value = bytes([value])
     elif isinstance(value, bytearray):

@@ -76,7 +76,7 @@ class NestedItems(_NestedView, ItemsView[object, object]):
         return self._items(reversed)
 
     def __contains__(self, item: object) -> bool:
-        items: Container[object] = dict.items(self._mapping)
+        items: Container[object] = dict.items(self._mapping)  # one lookup and no loop, so it needs no copy
         return item in items
 
     def __repr__(self) -> str:
