@@ -84,6 +84,7 @@ def excludes(kind: str, arguments: tuple[object, ...]) -> bool:
     """Whether such an object gives mutual exclusion: it is a lock, or a semaphore that begins with permits.
 
     A semaphore that begins at 0 is a *counter*: one thread signals another with it, and nobody holds it.
+    `arguments` are those with which the object is created in the group.
     """
     if kind in _SEMAPHORES:
         initial_value = arguments[0]

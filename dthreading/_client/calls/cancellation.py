@@ -30,7 +30,7 @@ class DeferredCancel:
     __slots__ = ("_awaiting", "_cancellations_before", "_task")
 
     def __init__(self) -> None:
-        task = asyncio.current_task(running_loop() or require_loop())
+        task = asyncio.current_task(running_loop() or require_loop())  # for speed, the latter runs only to raise
         self._task = task
         self._cancellations_before = 0 if task is None else task.cancelling()
         self._awaiting = _awaiting(task)
@@ -39,7 +39,7 @@ class DeferredCancel:
         """Schedules the caught cancellation to be delivered again, unless it comes from anyio, which repeats it."""
         if is_from_anyio(cancelled):
             return
-        if self._task is None:
+        if self._task is None:  # the coroutine runs outside a task, so nothing could be cancelled later
             raise cancelled
         # If `cancel()` was called before the await began, the saved count already includes this cancellation.
         before = min(self._cancellations_before, self._task.cancelling() - 1)
@@ -57,7 +57,10 @@ def _cancel_again(
     cancellations_before: int,
     awaited: asyncio.Task[object] | None = None,
 ) -> None:
-    """Delivers a deferred cancellation, unless `task` was uncancelled. `awaited` is the task that it waited for."""
+    """Delivers a deferred cancellation, unless `task` was uncancelled.
+
+    `awaited` is the task that `task` has waited for, or None if `task` has made the call itself.
+    """
     deferred_tasks.discard(task)
     if awaited is not None and awaited.cancelled():  # `task` gets that cancellation instead
         return

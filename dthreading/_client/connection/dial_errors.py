@@ -31,7 +31,7 @@ class DialErrors:
 
     def __init__(self, finder: Finder) -> None:
         self.last: DThreadingError | None = None
-        """The error that best explains why there is no connection. Any thread may read it."""
+        """The error that best explains why there is no connection, or None. Any thread may read it."""
         self._finder = finder
         self._route = finder.route
         self._logged_rejections: set[str] = set()
@@ -58,7 +58,7 @@ class DialErrors:
     def note(self, error: DThreadingError, session: ClientSession | None, cluster: str) -> None:
         """Records the error. If retrying is pointless, fails the calls that wait for a session to open.
 
-        `cluster` is the id of our group, or "" if the group was never reached.
+        `session` is None if the client has none. `cluster` is the id of our group, or "" if it was never reached.
         """
         self.last = error
         if isinstance(error, REJECTIONS | ProtocolError):

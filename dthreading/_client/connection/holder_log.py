@@ -41,8 +41,8 @@ def log_in_background(call: PendingCall, settings: Settings, waited_s: float) ->
 
 
 def _is_in_log_handler() -> bool:
-    """Whether the calling thread is inside a handler of some logger."""
-    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - the only way to see who calls
+    """Whether the calling thread is inside a log handler, judged by a frame of `logging` on its stack."""
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - the only way to see who calls
     while frame is not None and frame.f_globals.get("__name__") != "logging":
         frame = frame.f_back
     return frame is not None
@@ -91,7 +91,7 @@ def _holders(lock: "ShownObject", call: PendingCall) -> str:
 
     In the second case the caller waits for the group and not for a holder, and the replica's list may be outdated.
     """
-    session_id = call.session.id if call.session is not None else 0
+    session_id = call.session.id if call.session is not None else 0  # 0 matches no holder or waiter
     our_waiting_threads = [waiter["thread"] for waiter in lock["waiters"] if waiter["session"] == session_id]
     lists_all_waiters = len(lock["waiters"]) == lock["waiting"]  # the replica truncates a long list
     if lists_all_waiters and not our_waiting_threads:

@@ -29,7 +29,7 @@ class MoveToLeader:
 
     Args:
         finder: names the leader, and looks its address up.
-        connect: creates a link from what the finder returns.
+        connect: creates a link from the endpoint and the identity that the finder returns.
         cluster: the id of the group of the first connection.
         attempt_s: how long the attempt may take.
         now: the current time. The attempt begins at once.
@@ -63,7 +63,7 @@ class MoveToLeader:
         return self.timer.deadline(link, failures=self._failures)
 
     def tick(self, now: float) -> Link | None:
-        """Returns the connection once it is ready for the session. Sets `failure` if it never will be."""
+        """Returns the connection if it is ready for the session, or else None. Sets `failure` if it never will be."""
         if self.link is None and not self.failure:
             self._dial(now)
         link = self.link
@@ -80,7 +80,7 @@ class MoveToLeader:
         return None
 
     def serve(self, events: int) -> None:
-        """Handles poll events of the connection."""
+        """Handles poll events of `link`, which must exist. The next `tick` reports the outcome."""
         link = self.link
         assert link is not None
         if events & POLLOUT and link.wants_to_write:

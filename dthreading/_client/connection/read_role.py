@@ -48,6 +48,6 @@ class ReadRole:
         return self.with_service
 
     def leave(self) -> None:
-        """Releases the service thread's role to callers."""
+        """Leaves the role to callers. Only the service thread may call this, while it has the role."""
         self.with_service = False
         self.lock.release()

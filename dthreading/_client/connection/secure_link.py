@@ -63,7 +63,10 @@ class SecureLink(Link):
     # --- any thread
 
     def _take_outbox(self) -> bytes:
-        """Removes frames from the outbox, and returns them encrypted."""
+        """Removes frames from the outbox, and returns them encrypted.
+
+        If a stuck thread has the TLS object, the frames are dropped and the link is marked as broken.
+        """
         data = super()._take_outbox()
         if not data:
             return b""

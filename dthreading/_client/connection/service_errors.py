@@ -54,7 +54,10 @@ class ServiceErrors:
         self._sleep_lock.acquire()
 
     def recover(self, error: BaseException, session: ClientSession | None) -> None:
-        """Handles an error that has ended an iteration. Returns when the next iteration is due, and never raises."""
+        """Handles an error that has ended an iteration. Returns when the next iteration is due, and never raises.
+
+        `session` is None if the client has none.
+        """
         now = self._clock()
         if now - self._last_at > RECOVERED_S:
             self._pause_s = PAUSE_S_MIN

@@ -28,6 +28,7 @@ class _Handle:
         self._socket.close()
 
     def is_ours(self) -> bool:
+        """Always true: a Windows socket is not a file descriptor, so `os.close` cannot take it away."""
         return True
 
 

@@ -48,7 +48,12 @@ PYTHONPATH would put those folders ahead of the standard library, where an old b
 def start(folder: str) -> int:
     """Starts a replica for the data in `folder`, and returns the read end of its standard output.
 
-    The replica has a session and a process group of its own, and inherits none of this process's files.
+    The caller must close that descriptor, which is non-blocking on Unix. The replica has a session and a process group
+    of its own, and inherits none of this process's files.
+
+    Raises:
+        GroupUnreachable: the process cannot be started.
+
     """
     if getattr(sys, "frozen", False) or not sys.executable:
         raise GroupUnreachable("a frozen program cannot start the embedded group: name servers in DTHREADING_SERVERS")
@@ -92,7 +97,7 @@ def _detach(command: list[str], **options: Any) -> None:
 
     in_background = ["/bin/sh", "-c", '"$@" </dev/null &', "sh", *command]
     shell = subprocess.run(in_background, check=False, start_new_session=True, **options)  # noqa: S603 - our own module
-    if shell.returncode > 0:  # if it was killed, the next attempt may succeed
+    if shell.returncode > 0:  # negative if a signal has killed the shell; then the next attempt may succeed
         shell.check_returncode()
 
 

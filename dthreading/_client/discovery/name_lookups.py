@@ -60,7 +60,10 @@ class NameLookups:
         self._pending[name] = result
 
     def take_endpoints(self, name: str, now: float) -> list[Endpoint]:
-        """Returns the endpoints of a finished lookup, or raises its error. Schedules the next one of a group's name."""
+        """Returns the endpoints that a lookup has found, or raises its error. `has_result(name)` must be true.
+
+        For a group's name, this also schedules the next lookup.
+        """
         result = self._pending.pop(name).popleft()
         if name in self._refresh_at:
             self._refresh_at[name] = now + _refresh_interval_s(result)
@@ -70,7 +73,7 @@ class NameLookups:
         return result
 
     def host_of(self, endpoint: Endpoint) -> str:
-        """The name that the endpoint's certificate must have: that under which its address was found, if it was."""
+        """The name that the endpoint's certificate must have: the host that resolved to it, or else its own host."""
         return self._hosts.get(endpoint.name, endpoint.host)
 
     def make_refreshes_due(self, now: float) -> None:
@@ -106,6 +109,6 @@ def _refresh_interval_s(result: _LookupResult) -> float:
     if isinstance(result, DThreadingError):
         return REFRESH_S
     ttl_s = min(endpoint.ttl_s for endpoint in result)
-    if not ttl_s:
+    if not ttl_s:  # only SRV records supply one
         return REFRESH_S
     return max(ttl_s, REFRESH_S_MIN)

@@ -26,7 +26,7 @@ __all__ = ["ConditionWaiter", "wake_all"]
 
 
 class ConditionWaiter:
-    """A thread that waits in a condition's line.
+    """A thread that waits in a condition's line, for `seconds` or, if that is None, without a limit.
 
     `begun`, `withdrawn` and `reacquired` are lists rather than flags: `list.extend` can call a C function and store its
     result without a signal handler running in between.
@@ -38,10 +38,11 @@ class ConditionWaiter:
     withdrawn: Sequence[None] = ()
     """Non-empty once it has left the line without being notified."""
     call: tuple[Client, PendingCall] | None = None
-    """The client and the call with which the wait continues if the lock moves."""
+    """The client and the call with which the wait continues if the lock moves to the group."""
     answer: Answer | None = None
     """The answer to that call."""
     interrupts: tuple[BaseException, ...] = ()
+    """The interrupts so far. The first one is raised once the lock is held again."""
 
     def __init__(self, seconds: float | None) -> None:
         self.asleep = _thread.allocate_lock()
@@ -58,7 +59,7 @@ class ConditionWaiter:
 
     @property
     def depth(self) -> int:
-        """How many levels of the lock it held."""
+        """How many levels of the lock it held. Only valid once `begun` is filled."""
         state = self.begun[-1]
         if state is None:  # a Lock
             return 1

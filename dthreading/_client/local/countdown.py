@@ -25,7 +25,7 @@ class Countdown:
         self._steps_left = round(WAIT_S / POLL_S)
 
     def count_step(self) -> None:
-        """Uses up one step. Raises GroupUnreachable if none is left."""
+        """Uses up one step, for which the caller does the waiting. Raises GroupUnreachable if none is left."""
         if self._steps_left <= 0:
             raise GroupUnreachable(f"{self._failure} within {WAIT_S:g} s (WAIT_S): is it stopped?")
         self._steps_left -= 1

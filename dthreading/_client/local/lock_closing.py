@@ -82,7 +82,10 @@ def close_free(lock: Ownable) -> bool:
 
 
 def acquire_and_close(lock: Ownable) -> None:
-    """For a lock that changes hands faster than the group answers: acquires it, and closes it as free."""
+    """Tries to acquire the local lock, and to close it as free. Afterwards `is_local` is false if that has succeeded.
+
+    This is for a lock that changes hands faster than the group answers.
+    """
     taken = False
     try:
         for taken in map(lock._local_lock.acquire, (True,), (ACQUIRE_S,)):  # no interrupt can lose the result

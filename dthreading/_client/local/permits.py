@@ -21,6 +21,7 @@ class Permits:
         """The number of free permits. Negative while more are held than a lowered limit allows."""
         self.is_bounded = is_bounded
         self.initial_limit = value
+        """The constructor's value, with which the semaphore is created in the group even after a `resize`."""
         self.limit = value
         """The number of permits, free or held."""
 
@@ -54,7 +55,7 @@ class Permits:
     def release(self, n: int = 1, released: list[int] | None = None) -> None:
         """As `threading.Semaphore.release`, or that of `BoundedSemaphore`.
 
-        `n` is appended to `released` in the same step, so an interrupted caller can tell whether it has released.
+        If `released` is given, `n` is appended to it in the same step, so an interrupted caller can tell the outcome.
         """
         if n < 1:
             raise ValueError("n must be one or more")
@@ -70,5 +71,5 @@ class Permits:
         """Changes the number of permits."""
         with self._cond:
             added = limit - self.limit
-            self._cond.notify(added)
+            self._cond.notify(added)  # first, as in `release`; it wakes nobody if the limit is lowered
             self._value, self.limit = self._value + added, limit  # together, so that `taken` is always right

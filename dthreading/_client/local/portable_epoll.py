@@ -30,7 +30,7 @@ class PortableEpoll:
     def poll(self, timeout_s: float | None) -> list[tuple[int, int]]:
         """Waits until descriptors are ready, and returns (number, events) for each, or an empty list after the timeout.
 
-        The timeout starts again when a descriptor is registered or dropped.
+        The timeout starts again when a descriptor is registered or dropped. None means no limit.
         """
         timeout_ms = None if timeout_s is None else timeout_s * 1000
         while polled := self._poll_once(timeout_ms):
@@ -52,6 +52,7 @@ class PortableEpoll:
         self._wakeup.close()
 
     def _poll_once(self, timeout_ms: float | None) -> list[tuple[int, int]]:
+        """Polls with a new poll object and a copy of `_watched`, to which other threads may add meanwhile."""
         poller = os_calls.poll()
         for descriptor, events in list(self._watched.values()):
             poller.register(descriptor.number, events)

@@ -60,7 +60,7 @@ def is_listening(address: bytes, user: int) -> bool:
 
 def try_lock(descriptor: int, *, shared: bool = False) -> bool:
     """Locks a file or folder until the descriptor is closed. Returns False if a conflicting lock is held."""
-    assert IS_POSIX
+    assert IS_POSIX  # here and below, for type checkers: Windows lacks these names, and never forks
     import fcntl  # noqa: PLC0415 - not every system has it
 
     mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX

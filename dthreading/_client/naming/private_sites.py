@@ -69,7 +69,7 @@ def _report_lookalike(frame: FrameType, kind: str) -> bool:
 
 
 def advice_for_table(frame: FrameType, kind: str) -> str | None:
-    """The call to suggest for an object that goes into a module's mapping; None for any other."""
+    """The call to suggest for an object that goes into a module's mapping; None for any other, or on an error."""
     with contextlib.suppress(Exception):  # failing to give advice must not keep the object from being made
         with loading():
             from dthreading._client.naming import lookalikes  # noqa: PLC0415 - as above

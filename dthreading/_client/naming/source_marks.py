@@ -36,10 +36,11 @@ def announce(module: dict[str, Any], dotted: str) -> bool:
     """Marks this process as having the lock that the module with these globals reaches by the name `dotted`.
 
     Returns whether the caller should warn: another process has that lock too, and no running process has warned of it.
+    Raises OSError if the source file cannot be opened or locked.
     """
     if not IS_LINUX or not hasattr(fcntl, "F_OFD_SETLK"):
         return False
-    place = place_of(module, "")
+    place = place_of(module, code_file="")  # the module's own file, whichever code makes the lock
     source = _open_source(place.file)
     if source is None:
         return False

@@ -33,4 +33,5 @@ class QueueState(NamedTuple):
 
     @property
     def is_full(self) -> bool:
+        """As `queue.Queue.full`: a `maxsize` of 0 or less means no limit."""
         return 0 < self.maxsize <= self.size

@@ -38,10 +38,10 @@ def flags_for(*arguments: object) -> int:
 
     The arguments must be in the order in which `Attach` sends them.
     """
-    flags = EDITS
+    flags = EDITS  # all other arguments were given on purpose
     for position, argument in enumerate(arguments):
         if type(argument) in {_DefaultInt, _DefaultNone}:
-            flags += left_out(position)
+            flags |= left_out(position)
     return flags
 
 

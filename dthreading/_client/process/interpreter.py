@@ -116,7 +116,7 @@ NOBODY: Final = LocalHolder(ident=0, depth=0)
 
 
 def holder_of(lock: object) -> LocalHolder:
-    """The holder of a `_thread.RLock`, which other threads can read only from its repr."""
+    """The holder of a `_thread.RLock`, or NOBODY. Other threads can read it only from the lock's repr."""
     match = re.search(r"owner=(?P<ident>[1-9]\d*) count=(?P<depth>[1-9]\d*)", repr(lock))
     if match is None:
         return NOBODY
