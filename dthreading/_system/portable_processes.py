@@ -44,7 +44,10 @@ def pids() -> list[int]:
 
 
 def start_time(pid: int) -> int:
-    """When the process started, in hundredths of a second; 0 if it is not running."""
+    """When the process started, in hundredths of a second; 0 if it is not running, or psutil is missing.
+
+    Returns `UNKNOWN_START` if the process cannot be inspected.
+    """
     psutil = load_psutil()
     if psutil is None or not 0 < pid <= PID_MAX:
         return 0

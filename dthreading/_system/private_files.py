@@ -63,9 +63,9 @@ def chown_to_folder_owner(descriptor: int, folder: str | os.PathLike[str]) -> No
     """If root has just made this file in `folder`, gives it to the folder's owner."""
     if not IS_POSIX or os.geteuid() != 0:
         return
-    owner = os.stat(folder or os.curdir)
+    owner = os.stat(folder or os.curdir)  # the `dirname` of a bare name is empty
     file = os.fstat(descriptor)
-    if file.st_uid != 0 or owner.st_uid == 0:
+    if file.st_uid != 0 or owner.st_uid == 0:  # only root's files in other users' folders are given away
         return
     if file.st_nlink != 1 and not stat.S_ISDIR(file.st_mode):
         return  # the folder's owner may have planted a hard link to one of root's files, in order to obtain it

@@ -46,11 +46,12 @@ def nonce_of(process: Process, space: bytes = b"") -> bytes:
 
 def contained(nonce: bytes) -> int:
     """Translates the pid in a nonce from a container's pid namespace to ours. Returns 0 if no such process is found."""
-    boot, _, namespace = pid_space_in(nonce).partition(b" ")
+    space = pid_space_in(nonce)
+    boot, _, namespace = space.partition(b" ")  # the boot's id and the namespace's inode
     our_boot, _, _ = processes.pid_space().partition(b" ")
     if not boot or boot != our_boot or not processes.is_our_proc():
         return 0
-    inner_pid = b"%d" % process_in(nonce, pid_space_in(nonce))
+    inner_pid = b"%d" % process_in(nonce, space)
     try:
         newest = sorted(processes.pids(), reverse=True)[:SEARCHED_PIDS_MAX]
     except OSError:
@@ -64,13 +65,13 @@ def contained(nonce: bytes) -> int:
 
 
 def _innermost_pid(pid: int) -> bytes | None:
-    """The pid that the process has in its own pid namespace."""
+    """The pid that the process has in its own pid namespace; None if the kernel does not show it."""
     with open(f"/proc/{pid}/status", "rb") as file:
         return next((line.split()[-1] for line in file if line.startswith(b"NSpid:")), None)
 
 
 def lock_file(path: str) -> int:
-    """Makes the file, and returns a descriptor that has a shared lock on it.
+    """Makes the file, and returns a descriptor that has a shared lock on it. Only for Linux.
 
     Raises:
         OSError: the file cannot be made or locked. A file that cannot be locked is removed.

@@ -64,7 +64,7 @@ def _matches_by_file(main_module: MainModule, key: str, module: object) -> bool:
 
 
 def is_own_program(name: str) -> bool:
-    """Whether importing the module `name` would run this process's own program a second time."""
+    """Whether `name` is not imported yet and stands for this process's program, which an import must not run again."""
     main = sys.modules.get("__main__")
     if name in sys.modules or main is None or module_name(vars(main)) != name:
         return False
@@ -74,10 +74,12 @@ def is_own_program(name: str) -> bool:
         spec = find_spec(name)
     except (ImportError, ValueError):
         return False
+    # A program that is not on `sys.path` has no spec. No other module has its name then, so the name stands for it.
     return spec is None or _is_same_file(_absolute_file(main), spec.origin or "")
 
 
 def _absolute_file(module: object) -> str:
+    """The file of an entry of `sys.modules`, which may be any object; "" if it has none."""
     if issubclass(type(module), ModuleType):
         # Any ordinary access to an attribute, even to `__dict__`, would load a module of `importlib.util.LazyLoader`.
         path = file_of(object.__getattribute__(module, "__dict__"))

@@ -64,7 +64,7 @@ def file_of(module_globals: Mapping[str, object]) -> str | None:
 
 
 def module_name(module_globals: Mapping[str, object]) -> str | None:
-    """The name by which every process knows the module with these globals, or None where there is none."""
+    """The name by which every process knows the module with these globals, or None if they have no `__name__`."""
     name = module_globals.get("__name__")
     if not isinstance(name, str):
         return None
@@ -85,6 +85,7 @@ def find_module(name: str) -> ModuleType | None:
 
 
 def _script_stem(path: str | None) -> str | None:
+    """The script's name without its folder and extension; None if there is no path, or the name is empty."""
     if path is None:
         return None
     folder, file = os.path.split(path)
