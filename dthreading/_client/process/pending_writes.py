@@ -47,7 +47,8 @@ held: Final[dict[_Source, None]] = {}
 sources: Final[dict[Any, None]] = {}
 """An ordered set of the sources that the next `write` compares, the most recently used last.
 
-Hot paths test it directly, which saves them the call of `write` when it is empty.
+Hot paths test it directly, which saves them the call of `write` when it is empty. The keys are `Any` because
+`containers.sources` also reads attributes that `_Source` lacks.
 """
 
 _still_held = 0
@@ -111,8 +112,9 @@ def _hook_pools() -> None:
     dumps = pickler.dumps.__func__
 
     def write_and_dump(*arguments: object, **named: object) -> object:
+        # A result is pickled by the result queue's `put`, so the pool's function is two frames up.
         caller = sys._getframe().f_back  # noqa: SLF001 - the only way to see who calls
-        sender = caller.f_back if caller else None  # the caller is the result queue's `put`
+        sender = caller.f_back if caller else None
         if sender and (sender.f_globals.get("__name__"), sender.f_code.co_name) in _SENDING_RESULTS:
             write_all()
         return dumps(*arguments, **named)

@@ -55,10 +55,14 @@ def _stack_of(token: int, current_frames: dict[int, FrameType]) -> tuple[str, ..
 
 
 def coroutines_of(task: Task[object]) -> Iterator[object]:
-    """The task's chain of coroutines and asynchronous generators, outermost first."""
+    """The task's chain of coroutines and asynchronous generators, outermost first.
+
+    The last item may be another object that has no frame, such as the iterator of the future that the task awaits.
+    """
     awaited: object = task.get_coro()
     while awaited is not None:
-        if type(awaited).__name__ == "async_generator_asend":  # it has no attribute for its generator
+        # The result of a generator's `__anext__` has no public type, and no attribute that leads to the generator.
+        if type(awaited).__name__ == "async_generator_asend":
             awaited = next((part for part in gc.get_referents(awaited) if type(part) is AsyncGeneratorType), None)
         yield awaited
         awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
@@ -92,7 +96,7 @@ def frames_of(token: int, current_frames: dict[int, FrameType]) -> Iterator[Fram
 
 
 def places(frames: Iterable[FrameType]) -> tuple[str, ...]:
-    """The program's own frames, as "file:line"."""
+    """The places of the program's own frames, `PLACES_MAX` at most. `frames` and the result are innermost first."""
     lines: list[str] = []
     for frame in itertools.islice(itertools.filterfalse(is_ours, frames), PLACES_MAX):
         if lines and frame.f_code.co_qualname in _STARTING:  # the innermost frame is shown in any case
@@ -107,7 +111,7 @@ def _place_of(frame: FrameType) -> str:
 
 
 def is_entering(frames: Iterable[FrameType]) -> bool:
-    """Whether the frames wait on entry to a `with` statement."""
+    """Whether the frames, innermost first, are entering a `with` statement on one of this package's objects."""
     return any(frame.f_code.co_name in {"__enter__", "__aenter__"} for frame in itertools.takewhile(is_ours, frames))
 
 

@@ -21,7 +21,8 @@ class LocalClass(type):
     """The metaclass of local classes. Their `shared=` names the public class."""
 
     def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, object], **keywords: object) -> Any:
-        # A user's class that derives from `type(queue)` gets the public class as its base.
+        # A user's class that derives from `type(queue)` gets the public class as its base. Local classes
+        # themselves are recognised by their class keywords.
         if not keywords and any(_public_class(base) is not base for base in bases):
             return type(name, tuple(map(_public_class, bases)), body)
         return super().__new__(cls, name, bases, body, **keywords)
@@ -47,7 +48,7 @@ class LocalClass(type):
 def _public_class(cls: T) -> T:
     """The public class for a local class; any other class unchanged."""
     if isinstance(cls, LocalClass):
-        return getattr(cls, "_local_shared", cls)
+        return getattr(cls, "_local_shared", cls)  # the attribute is missing until `shared=` has been stored
     return cls
 
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 __all__ = ["CallContext", "context_of"]
 
 _contexts: Final[ContextVar[tuple[CallContext, ...]]] = ContextVar("dthreading.queue_calls", default=())
+"""The contexts of the current thread or task, innermost first. Those that have ended stay until the next `begin`."""
 
 
 class CallContext:
@@ -29,10 +30,15 @@ class CallContext:
 
     def __init__(self, delay_us: int = 0, block: Block | None = None) -> None:
         self.delay_us = delay_us
+        """The delay of the items that are put; 0 for none."""
         self.block = block
+        """The `task()` block that records the items that are taken; None outside a block."""
 
     def begin(self, queue: object) -> None:
-        """Makes this the innermost context of the queue, and drops the contexts that have ended."""
+        """Makes this the innermost context of the queue, and drops the contexts that have ended.
+
+        A context with neither a delay nor a block has nothing to pass on. It is skipped, so an outer one still applies.
+        """
         if self.delay_us or self.block is not None:
             self.queue = queue
             outer = [context for context in _contexts.get() if context.queue is not None]

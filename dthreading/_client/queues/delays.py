@@ -17,16 +17,18 @@ _SECONDS_MAX: Final = DELAY_US_MAX // 1_000_000
 
 
 class RetryDelays(NamedTuple):
-    """The arguments `retry_delay` and `retry_delay_max`."""
+    """The arguments `retry_delay` and `retry_delay_max`, in seconds."""
 
     first_s: float | None
+    """None if retries are not delayed."""
     longest_s: float | None
+    """None if no maximum was given."""
 
 
 def _as_seconds(delay: Duration, name: str) -> float:
     """Validates a delay, and returns it in seconds. `name` is the argument's name, for error messages."""
     seconds = in_seconds(delay)
-    if not hasattr(seconds, "__float__"):
+    if not hasattr(seconds, "__float__"):  # unlike `float()`, this refuses a string
         raise TypeError(f"{name!r} must be a number of seconds or a timedelta, not {type(seconds).__name__}")
     if seconds > _SECONDS_MAX:
         raise ValueError(f"{name!r} must be at most {_SECONDS_MAX} seconds, not {seconds!r}")
@@ -49,12 +51,8 @@ def as_retry_delays(first: Duration | None, longest: Duration | None) -> RetryDe
     """
     first = plain(first)  # the marker for an argument that was left out becomes None
     longest = plain(longest)
-    if first is not None:
-        first = _as_seconds(first, "retry_delay")
-    if first == 0:
-        first = None
+    first_s = None if first is None else _as_seconds(first, "retry_delay")
     if longest in (math.inf, timedelta.max):
         longest = _SECONDS_MAX
-    if longest is not None:
-        longest = _as_seconds(longest, "retry_delay_max")
-    return RetryDelays(first, longest)
+    longest_s = None if longest is None else _as_seconds(longest, "retry_delay_max")
+    return RetryDelays(first_s or None, longest_s)

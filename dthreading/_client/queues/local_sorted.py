@@ -17,7 +17,7 @@ RUN_LENGTH_MAX: Final = 1000
 """The most items in one sorted run, which bounds the cost of an insertion."""
 
 _Entry: TypeAlias = tuple[object, int, object]
-"""(priority, serial, item)."""
+"""(priority, serial, item). Serials are unique, so a comparison of two entries never reaches the items."""
 
 
 class SortedEntries:
@@ -67,7 +67,8 @@ class SortedEntries:
     def place(self, entry: _Entry) -> None:
         """As `append`, for a delayed or returned entry. Raises `Unplaceable` if its priority cannot be compared."""
         try:
-            # No signal handler runs between map() and this body, so Ctrl-C cannot make an insertion look failed.
+            # This is `self.append(entry)`. CPython may run a signal handler after a call, but not between an iterator's
+            # step and the loop's body. So Ctrl-C cannot make an insertion that has happened look failed.
             for _ in map(self.append, (entry,)):
                 return
         except TypeError as error:

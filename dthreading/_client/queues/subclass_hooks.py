@@ -17,7 +17,10 @@ KEPT_BY_SERVERS: Final = (
 
 
 class Absent:
-    """An attribute of the stdlib's queue that a distributed one cannot have."""
+    """An attribute of the stdlib's queue that a distributed one cannot have.
+
+    Reading or setting it raises AttributeError, whose message ends with the advice `instead`.
+    """
 
     def __init__(self, instead: str) -> None:
         self._instead = instead
@@ -43,10 +46,10 @@ class HookCall:
     def __init__(self, queue: object, seconds: float | None, delay_us: int = 0) -> None:
         self.queue = queue
         self.seconds = seconds
-        """0: it does not block. None: it blocks for ever."""
+        """The timeout: 0 if the call does not block, and None if it may block for ever."""
         self.delay_us = delay_us
         self.has_reached_base = False
-        """Whether the base class's `_get` has been called."""
+        """Whether the base class's `_get` has been called. If an override skips it, `get` raises TypeError."""
 
 
 class _HookCalls(threading.local):

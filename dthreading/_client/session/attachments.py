@@ -34,7 +34,10 @@ class Attachments:
         self._last_handle = 0
 
     def attach(self, session: int, target: Target, outbox: deque[bytes] | None) -> None:
-        """Binds a new handle to the target unless it has one, and sends the attachment if there is an `outbox`."""
+        """Binds a new handle to the target unless it has one, and sends the attachment.
+
+        `outbox` is None while no connection is ready. `resend_unconfirmed` then sends the attachment later.
+        """
         if target in self.handles:
             return
         handle = self._last_handle = next_handle(self._last_handle, target.flags)
@@ -51,14 +54,14 @@ class Attachments:
             outbox.extend(self._frames(session, handle, target))
 
     def confirm(self, call: PendingCall, reply: Reply) -> None:
-        """Records that the group has seen the attachments of `call`, as its reply shows."""
+        """Records that the group has seen the attachments of `call`, and drops a handle that `reply` refuses."""
         for target in (call.target, *call.others):
             self.unconfirmed.pop(target, None)
-        if self.handles.get(call.target) == refused_handle(reply):
+        if self.handles.get(call.target) == refused_handle(reply):  # 0 if none was refused, which matches nothing
             del self.handles[call.target]  # the next call attaches it again, when there may be room
 
     def forget(self, target: Target) -> None:
-        """Drops the target's handle, so that the next call attaches it anew."""
+        """Drops the handle of a target that has one, so that the next call attaches it anew."""
         del self.handles[target]
         self.unconfirmed.pop(target, None)
 

@@ -54,11 +54,15 @@ ACTS: Final = Ending(before=OnLost.BROKEN, during=OnLost.BROKEN)
 
 
 def loss(how: OnLost, what: str, why: str) -> Exception:
-    """The exception for the operation `what`, whose session ended for the reason `why`."""
+    """The exception for the operation `what`, whose session ended for the reason `why`.
+
+    `how` must not be RETRY, since a call that is retried raises nothing.
+    """
     assert how is not OnLost.RETRY
     match how:
         case OnLost.LOCK_LOST:
             return LockLost(f"{what}: the session is lost: {why}")
         case OnLost.BROKEN:
             return from_wire("broken", "")  # a BrokenBarrierError
-    return OutcomeUnknown(f"{what} may have happened, once, or not at all: session lost: {why}")
+        case OnLost.UNKNOWN:
+            return OutcomeUnknown(f"{what} may have happened, once, or not at all: session lost: {why}")

@@ -14,7 +14,10 @@ class ForcedReleases:
         self._fence = 0
         """No hold with a greater fence was reported as released."""
         self.may_be_incomplete = False
-        """Whether the session has ever moved to a new connection, and so may have missed a report."""
+        """Whether the session has ever moved to a new connection, and so may have missed a report.
+
+        `ClientSession` sets it.
+        """
 
     def record(self, reply: Reply) -> None:
         """Records a forced release, if that is what `reply` reports.
@@ -26,7 +29,10 @@ class ForcedReleases:
             self._fence = max(self._fence, reply.number)
 
     def any_since(self, fence: int) -> bool | None:
-        """Whether there has been one since the grant with this fence; None if that is unknown."""
+        """Whether an operator has released any hold of this session since the grant with this fence.
+
+        Returns None if no such release was reported, but a report may have been missed.
+        """
         if self._fence >= fence:
             return True
         if self.may_be_incomplete:

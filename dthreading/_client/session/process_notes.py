@@ -23,7 +23,8 @@ class ProcessNotes:
     Args:
         namespace: the namespace of the program's names.
         describe: returns the current note about the process. With None no notes are sent, as by release 0.3.0.
-        former: the notes of the client's previous session, whose effect this session has to repeat.
+        former: the notes of the client's previous session, whose effect this session has to repeat; None for its
+            first session.
 
     """
 
@@ -53,8 +54,8 @@ class ProcessNotes:
         if self.describe is None:
             return ()
         note = self.describe()
-        if not (self.has_noted or note.ended):
-            return ()
+        if not self.has_noted and not note.ended:
+            return ()  # there is no earlier note to update, and no exit of another process to report
         if is_outlived:
             note = note._replace(is_outlived=True)
         return (note.about(session, self._namespace),)
@@ -66,6 +67,9 @@ class ProcessNotes:
         return self.runs_joined.notes(session, self.describe())
 
     def about_raised_loss(self, session: int, target: Target) -> Attach:
-        """The message that a caller has raised `ObjectGone` for the loss of the target's data."""
+        """The message that a caller has raised `ObjectGone` for the loss of the target's data.
+
+        Only for a session that sends notes: `describe` must not be None.
+        """
         assert self.describe is not None
         return self.describe()._replace(has_raised=True).about(session, target.namespace, target.name)

@@ -31,7 +31,10 @@ PYTHON_FLAGS: Final = "bBdEiIOPqRsSuvx"
 
 
 def script_arguments(arguments: list[str]) -> list[str] | None:
-    """Python's command line from the file, `-m` or `-c` on. None for other programs."""
+    """A Python command line without the interpreter and its options, so that it starts with a file, `-m` or `-c`.
+
+    The list is empty if there is none of those, as for an interactive interpreter. None if the program is not Python.
+    """
     if not arguments or not _base_name(arguments[0]).lower().startswith("python"):  # a Mac has "Python"
         return None
     rest = iter(arguments[1:])

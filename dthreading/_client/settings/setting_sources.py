@@ -14,7 +14,11 @@ ALL_VARIABLES: Final = {name: f"DTHREADING_{key.upper().replace('-', '_')}" for 
 
 
 def read_files(arguments: dict[str, object]) -> list[dict[str, RawSetting]]:
-    """The settings of each `client.toml`, in the order of precedence."""
+    """The settings of each `client.toml`, in the order of precedence.
+
+    `arguments` are those of `configure`. If they or the environment name the servers, a folder that cannot be searched
+    for the file causes a warning instead of an error.
+    """
     has_servers = "servers" in arguments or ALL_VARIABLES["servers"] in os.environ
     return list(client_file.read_all(has_servers=has_servers).values())
 
@@ -38,7 +42,7 @@ def merged(sources: list[dict[str, RawSetting]]) -> dict[str, RawSetting]:
 
 def _credentials_hidden_by(settings: dict[str, RawSetting]) -> set[str]:
     """The settings of later sources that would not go with the certificate or the secret in `settings`."""
-    present = {name for name, value in settings.items() if value.given}
+    present = {name for name, value in settings.items() if value.given}  # an empty value is no credential
     if "tls_cert" in present:
         return {"tls_key"}
     if "secret" in present:

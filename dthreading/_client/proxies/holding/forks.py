@@ -35,8 +35,12 @@ _forking: Final = threading.local()
 
 
 def _note_fork() -> None:
-    frame = sys._getframe().f_back  # noqa: SLF001 - there is no other way to know
-    if frame is not None:
+    """Records this thread's call of `fork`. That is a C function, so the frame above this hook is that of its caller.
+
+    A flag would not do: a hook of ours would have to clear it, and hooks that were registered later run after that.
+    """
+    frame = sys._getframe().f_back  # noqa: SLF001 - the only way to see who calls
+    if frame is not None:  # None if no Python code has called `fork`
         _forking.call = _place(frame)
 
 
@@ -47,7 +51,7 @@ def _place(frame: FrameType) -> tuple[int, CodeType, int]:
 
 def is_in_fork() -> bool:
     """Whether this thread runs a fork hook: its call of `fork` has not returned yet."""
-    frame = sys._getframe().f_back  # noqa: SLF001 - as above
+    frame = sys._getframe().f_back  # noqa: SLF001 - the only way to see who calls
     call = getattr(_forking, "call", None)
     while frame is not None and _place(frame) != call:
         frame = frame.f_back

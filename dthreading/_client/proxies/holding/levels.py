@@ -86,10 +86,11 @@ class Levels(Record):
         return levels is not None and levels[0].session == session
 
     def is_held_by(self, task: int, session: int) -> bool:
-        """As `fences`, for an asyncio task."""
+        """The same as `fences`, under the name by which the asyncio classes query their records of holds."""
         return self.fences(task, session)
 
     def has(self, session: int) -> bool:
+        """Whether any thread has a level of that session. The entries are copied, since other threads change them."""
         return any(levels[0].session == session for levels in list(self.by_thread.values()))
 
     def forget_all(self) -> None:
@@ -97,6 +98,7 @@ class Levels(Record):
         outliving.discard(self)
 
     def leave_to_parent(self, forker: int) -> None:
+        """Empties the record in a forked child. `forker` is the token that its thread had in the parent."""
         if forker in self.by_thread:
             self.forker_held = True
         self.forget_all()
