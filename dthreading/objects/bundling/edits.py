@@ -19,7 +19,7 @@ __all__ = ["is_edited"]
 
 def is_edited(module: str, codes: list[CodeType], file: str, lines: tuple[str, ...]) -> bool:
     """Whether `lines`, the present text of the module's file, no longer compile to these code objects."""
-    if is_cell(file):
+    if is_cell(file):  # the text of a cell never changes
         return False
     fingerprint = _fingerprint if _is_compiled_by_python(module) else _weak_fingerprint
     return any(fingerprint(code) not in _fingerprints_in(file, lines) for code in codes if code.co_filename == file)
@@ -50,5 +50,8 @@ def _fingerprint(code: CodeType) -> Hashable:
         if isinstance(constant, CodeType):
             constants.append(_fingerprint(constant))
         else:
+            # Limit: a set literal, as in `x in {9, 1}`, may have another order when it is loaded from a .pyc file, and
+            # then counts as edited. Ignoring the order would change some digests, since `include_annotated` leaves
+            # out a class that is refused.
             constants.append(repr(constant))  # as values, 1, 1.0 and True would be equal
     return code.co_name, code.co_firstlineno, code.co_code, code.co_names, code.co_varnames, tuple(constants)
