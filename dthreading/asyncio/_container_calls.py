@@ -79,9 +79,11 @@ class AwaitedContainer(Container):
             return await self._proxy_await(work)
 
     def _proxy_caller(self) -> object:
+        """Identifies who is looping over the container: the task, since all tasks of a loop share one thread."""
         return asyncio.current_task()
 
     def _proxy_refuse(self, what: str, instead: str) -> NoReturn:
+        """Raises TypeError for the syntax `what`, which cannot be awaited, and suggests the code `instead`."""
         raise TypeError(f"{what} cannot be awaited: write `{instead}` for a {type(self).__name__} of coroutines")
 
     def __repr__(self) -> str:
@@ -90,7 +92,10 @@ class AwaitedContainer(Container):
 
 
 async def _call(request: Request, seconds: float | None) -> Any:
-    """Makes one call, and returns its result. A wait that takes longer than `seconds` returns False."""
+    """Makes one call, and returns its result. A wait that takes longer than `seconds` returns False.
+
+    `seconds` applies only to a call that may wait in the group (it *parks*). None means no limit.
+    """
     if request.policy is READ:
         return (await _read(request)).value
     if not request.policy.parks:

@@ -12,7 +12,7 @@ _WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context", 
 
 
 def statement_frame(frame: FrameType) -> FrameType:
-    """The frame of the `async with` statement, or of the code that uses an exit stack."""
+    """Skips `_WRAPPERS` from `frame` outwards, to the `async with` statement or the code that uses an exit stack."""
     while frame.f_code.co_name in _WRAPPERS and frame.f_back is not None:
         frame = frame.f_back
     return frame
@@ -21,7 +21,8 @@ def statement_frame(frame: FrameType) -> FrameType:
 def generator_around(frame: FrameType) -> FrameType | None:
     """The frame of the asynchronous generator that can suspend the block while its task goes on outside, if any.
 
-    The generator of an `asynccontextmanager` does not count, since its task stays inside the block when it yields.
+    `frame` is a result of `statement_frame`. The generator of an `asynccontextmanager`, which `__aenter__` runs, does
+    not count, since its task stays inside the block when it yields. The search goes on at the statement that uses it.
     """
     while frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
         if frame.f_back is None or frame.f_back.f_code.co_name != "__aenter__":

@@ -106,6 +106,6 @@ class TakenItems(Ticket):
 
 def count_unfinished(grant: TaskGrant) -> int:
     """How many items of that grant are not done."""
-    if isinstance(grant.ticket, TakenItems):
+    if isinstance(grant.ticket, TakenItems):  # true of every grant of a queue; others stand for one hold or permit
         return grant.ticket.count
     return 1

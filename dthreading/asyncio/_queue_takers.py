@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from dthreading._client.queues import warnings as queue_warnings
 from dthreading._client.session.calls import Target
-from dthreading.asyncio.task_holds import Grants, running_task
+from dthreading.asyncio.task_holds import NO_SESSION, Grants, running_task
 
 __all__ = ["unwatch", "watch"]
 
@@ -50,5 +50,5 @@ def unwatch(grants: Grants) -> None:
 def _warn_of_items_left(task: asyncio.Task[object]) -> None:
     """Warns of each queue from which a task that has ended still has unfinished items."""
     for grants, first_get in _first_gets.pop(task, {}).items():
-        if grants.session_of(first_get.task):
+        if grants.session_of(first_get.task) != NO_SESSION:
             queue_warnings.warn_of_ended_taker(first_get.target, first_get.place, "task")

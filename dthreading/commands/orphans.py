@@ -56,7 +56,7 @@ class Orphans:
             peek = os.WEXITED | os.WNOHANG | os.WNOWAIT
             with contextlib.suppress(ChildProcessError):
                 while exited := os.waitid(os.P_ALL, 0, peek):
-                    if exited.si_pid == command_pid:
+                    if exited.si_pid == command_pid:  # `waitid` would report it again until its `Popen` has reaped it
                         break
                     os.waitpid(exited.si_pid, 0)
                     reaped.append(exited.si_pid)

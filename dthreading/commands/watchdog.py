@@ -72,4 +72,5 @@ def _read_pids(descriptor: int) -> list[int]:
     with os.fdopen(descriptor, "rb") as pipe:
         # Each process is identified at once, since its pid may be given to another one later.
         by_pid = {pid: processes.find(pid) for pid in map(int, pipe)}
+    # A process that `find` did not show is kept, since some systems do not list their processes.
     return [pid for pid, process in by_pid.items() if process is None or processes.is_alive(str(process))]

@@ -40,6 +40,7 @@ class WindowsSupervisor:
     def __init__(self, grace_s: float | None) -> None:
         self._may_stop = grace_s is not None
         self.was_interrupted = False
+        """Whether Ctrl-C or Ctrl-Break has come."""
 
     def __enter__(self) -> Self:
         self._job = windows.Job()

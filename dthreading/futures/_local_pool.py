@@ -28,9 +28,11 @@ class LocalPool:
         self._batches.put(batch)
 
     def open_source(self) -> Self:
+        """Returns the source for a new worker, which is the same for all."""
         return self
 
     def take(self, run: RunBatch) -> None:
+        """Waits for a batch and runs it, or returns without one after `interrupt`."""
         batch = self._batches.get()
         if batch is None:
             self.interrupt()  # the workers stop together, so pass the None on to the next
@@ -38,6 +40,7 @@ class LocalPool:
             run(batch, self._on_report)
 
     def interrupt(self) -> None:
+        """Ends the waits of all workers, once the batches that were sent before are taken."""
         self._batches.put(None)
 
     def close(self) -> None:

@@ -26,6 +26,7 @@ def attribute_names(classes: list[type]) -> set[str]:
     for cls in classes:
         names.update(getattr(cls, "__dataclass_fields__", ()), getattr(cls, "__pydantic_fields__", ()))
         names.update(field.name for field in getattr(cls, "__attrs_attrs__", ()))
+        # Each name in `__slots__` has a member descriptor.
         names.update(name for name, value in vars(cls).items() if isinstance(value, MemberDescriptorType))
     for code in _codes(classes):
         for instruction in dis.get_instructions(code):

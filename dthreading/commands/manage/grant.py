@@ -84,7 +84,8 @@ def _make_grant_line(arguments: argparse.Namespace) -> str:
         until=arguments.until,
         certificate=hashlib.sha256(certificate).hexdigest(),
     )
-    text = str(Grant.parse(str(grant)))  # parsing checks the fields
+    text = str(grant)
+    Grant.parse(text)  # raises a ValueError for an invalid field, such as an --until that is no date
     if grant.has_ended(time.time()):
         raise CommandRefused(f"--until {arguments.until} has passed already (it is UTC)")
     if len(text) > GRANT_BYTES_MAX:

@@ -24,6 +24,7 @@ def add_parser(commands: Subcommands) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> int:
+    """Runs the server as a child, since `dthreading` may not import `replicas`, and returns its exit code."""
     words = ["--recover-unsafe", arguments.directory, "--data-dir", arguments.new, "--listen", arguments.listen]
     if arguments.yes:
         words.append("--yes")

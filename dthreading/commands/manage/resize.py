@@ -25,8 +25,8 @@ __all__ = ["add_parser"]
 
 ABOUT: Final = "change the limit of a semaphore, a queue or a rate limiter while programs use it"
 
-
 RESIZABLE: Final = kinds_of(Family.SEMAPHORE, Family.QUEUE) - {"SimpleQueue"}
+"""The built-in kinds that have a limit. A SimpleQueue is always unbounded."""
 
 
 def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:

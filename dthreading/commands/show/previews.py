@@ -34,7 +34,7 @@ class _RefusingSerializer:
     def dumps(self, item: object, /) -> bytes:
         raise TypeError(item)
 
-    loads = dumps
+    loads = dumps  # `key_text` catches the error, and shows the key's bytes
 
 
 def preview(body: bytes, size: int) -> ValuePreview:

@@ -44,6 +44,7 @@ def environment_attributes(source: ClassSource) -> Iterator[tuple[str, object]]:
 
 
 def _reads_environment(statement: ast.stmt) -> bool:
+    """Whether it is an assignment that mentions `environ` or `getenv`, of whatever module."""
     if not isinstance(statement, ast.Assign | ast.AnnAssign):
         return False
     for node in ast.walk(statement):

@@ -20,8 +20,10 @@ FILES_CACHED: Final = 8
 """The size of each cache of what was found in a file. The key is the text, so an edited file is analysed again."""
 
 _CELLS_CACHED: Final = 1024
+"""Much larger than `FILES_CACHED`, since each call of `cells_of` checks every cell."""
 
 _KERNEL_CELL: Final = re.compile(r"ipykernel_\d+[/\\]\d+\.py$")
+"""Matches the name that Jupyter gives a cell, such as "/tmp/ipykernel_4711/1234567890.py"."""
 
 
 def lines_of(file: str) -> tuple[str, ...]:
