@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Recording calls, their outcomes and the ends of sessions."""
 
+import os
+
 import pytest
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Outcome
@@ -76,3 +78,11 @@ def test_existing_journal_is_not_overwritten(tmp_path):
     (tmp_path / "journal").write_text("earlier")
     with pytest.raises(FileExistsError):
         Recording("A", tmp_path / "journal")
+
+
+def test_journal_is_closed_with_its_recording(tmp_path):
+    recording = Recording("A", tmp_path / "journal")
+    descriptor = recording._journal._file
+    del recording
+    with pytest.raises(OSError, match=r"Bad file descriptor|handle is invalid"):
+        os.fstat(descriptor)
