@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import weakref
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,10 +20,11 @@ __all__ = ["Journal", "JournalContents", "read_journal"]
 
 
 class Journal:
-    """Writes the journal of `process` to the new file `path`."""
+    """Writes the journal of `process` to the new file `path`, which stays open as long as this object exists."""
 
     def __init__(self, path: str | os.PathLike[str], process: str) -> None:
         self._file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_APPEND, 0o666)
+        weakref.finalize(self, os.close, self._file).atexit = False  # daemon threads may write during the exit
         self._append({"process": process})
 
     def declare(self, name: str, declaration: Declaration) -> None:
