@@ -54,12 +54,10 @@ class Imports:
         kind = proxy._proxy_kind
         if _only_waits(kind, operation, policy):
             return
-        if _depends_on_version(kind, operation, arguments):
-            self.can_repeat = False
         # The calls of other threads have no fixed order.
         is_main = threading.current_thread() is threading.main_thread()
         is_full = len(self._calls) == CALLS_MAX
-        if _needs_other_party(kind, policy) or is_full or not is_main:
+        if _depends_on_version(kind, operation, arguments) or _needs_other_party(kind, policy) or is_full or not is_main:
             self.can_repeat = False
             return
         if kind.endswith("Semaphore") and operation == "release":
@@ -90,6 +88,7 @@ def _needs_other_party(kind: str, policy: CallPolicy) -> bool:
 
 
 def _only_waits(kind: str, operation: str, policy: CallPolicy) -> bool:
+    """Whether the call waits for an event or a container to change, and changes nothing itself."""
     if kind == "Event":
         return operation == "wait"
     return kind in CONTAINER_KINDS and policy.parks
