@@ -39,6 +39,7 @@ def is_stub(member: object) -> TypeGuard[Callable[..., object]]:
 
 def mark_as_stub(getter: Callable[..., object]) -> None:
     """Makes `is_stub` true of a hand-written getter that calls `self._shared_call`."""
+    # `inspect.signature` follows `__wrapped__`, so the placeholder takes one argument, as a getter does.
     vars(getter)["__wrapped__"] = lambda _: None
 
 
@@ -50,6 +51,7 @@ def _printable(parameter: Parameter) -> Parameter:
 
 
 def _set_defaults(function: FunctionType, parameters: list[Parameter]) -> None:
+    """Gives the compiled function the real defaults, in place of the None that `_printable` has put in its source."""
     positional = []
     keyword = {}
     for parameter in parameters:

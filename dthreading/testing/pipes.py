@@ -24,7 +24,11 @@ POLL_S: Final = 0.05
 
 
 def wait_readable(pipe: int, timeout_s: float) -> bool:
-    """Waits until the pipe has data or is closed. Returns False if the time runs out first."""
+    """Waits until the pipe has data or is closed. Returns False if the time runs out first.
+
+    `pipe` is a file descriptor, so data that a stream has already buffered does not count. `timeout_s` may be infinite
+    only on Windows.
+    """
     if sys.platform == "win32":
         deadline = time.monotonic() + timeout_s
         while not windows.is_readable(pipe) and time.monotonic() < deadline:

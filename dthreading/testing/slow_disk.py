@@ -48,7 +48,7 @@ def _main() -> int:
 
     option = "--embedded" if "--embedded" in sys.argv else "--data-dir"
     if option not in sys.argv:
-        return cli.main()  # there is no disk to slow down
+        return cli.main()  # the folder is unknown: only `OPTION DIR` is recognised, and not `OPTION=DIR`
     data_dir = sys.argv[sys.argv.index(option) + 1]
     file = _delay_file(Path(data_dir))
     sync = disk._sync_file  # noqa: SLF001 - every write ends in this

@@ -43,7 +43,10 @@ def format_timeline(events: Iterable[Event], began: float) -> str:
 
 
 def _shorten(run: Iterable[Event]) -> Iterable[Event]:
-    """Yields each party's first and last event, and a count in place of those between them."""
+    """Yields each party's first and last event, and a count in place of those between them.
+
+    A party with at most `RUN_MAX` events keeps them all.
+    """
     by_party: dict[str, list[Event]] = defaultdict(list)
     for event in run:
         by_party[event.who].append(event)

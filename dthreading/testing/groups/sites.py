@@ -100,7 +100,8 @@ def _reserve_port() -> socket.socket:
 
 
 def _bind(port: int) -> socket.socket:
-    assert IS_POSIX
+    """Returns a loopback socket that may share its port with others. Port 0 selects a free one."""
+    assert IS_POSIX  # Windows has no SO_REUSEPORT
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     sock.bind(("127.0.0.1", port))

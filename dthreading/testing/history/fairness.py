@@ -80,7 +80,10 @@ def _was_served(call: Call) -> bool:
 
 
 def _evidence_of_overtaking(earlier: Call, later: Call, puts: dict[object, Call]) -> str | None:
-    """Returns the evidence that `later` was served before `earlier`, or None if there is none."""
+    """Returns the evidence that `later` was served before `earlier`, or None if there is none.
+
+    `puts` has the put of each item. It is empty unless items are known to leave in the order of their puts.
+    """
     if not _was_served(later):
         return None
     if earlier.outcome is Outcome.UNKNOWN:

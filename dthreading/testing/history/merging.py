@@ -24,7 +24,14 @@ class _CallBoundary(NamedTuple):
 
 
 def renumber(call: Call, offset: int) -> Call:
-    """Returns a copy of the call for a merged history. `parked` is dropped, since no time is recorded for it."""
+    """Returns a copy of the call, with `offset` added to its number and to that of the call that it follows.
+
+    `parked` is dropped, since no time is recorded for it.
+
+    Raises:
+        ValueError: the time of its beginning is unknown, or it has ended at an unknown time.
+
+    """
     lacks_end_time = call.is_settled and call.returned_at is None
     if call.at is None or lacks_end_time:
         raise ValueError(f"a call without a time cannot be merged: {call}")
@@ -35,7 +42,10 @@ def renumber(call: Call, offset: int) -> Call:
 
 
 def assign_positions(calls: Iterable[Call]) -> None:
-    """Numbers the beginnings and ends of the calls in the order of their times."""
+    """Numbers the beginnings and ends of the calls in the order of their times, in place.
+
+    The calls must come from `renumber`, which ensures that they have times.
+    """
     boundaries = []
     for call in calls:
         assert call.at is not None

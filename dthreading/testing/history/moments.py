@@ -24,9 +24,9 @@ class Moment:
     part: Part
     index: int
     predecessor: int | None
-    """The moment that must take effect before this one."""
+    """The moment that must take effect before this one, if any."""
     session_end: int | None
-    """The end of its session, after which it cannot take effect."""
+    """The end of its session, after which it cannot take effect; None if the history has no such end."""
     equivalent: int | None
     """For an unsettled call, an earlier moment with the same effect. Only orders with that moment first are tried."""
 

@@ -16,7 +16,10 @@ CALLS_SHOWN_MAX: Final = 40
 
 
 def describe(name: str, declaration: Declaration, calls: Sequence[Call], finding: Finding) -> str:
-    """Returns the message for a violation: the offending calls, the calls before them, and the possible states."""
+    """Returns the message for a violation: the offending calls, the calls before them, and the possible states.
+
+    `calls` are those of the object `name`. `finding` must be a violation, so it has a culprit or forgotten calls.
+    """
     kind, arguments = declaration
     subject = f"{kind}({', '.join(map(repr, arguments))}) {name!r}"
     if finding.culprit is None:  # every answer is explained, but a wake-up was lost

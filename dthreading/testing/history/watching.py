@@ -26,7 +26,11 @@ UNRECORDED: Final = frozenset({"__iter__"})
 
 
 def watch(watcher: Watcher, proxy: Any, name: str | None, made_with: tuple[object, ...] | None) -> object:
-    """Declares `proxy` in the watcher's history, and returns its recording wrapper. Implements `History.watch`."""
+    """Declares `proxy` in the watcher's history, and returns its recording wrapper. Implements `History.watch`.
+
+    If `name` or `made_with` (the model's arguments) is None, it is derived from the object. A Condition and an object
+    of a user's class ignore `made_with`.
+    """
     kind = _kind_of(proxy)
     if kind in WRAPPERS:
         return _watch_container(watcher, proxy, kind, name, made_with)

@@ -58,7 +58,10 @@ class Clock:
                         wake.release()
 
     def wait(self, wake: _thread.LockType, until: float | None) -> None:
-        """Blocks until the lock `wake` is released, or until `now()` reaches `until` unless that is None."""
+        """Blocks until the lock `wake` is released, or until `now()` reaches `until` unless that is None.
+
+        `wake` must be locked. `advance` may release it too, so its release does not prove that an answer has come.
+        """
         if until is None:
             wake.acquire()
             return

@@ -64,6 +64,9 @@ class CurrentClient:
         return self._stack.entered.pop().former_token
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """Detaches the object from all clients, since a proxy's finalizer does not know which of them used it."""
+        """Detaches the object from all clients, since a proxy's finalizer does not know which of them used it.
+
+        The arguments are those of `Client.detach`.
+        """
         for client in self.clients:
             client.detach(target, pin)

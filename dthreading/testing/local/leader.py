@@ -67,7 +67,10 @@ class LocalLeader:
     # --- the group's thread
 
     def apply(self, command: bytes, kind: int | None = None) -> None:
-        """Applies a command. Before and after it, runs the alarms and the users' methods that are due."""
+        """Applies a command. Before and after it, runs the alarms and the users' methods that are due.
+
+        `kind` is the `EntryKind` of its log entry; None stands for COMMAND.
+        """
         now_us = self._now_us()  # read first: once the command is answered, the caller may advance the clock
         self._fire_alarms(now_us)
         self._workers.run_until_idle()
@@ -98,6 +101,7 @@ class LocalLeader:
     def _log_time(self, now_us: int) -> None:
         from replicas.machine.log_commands import Time, codec  # noqa: PLC0415
 
+        # `boot` and `host` are the ids of the monotonic and the wall clock, of which this group has one each.
         entry = Time(
             now_us,
             boot=0,

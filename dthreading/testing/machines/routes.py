@@ -64,7 +64,14 @@ class Routes:
         return self.network.host(name)
 
     def start_relay(self, server: str, gateway: str) -> str:
-        """Starts a relay to `server` on a gateway, and returns the address at which the machines reach the server."""
+        """Starts a relay to `server` on a gateway, and returns the address at which the machines reach the server.
+
+        `gateway` is a key of `GATEWAYS`. Without a network no relay is needed, and the result is `server` itself.
+
+        Raises:
+            ValueError: `server` is not HOST:PORT.
+
+        """
         host, _, port = server.rpartition(":")
         if not host or not port.isdecimal():
             raise ValueError(f"{server!r} is not HOST:PORT")

@@ -21,7 +21,11 @@ SEMAPHORES: Final = kinds_of(Family.SEMAPHORE)
 
 
 def release_all(client: Client, target: Target) -> None:
-    """Releases all that this process holds of a lock or semaphore, from any thread, with or without a proxy."""
+    """Releases all that this process holds of a lock or semaphore, from any thread, with or without a proxy.
+
+    The group must have reported that the client's session holds the object.
+    """
+    # A copy is an attachment of its own. `target` is detached when its last proxy is collected.
     copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
     if target.kind in SEMAPHORES:
         _release_permits(client, copy, process_records.record_of(Taken, target))
@@ -33,12 +37,13 @@ def release_all(client: Client, target: Target) -> None:
 
 def _release_permits(client: Client, target: Target, taken: Taken) -> None:
     taken._count_handed()
-    permits = max(1, taken._counts.get(client.session, 0))
+    permits = max(1, taken._counts.get(client.session, 0))  # the group has reported one, even if none is on record
     client.call(target, "release", (permits,), CHANGE)
     taken.forget_all()
 
 
 def _release_levels(client: Client, target: Target, record: Levels) -> None:
+    """Releases each grant of a ReadWriteLock. Those of other sessions are only forgotten."""
     held = {level for levels in list(record.by_thread.values()) for level in levels}
     record.forget_all()
     for level in held:
@@ -47,6 +52,7 @@ def _release_levels(client: Client, target: Target, record: Levels) -> None:
 
 
 def _release_holds(client: Client, target: Target, holds: Holds) -> None:
+    """Releases a Lock, or all levels of an RLock at once. Holds of other sessions are only forgotten."""
     for thread, hold in list(holds._by_thread.items()):
         holds.forget(hold)
         if hold.session != client.session:

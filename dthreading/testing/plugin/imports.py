@@ -57,7 +57,12 @@ class Imports:
         # The calls of other threads have no fixed order.
         is_main = threading.current_thread() is threading.main_thread()
         is_full = len(self._calls) == CALLS_MAX
-        if _depends_on_version(kind, operation, arguments) or _needs_other_party(kind, policy) or is_full or not is_main:
+        if (
+            _depends_on_version(kind, operation, arguments)
+            or _needs_other_party(kind, policy)
+            or is_full
+            or not is_main
+        ):
             self.can_repeat = False
             return
         if kind.endswith("Semaphore") and operation == "release":

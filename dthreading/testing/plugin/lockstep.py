@@ -61,7 +61,10 @@ class Lockstep:
         self._report_departure(failed=failed, barrier_waits=self._waits.counts[BARRIER_SUBJECT])
 
     def departure_error(self, wait: Wait) -> Exception | None:
-        """Returns the error for a wait that will not end, because another worker has failed or left the test."""
+        """Returns the error for a wait that will not end, because another worker has failed or left the test.
+
+        Returns None if the wait may go on.
+        """
         at_barrier = wait.subject == BARRIER_SUBJECT
         error_class = threading.BrokenBarrierError if at_barrier else AssertionError
         for other in map(Departure._make, self.group.request("departures", self._worker)):
@@ -72,5 +75,6 @@ class Lockstep:
         return None
 
     def _report_departure(self, *, failed: bool, barrier_waits: int | None) -> None:
+        """Sends this worker's `Departure`. `barrier_waits` is None while it may still come to the barrier."""
         how = "has failed it" if failed else "has left it"
         self.group.request("leave", self._worker, how, failed, barrier_waits)

@@ -83,7 +83,10 @@ class Namespaces:
         return FixtureSetup(fixture, former_namespace, self._isolation.use_count)
 
     def end_setup(self, setup: FixtureSetup, teardown: ExitStack, *, has_group: bool) -> None:
-        """Makes the fixture a lasting user until `teardown` closes, if it has requested or used the group."""
+        """Makes the fixture a lasting user until `teardown` closes, if it has requested or used the group.
+
+        `has_group` says whether it has requested the group. If it has done neither, `begin_setup` is undone.
+        """
         if has_group or self._isolation.use_count > setup.former_use_count:
             self._lasting_fixtures.add(setup.fixture)
             teardown.callback(self._lasting_fixtures.discard, setup.fixture)

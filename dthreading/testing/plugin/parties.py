@@ -28,7 +28,10 @@ class Departure(NamedTuple):
     """The end of a sentence about the worker and the test, for error messages, such as "has failed it"."""
     failed: bool
     barrier_waits: int | None
-    """How often the worker has waited at `worker_barrier` in this test; None while it may still do so."""
+    """How often the worker has waited at `worker_barrier` in this test; None while it may still do so.
+
+    It is 0 if the worker has gone without reporting a count, so that no wait at the barrier expects it.
+    """
 
 
 class _Position(NamedTuple):
@@ -53,12 +56,12 @@ class Parties:
             self._changed.notify_all()
 
     def leave(self, worker: str, how: str, failed: bool, barrier_waits: int | None) -> None:
-        """Records how the worker has ended its present test."""
+        """Records how the worker has ended its present test. The arguments are the fields of `Departure`."""
         with self._changed:
             self._departures[self._positions[worker]][worker] = Departure(worker, how, failed, barrier_waits)
 
     def end(self, worker: str, *, died: bool) -> None:
-        """Records that the worker runs no more tests."""
+        """Records that the worker runs no more tests. One that has died is a departure from its present test only."""
         with self._changed:
             if not died:
                 self.begin(worker, END)

@@ -92,6 +92,7 @@ def _format_wait(letter: str, wait: ShownWait) -> Iterator[str]:
 
 
 def _letter(index: int) -> str:
+    """The label of the wait with that index. A replica lists at most `WAITS_SHOWN_MAX`, so the alphabet suffices."""
     return f"({chr(ord('a') + index)})"
 
 

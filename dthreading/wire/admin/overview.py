@@ -23,6 +23,7 @@ class OverviewDocument(TypedDict):
     namespaces: tuple[str, ...]
     """Patterns of the namespaces that the viewer may see; empty: all."""
     totals: dict[str, int]
+    """The group's counts of "sessions", "objects" and "waiting"; empty if `namespaces` restricts the viewer."""
     members: list[OverviewMember]
     deadlocks: list[ShownDeadlock]
     worries: list[str]
@@ -53,11 +54,15 @@ class OverviewObject(ObjectName):
     waiting: int
     """The number of waiters, of which `waiters` lists only the first."""
     fault: str | None
+    """The internal error that has broken the object, if any."""
     state: str
     """The fields that are specific to the object's kind, as text."""
     backlog: dict[str, int]
+    """A queue's counts: "queued", and any of "unfinished", "failed" and "delayed". It is empty for other objects."""
     oldest: ShownAge
+    """The age of a queue's oldest item; empty if there is none, or the age is unknown."""
     is_kept: bool
+    """Whether a process keeps the lock between its uses."""
     holders: list[ShownParty]
     waiters: list[ShownParty]
     is_stuck: NotRequired[bool]

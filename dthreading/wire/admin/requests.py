@@ -49,6 +49,7 @@ class RequestAnswer(TypedDict, total=False):
     epoch: int
     """The number of the group's configuration, which grows when its members change."""
     chosen: int
+    """The slot up to which the entries of the log are chosen."""
     members: list[ShownMember]
 
     # "members.join", which has `epoch` too

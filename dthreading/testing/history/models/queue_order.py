@@ -18,6 +18,7 @@ class _PriorityEntry(NamedTuple):
 
     key: object
     sequence: int
+    """Orders the entries with equal keys. It is unique among them, so their items are never compared."""
     item: object
 
     def __repr__(self) -> str:
@@ -96,6 +97,7 @@ class ByPriority(Order):
     def push(self, state: QueueState, entry: object) -> QueueState:
         """Inserts the entry in order. Raises TypeError if it cannot be compared with the entries that it meets."""
         items = list(state.items)
+        # A new greatest entry is compared with the last one only, so no entry nearer the head can make it fail.
         if items and items[-1] < entry:
             items.append(entry)
         else:

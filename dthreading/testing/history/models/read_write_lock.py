@@ -67,6 +67,7 @@ class ReadWriteLock(Model):
             yield from self._grant(state, call, writes=writes)
 
     def _grant(self, state: LockState, call: Call, *, writes: bool) -> Answers:
+        """Adds the caller's hold. The answer is the fence if the history has recorded one, and otherwise True."""
         hold = Hold(call.session, call.thread, writes)
         if not call.is_settled:
             hold = hold._replace(unanswered=call.number)
@@ -94,6 +95,7 @@ class ReadWriteLock(Model):
         yield state._replace(holds=tuple([hold for hold in state.holds if hold.session != session]))
 
     def undone(self, state: LockState, call: Call) -> Iterator[LockState]:
+        """Removes the hold of the abandoned acquire, whose number is `call.after`."""
         yield state._replace(holds=tuple([hold for hold in state.holds if hold.unanswered != call.after]))
 
     def equivalence_key(self, call: Call) -> None:

@@ -64,6 +64,7 @@ class Semaphore(Model):
         yield None, state._replace(free=state.free + added - state.added, added=added)
 
     def _is_invalid_release(self, state: Permits, n: int) -> bool:
+        """Whether `release(n)` raises ValueError. Only in `BoundedSemaphore` does that depend on `state`."""
         return n < 1
 
     def _count_taken(self, state: Permits, session: str, n: int) -> Permits:
@@ -88,6 +89,7 @@ class Semaphore(Model):
             yield self.initial()
 
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:
+        """Gives back the permit of an abandoned acquire, unless that would exceed the bound."""
         if self._is_invalid_release(state, 1):
             return (state,)
         return (self._count_taken(state._replace(free=state.free + 1), call.session, -1),)
