@@ -16,17 +16,16 @@ from dthreading.wire.limits import ELEMENTS_PER_FRAME_MAX
 __all__ = ["SHORT_BYTES", "check_cost"]
 
 SHORT_BYTES: Final = 512
-"""A frame up to this size is unpacked without a scan, with arrays limited to this length: at worst that takes half a
-megabyte. Nearly all frames are shorter.
+"""Nearly all frames are shorter than this, and need no scan.
+
+With its arrays limited to this length, such a frame takes less than a megabyte to unpack.
 """
 
 LARGE_BYTES: Final = 64 * 1024
 """A larger frame is always scanned; a smaller one without long arrays takes a few megabytes at worst."""
 
 LONG_ARRAYS_MAX: Final = 16
-"""How often the header byte of a long array may occur in a frame, perhaps inside an item, before the
-frame is scanned.
-"""
+"""A frame is scanned if more of its bytes than this look like the header of a long array."""
 
 _FIXMAP: Final = 0x80
 _FIXARRAY: Final = 0x90
@@ -82,7 +81,9 @@ def _may_have_many_long_arrays(body: bytes) -> bool:
 
 
 def check_cost(body: bytes, elements_max: int = ELEMENTS_PER_FRAME_MAX) -> None:
-    """Scans a frame above SHORT_BYTES if it could be costly to unpack, and allows it `elements_max` elements in all.
+    """Scans a frame if it could be costly to unpack. A scanned frame may have `elements_max` elements in all.
+
+    Callers skip this check for frames up to SHORT_BYTES.
 
     Raises:
         ProtocolError: its containers claim more elements than it has bytes, or hold too many altogether.

@@ -19,7 +19,7 @@ _LENGTH_BYTES: Final = _LENGTH.size
 
 
 def frame(body: bytes) -> bytes:
-    """`body` with its length before it, ready for the socket."""
+    """`body` with its length before it, ready for the socket. It must have 1 to FRAME_BYTES_MAX bytes."""
     size = len(body)
     assert 0 < size <= FRAME_BYTES_MAX, f"a frame of {size} bytes: the sender checks FRAME_BYTES_MAX first"
     return _LENGTH.pack(size) + body

@@ -45,7 +45,10 @@ class Note(NamedTuple):
     def about(
         self, session: int, namespace: str, name: str = "", lifetime: int = Lifetime.PRIVATE, *, has_data: bool = False
     ) -> Attach:
-        """Returns the `Attach` that carries this note for the object `name`."""
+        """Returns the `Attach` that carries this note for the object `name`.
+
+        `has_data` says that the lifetime of data depends on the note.
+        """
         return Attach(
             session=session,
             handle=_NOTE_HANDLE,
@@ -59,6 +62,7 @@ class Note(NamedTuple):
 
 
 _FIELD_TYPES: Final = tuple(Note.__annotations__.values())
+"""The classes of a note's fields. This module must not postpone its annotations, which would make them strings."""
 
 
 def is_test_run(namespace: str) -> bool:
@@ -81,7 +85,7 @@ def needs_note(namespace: str, kind: str, lifetime: int, flags: int) -> bool:
 
 
 def note_in(attach: Attach) -> Note | None:
-    """The note that this message carries, if any."""
+    """The note that this message carries; None for an ordinary `Attach`, or if its arguments are not a `Note`'s."""
     if attach.handle != _NOTE_HANDLE:
         return None
     if tuple(map(type, attach.arguments)) != _FIELD_TYPES:

@@ -30,7 +30,7 @@ _CACHED_DEFINITIONS_MAX: Final = 256
 """How many loaded definitions are cached, so that a stream of items loads each of its classes once."""
 
 _definition_by_class: Final[weakref.WeakKeyDictionary[type, bytes | None]] = weakref.WeakKeyDictionary()
-"""By class, the definition that was made for its first item."""
+"""By class, the definition that was made for its first item; None if the class cannot be copied."""
 
 
 class _BoundedBuffer(io.BytesIO):
@@ -52,6 +52,7 @@ def definition_of(value: type | FunctionType) -> bytes | None:
 
 
 def _dump_definition(value: object) -> bytes | None:
+    """Makes a definition; None if pickling fails, or takes more than DEFINITION_BYTES_MAX before compression."""
     with loading():
         import zlib  # noqa: PLC0415 - few items have definitions
 

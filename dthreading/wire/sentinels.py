@@ -40,7 +40,12 @@ _sentinel_names: dict[int, _NamedSentinel] = {}
 
 
 def name_of(sentinel: object) -> tuple[str, str]:
-    """The module and name under which every process finds `sentinel`: where it is made, not where it is imported."""
+    """The module and name under which every process finds `sentinel`: where it is made, not where it is imported.
+
+    Raises:
+        TypeError: no loaded module has a name for it.
+
+    """
     cached = _sentinel_names.get(id(sentinel))
     if cached is not None and _lookup(cached.defined_in, cached.name) is sentinel:  # the name may have been rebound
         return cached.defined_in, cached.name
@@ -57,15 +62,25 @@ def name_of(sentinel: object) -> tuple[str, str]:
 
 
 def _lookup(defined_in: str, name: str) -> object:
-    """Returns the value of a dotted name in a loaded module; None if there is no such name."""
+    """Returns the value of a dotted name in a loaded module; None if the module or the name is missing."""
+    module = find_module(defined_in)
+    if module is None:
+        return None
     try:
-        return attrgetter(name)(find_module(defined_in))
+        return attrgetter(name)(module)
     except AttributeError:
         return None
 
 
 def find(sender: MainModule | None, defined_in: str, name: str) -> object:
-    """Returns the sentinel `name` of the module `defined_in`, or its copy in a framework's worker."""
+    """Returns the sentinel `name` of the module `defined_in`, or its copy in a framework's worker.
+
+    Raises:
+        TypeError: the module is not loaded and is unsafe to import, or the name's value there is no sentinel.
+        ImportError: importing the module has failed.
+        AttributeError: the module lacks the name.
+
+    """
     if not cloudpickled.is_loaded():
         return _find_original(sender, defined_in, name)
     try:
@@ -79,7 +94,7 @@ def find(sender: MainModule | None, defined_in: str, name: str) -> object:
 
 
 def _import_if_safe(sender: MainModule | None, name: str) -> object:
-    """Returns the module `name`, importing it if that is safe; None if it is not available.
+    """Returns the module `name`, importing it if that is safe; None if it is neither loaded nor safe to import.
 
     Importing is unsafe if the module is the sender's program. If the sender is unknown, only a library is safe.
     """

@@ -25,7 +25,7 @@ EncodedError: TypeAlias = tuple[str, bytes, str, int]
 class AnswerEncoder:
     """Encodes values of the program `loaded`, and counts their size towards `batch`.
 
-    A value that is too large, or cannot be sent, raises `CallRefused`.
+    A result or argument that is too large, or cannot be sent, raises `CallRefused`.
     """
 
     def __init__(self, loaded: LoadedProgram, batch: OpenBatch) -> None:
@@ -35,12 +35,13 @@ class AnswerEncoder:
 
     def encode_result(self, result: Any) -> bytes:
         """Encodes a return value."""
-        # Iterators and views refer to the state, so their items are sent. The user's own iterators are instances.
+        # Iterators and views refer to the state, so their items are sent. An iterator whose class belongs to the
+        # user's program, and so is in `names`, is sent like any other instance.
         if type(result) not in SCALARS:
             if hasattr(result, "__next__") and id(type(result)) not in self._loaded.names:
                 result = Iterated(result)
             elif isinstance(result, MappingView):
-                result = list(result)  # type: ignore[call-overload]
+                result = list(result)  # type: ignore[call-overload]  # only its subclasses declare `__iter__`
         return self._encode(self._codec.dumps_answer, result)
 
     def encode_first(self, elements: list[object]) -> bytes:

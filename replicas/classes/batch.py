@@ -35,7 +35,7 @@ class OpenBatch:
 
     @property
     def is_full(self) -> bool:
-        """Whether the batch has reached a limit. An empty one never has."""
+        """Whether the batch has reached a limit. An empty one never has, so that every batch makes progress."""
         count = len(self.steps) + len(self._read_answers)
         if count == 0:
             return False
@@ -50,7 +50,10 @@ class OpenBatch:
         self.steps.append((outcome, key, value))
 
     def unlog_last_answer(self) -> None:
-        """Keeps the last step out of the log, if it is an answer. Its call must have changed nothing."""
+        """Keeps the last step out of the log, if it is an answer.
+
+        Call it right after recording the step of a read that has changed nothing.
+        """
         outcome, key, answer = self.steps[-1]
         if outcome == CallOutcome.ANSWERED:
             self.steps.pop()

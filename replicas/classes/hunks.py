@@ -35,7 +35,7 @@ class _Ranges(NamedTuple):
 
 
 def difference(old: bytes, new: bytes) -> list[Hunk]:
-    """Returns the hunks that turn `old` into `new`, in order."""
+    """Returns the hunks that turn `old` into `new`, in order. Each is (start in `old`, end, replacement)."""
     if old == new:
         return []
     if len(new) <= _SHORT_BYTES:

@@ -4,6 +4,9 @@
 An object that is back in its initial state can be dropped, since constructing it again gives the same state. This holds
 only if `__init__` is *pure*: it does not use the clock, a file or a random number. So `__init__` runs under a profile
 function, which stops it before its first call of anything that is not known to be pure.
+
+A profile function does not see calls of classes written in C, or calls from C to C, as in `map(id, items)`. Those count
+as pure.
 """
 
 from __future__ import annotations
@@ -27,6 +30,8 @@ _PURE_MODULES: Final = frozenset({"builtins", "thread", "weakrefset", "sre", "at
 """The top-level packages whose functions may be called, without leading underscores."""
 
 _IMPURE_BUILTINS: Final = frozenset({"id", "input", "print", "hash"})
+"""The functions of `builtins` that do I/O, or whose results differ between processes. `open` belongs to `io`."""
+
 _PURE_STAND_INS: Final = frozenset(function.__code__ for function in (constant_copy, Count.__init__, Cycle.__init__))
 """The code of those functions in `library.py` that may be called."""
 
@@ -40,6 +45,7 @@ def initial_image(loaded: LoadedProgram, encoded_arguments: bytes) -> bytes | No
     is_pure = True  # a flag as well, since `__init__` may catch the exception
 
     def watch(frame: FrameType, event: str, function: BuiltinFunctionType) -> None:
+        """The profile function. `function` is a builtin only for the events of C calls, and unused otherwise."""
         nonlocal is_pure
         calls_impure_python = event == "call" and not _is_pure_code(frame, loaded)
         calls_impure_c = event == "c_call" and not _is_pure_builtin(function)

@@ -22,8 +22,9 @@ __all__ = ["AtSchedule"]
 RETRY_MS: Final = 1_000
 """An `@at` method that failed or changed nothing is retried after this long."""
 
+_DUE_MS_MIN: Final = 1
 _DUE_MS_MAX: Final = 2**62
-"""A later time, such as infinity, is cut to this, which the log can hold."""
+"""Times outside this range, such as the infinities, are clamped to it, so that the log can hold them."""
 
 
 class AtSchedule:
@@ -62,7 +63,10 @@ class AtSchedule:
                 yield function
 
     def back_off(self) -> None:
-        """Makes `compute_due_ms` put off overdue methods for RETRY_MS, so that they do not run in a busy loop."""
+        """Makes `compute_due_ms` put off overdue methods for RETRY_MS, so that they do not run in a busy loop.
+
+        Only the object's timer is delayed: `due_functions` still yields them.
+        """
         self._retry_at_ms = self._clock.time_ms() + RETRY_MS
 
     def compute_due_ms(self) -> int | None:
@@ -83,8 +87,8 @@ class AtSchedule:
             if moment is None:
                 return None
             seconds: float = moment.timestamp() if isinstance(moment, datetime) else moment
-            positive_ms = max(seconds * 1000, 1)
+            positive_ms = max(seconds * 1000, _DUE_MS_MIN)
             return ceil(min(positive_ms, _DUE_MS_MAX))
-        except Exception as error:  # noqa: BLE001 - there is no caller
+        except Exception as error:  # noqa: BLE001 - the user's code may raise anything, and no client awaits it
             self._errors.log_exception(error)
             return None

@@ -48,7 +48,7 @@ class Worker:
         """The time in the leader's last message."""
 
     def step(self, message: tuple[Any, ...]) -> None:
-        """Takes a message from the leader."""
+        """Takes a message from the leader. A message for a run that has ended is ignored."""
         tag, number, now_ms, fields = message
         self._leader_ms = now_ms
         if tag == Tag.LOAD:
@@ -79,7 +79,7 @@ class Worker:
         return bool(self._busy)
 
     def take(self) -> Done | WorkerFailed:
-        """Runs a batch of the object whose turn it is."""
+        """Runs a batch of the object whose turn it is. Call it only while `due` is true."""
         run = self._busy.pop(next(iter(self._busy)))
         self._clock.advance_to(self._leader_ms)
         try:
@@ -96,9 +96,11 @@ class Worker:
         """Returns the loaded program, from the cache if possible. Raises CallRefused if its code fails."""
         if program in self._programs:
             return self._programs[program]
+        replaces_datetime = not self._is_alone  # the real `datetime.now()` agrees only with the machine's clock
         try:
-            loaded = LoadedProgram(program, self._clock, dates=not self._is_alone, is_alone=self._is_alone)
+            loaded = LoadedProgram(program, self._clock, dates=replaces_datetime, is_alone=self._is_alone)
         except ModuleNotFoundError as error:
+            # Clients recognize this case by the words "needs the package".
             why = f"its class needs the package {error.name}: install that for {sys.executable} on each replica"
             raise class_mismatch(why, outdated=False) from None
         except MemoryError:

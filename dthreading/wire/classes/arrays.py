@@ -26,24 +26,26 @@ def is_numpy(value: Any) -> bool:
 
 
 def is_python_scalar(value: Any) -> bool:
-    """Whether NumPy's value is a scalar whose `item()` is an equal bool, number, string or bytes."""
-    if type(value).__name__ == "ndarray" or value.dtype.kind not in _PYTHON_KINDS:
+    """Whether a value that `is_numpy` accepts is a scalar whose `item()` is an equal bool, number, string or bytes."""
+    numpy = sys.modules["numpy"]
+    if type(value) is numpy.ndarray or value.dtype.kind not in _PYTHON_KINDS:
         return False
     return type(value.item()) is not type(value)  # Python has no type for a long double
 
 
 def write(value: Any) -> tuple[object, ...]:
-    """Returns the value's tag, followed by the arguments for `read`. A scalar has no shape."""
+    """Encodes a value that `is_numpy` accepts as `TAG` and the arguments for `read`. A scalar's shape is None."""
     numpy = sys.modules["numpy"]
     array = numpy.asarray(value)
-    shape = array.shape if array is value else None
+    shape = array.shape if type(value) is numpy.ndarray else None
     return TAG, numpy.lib.format.dtype_to_descr(array.dtype), shape, array.tobytes()
 
 
 def read(element_type: object, shape: tuple[int, ...] | None, data: bytes) -> object:
     """The inverse of `write`. `frombuffer` refuses element types that hold Python objects."""
     numpy = import_module("numpy")
-    flat = numpy.frombuffer(bytearray(data), numpy.lib.format.descr_to_dtype(element_type))
+    writable = bytearray(data)  # an array over `bytes` would be read-only
+    flat = numpy.frombuffer(writable, numpy.lib.format.descr_to_dtype(element_type))
     if shape is None:
         return flat[0]
     return flat.reshape(shape)

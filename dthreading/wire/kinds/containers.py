@@ -41,6 +41,7 @@ SPELLED: Final = b"+"
 _LENGTH_BYTES: Final = 4
 _NUMBER_BYTES: Final = 8
 _IS_LITTLE_ENDIAN: Final = struct.pack("=H", 1) == struct.pack("<H", 1)
+"""Found without `sys.byteorder`, since the modules of the replicated state must not import `sys`."""
 
 
 def spelled(identity: bytes, original: bytes) -> bytes:

@@ -41,11 +41,13 @@ _HASH_FACTOR: Final = 0x9E3779B1
 
 
 def retry_delay_us(serial: int, returns: int, first_s: float, longest_s: float | None = None) -> int:
-    """How long the item numbered `serial` is held back after it has returned `returns` times.
+    """How long the item numbered `serial` is held back after it has returned `returns` times (at least once).
 
     The delay begins at `first_s`, and doubles with each return up to `longest_s`. Jitter adds up to a quarter, so that
     items which fail together do not return together. The jitter is a hash in integer arithmetic, not a random number,
     so all replicas agree on it.
+
+    If `longest_s` is None, it is the longer of RETRY_DELAY_MAX_S and `first_s`. The limit includes the jitter.
     """
     if longest_s is None:
         longest_s = max(RETRY_DELAY_MAX_S, first_s)

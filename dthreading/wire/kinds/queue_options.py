@@ -42,6 +42,8 @@ def has_retry_options(arguments: tuple[object, ...], machine_version: int) -> bo
     """Whether `arguments` include retry options, and a group of `machine_version` accepts their values.
 
     `max_deliveries` was introduced together with batches, and the two delays together with the group's clock.
+    A bool passes as `max_deliveries` only if no delays follow. That must stay so: replicas of all releases have to
+    accept the same arguments.
     """
     match arguments:
         case (_maxsize, _redeliver, int(max_deliveries)):

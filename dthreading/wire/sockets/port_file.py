@@ -32,8 +32,9 @@ def write_port(path: str, port: int) -> None:
     The file is written in place, since Windows cannot replace a file that a client has open. A partly written file
     names no live process, so `read_port` refuses it.
     """
+    process = find(os.getpid())  # as a string, the name that `is_alive` takes; it stays unique if the pid is reused
     with open(path, "wb") as file:
-        file.write(f"{port} {find(os.getpid())}".encode())
+        file.write(f"{port} {process}".encode())
 
 
 def read_port(path: str) -> int:

@@ -95,7 +95,7 @@ def to_unix(connection: socket.socket) -> Binding:
     Another user's listener has to prove itself. Root does not, since it listens for a service that has not started
     yet. Nothing is required either if we are root, or if the system does not name the listener.
     """
-    assert IS_POSIX
+    assert IS_POSIX  # Windows has neither `AF_UNIX` nor `geteuid`
     peer = peer_of(connection)
     user = os.geteuid()
     if peer is None or user == _ROOT_UID or peer.user in {_ROOT_UID, user}:

@@ -34,7 +34,10 @@ class Heartbeats:
         self._thread: threading.Thread | None = None
 
     def send(self) -> None:
-        """Asks the thread to send one heartbeat. Does not block."""
+        """Asks the thread to send one heartbeat. Does not block.
+
+        Call it periodically: if the thread is just ending or its connection fails, only the next call starts a new one.
+        """
         self._wanted.set()
         if self._thread is None or not self._thread.is_alive():
             self._thread = threading.Thread(target=self._run, name="dthreading-heartbeats", daemon=True)

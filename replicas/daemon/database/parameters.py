@@ -43,13 +43,18 @@ errors.
 
 
 def connection_parameters(url: str, application_name: str) -> ConnectionParameters:
-    """Parses the connection string, and adds our defaults and the parameters that we depend on."""
+    """Parses the connection string, and adds our defaults and the parameters that we depend on.
+
+    Raises:
+        FatalError: the string is invalid. The message does not quote it, since it may contain a password.
+
+    """
     if _UNESCAPED_PASSWORD.match(url):
         message = "--database has an @ after its host: in names and passwords write / as %2F and @ as %40"
         raise FatalError(ExitCode.REFUSED, message)
     try:
         explicit = conninfo_to_dict(url)
-    except (psycopg.Error, UnicodeError):  # not shown, since its text may contain the password
+    except (psycopg.Error, UnicodeError):  # their text may quote the string
         message = "--database is not a connection string: write postgresql://USER@HOST/DATABASE"
         raise FatalError(ExitCode.REFUSED, message) from None
     fixed = {"target_session_attrs": "read-write", "application_name": application_name, "client_encoding": "utf8"}

@@ -76,9 +76,17 @@ def choose_schema(connection: Connection[TupleRow], address: str) -> str | None:
 
 
 def _choose_oldest(connection: Connection[TupleRow], names: list[str], address: str) -> str:
-    """The schema whose group was founded first: the search path led there before the others existed."""
+    """The schema whose group was founded first: the search path led there before the others existed.
+
+    `names` are in the order of the search path. The first is returned if none has a group's row yet.
+
+    Raises:
+        FatalError: the server at `address` has served the first group, which is not the oldest.
+
+    """
 
     def select(statement: str, schema: str, *values: str) -> TupleRow | None:
+        """Returns the first row, if any. The first `{}` is the schema; psycopg quotes `values` as literals."""
         return connection.execute(sql.SQL(statement).format(sql.Identifier(schema), *values)).fetchone()
 
     founded_at = {}

@@ -27,14 +27,17 @@ class SecretRecorder:
         self._recorded: tuple[int, str] | None = None  # the term and name that were last sent to the database
 
     def record_if_new(self, term: int, secret_names: list[str]) -> None:
-        """Has the thread record the first of the names, or that there is none."""
+        """Has the thread record the current secret's name, which is the first; "" if there is no secret.
+
+        The leader calls this periodically. A failed write is repeated by the first call after SILENCE_S.
+        """
         name = secret_names[0] if secret_names else ""
         if self._recorded != (term, name):
             self._recorded = term, name
             self._thread.run_then(partial(self._write, term, name), self._on_written)
 
     def _write(self, term: int, name: str) -> bool:
-        """Returns whether the name was recorded. Runs on the thread."""
+        """Records the name unless the term is over. Returns False after an error. Runs on the thread."""
         try:
             self._tables.record_secret(term, name)
         except (psycopg.Error, FatalError) as error:

@@ -21,7 +21,7 @@ class Silence:
         """When a byte last moved. The owner sets it whenever it reads or writes."""
 
     def seconds(self, now_s: float) -> float:
-        """Returns the time since a byte last moved.
+        """Returns the time since a byte last moved, after resetting `since_s` if the kernel's queues have changed.
 
         Call it periodically. The kernel goes on sending for seconds after the last write, which shows only as a change
         in the sizes of its queues.

@@ -37,6 +37,7 @@ def write_parts(connection: DatabaseConnection, name: str, header: SnapshotHeade
     """Writes a snapshot, unused until the group's row names it. Returns False if the group has changed."""
     view = memoryview(contents)
     parts = [header.encode(), *(view[start : start + PART_BYTES] for start in range(0, len(view), PART_BYTES))]
+    # The database counts a session as idle until all of a statement has arrived, which may take long for a part.
     connection.execute(f"SET idle_session_timeout = '{UPLOAD_TIMEOUT}'")
     statement = f"INSERT INTO dthreading_snapshot SELECT %(name)s, %(number)s, %(part)b WHERE {HOLDS_OUR_GROUP}"
     for number, part in enumerate(parts):
@@ -77,12 +78,12 @@ def delete_unused(connection: DatabaseConnection, name: str, leader: LeaderTerm)
     """Deletes our snapshot `name` if it was refused, and all others if we still lead."""
     statement = """
         DELETE FROM dthreading_snapshot USING dthreading_group
-        WHERE name <> snapshot AND (name = %s OR id = %s AND term = %s AND leader = %s)"""
+        WHERE name <> snapshot AND (name = %s OR (id = %s AND term = %s AND leader = %s))"""
     connection.execute(statement, (name, connection.group, leader.term, leader.replica))
 
 
 def delete_parts(connection: DatabaseConnection, name: str) -> None:
-    """Deletes a snapshot that the group's row does not name."""
+    """Deletes the snapshot `name`. The caller must know that the group's row does not name it."""
     connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (name,))
 
 

@@ -34,6 +34,7 @@ class DirectoryContents(NamedTuple):
     durable: Durable
     """The log and the promise, as recovered from the disk."""
     snapshot: SnapshotHeader | None
+    """None if the replica has no snapshot yet."""
     machine: Machine
     """The state after the log was replayed."""
     configuration: Configuration

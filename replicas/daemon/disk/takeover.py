@@ -42,7 +42,8 @@ def take_over(data_dir: Path) -> Storage:
     """As `Storage.open`, but replaces an older replica instead of raising StorageLocked."""
     directory = str(data_dir.parent)
     socket = data_dir.with_name("socket")
-    if IS_LINUX and has_older_replica(directory, __version__):  # replicas up to 0.4.0 ran only on Linux
+    # Any older replica is stopped below, but only those up to 0.4.0 need the snapshot, and they ran only on Linux.
+    if IS_LINUX and has_older_replica(directory, __version__):
         with asyncio.Runner(loop_factory=Loop) as runner:
             runner.run(_request_snapshot(socket))
     deadline = time.monotonic()  # no waiting, unless an older replica is asked to stop
@@ -50,6 +51,7 @@ def take_over(data_dir: Path) -> Storage:
         try:
             storage = Storage.open(Directory(data_dir))
         except StorageLocked:
+            # This is false once the socket is removed, so the deadline is set once for each older replica.
             if has_older_replica(directory, __version__):
                 _ask_to_stop(socket)
                 deadline = time.monotonic() + STOP_S

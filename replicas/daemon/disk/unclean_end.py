@@ -26,7 +26,7 @@ def skip_reserved_fences(storage: Storage) -> None:
     identity = storage.identity
     durable = storage.recovered.durable
     if identity is None or identity.journal is None:
-        return
+        return  # no journal was left open
     if durable.doubtful:
         return  # synced entries may be missing too, and a group of one cannot continue from such a log
     assert identity.formation is not None

@@ -20,6 +20,7 @@ class JobThread:
 
     Args:
         name: the thread's name.
+        loop: the event loop that submits the jobs.
         failed: called in the loop with what a job has raised. No job runs after that.
 
     """
@@ -34,7 +35,7 @@ class JobThread:
         """Set by an error and by `close`. Long jobs check it."""
 
     def submit(self, job: Callable[[], object]) -> None:
-        """Queues a job. Only the loop's thread may call this."""
+        """Queues a job, which is dropped if `stopped` is set before its turn. Only the loop's thread may call this."""
         if self._thread.ident is None:  # not started yet
             self._thread.start()
         self._jobs.put(job)

@@ -59,7 +59,11 @@ class ClientPrograms:
         self._stated_pids.pop(connection, None)
 
     def announce_exit(self, core: Replica | None, connection: int, query: Query) -> QueryAnswer:
-        """Notes that a process is exiting. The answer tells it which queued items will be lost with it."""
+        """Notes that a process is exiting. The answer tells it which queued items will be lost with it.
+
+        The query's argument is the sender's pid, which is used only where the socket does not show it. `core` is None
+        while the replica is starting, and the answer is then empty.
+        """
         if core is None:
             return QueryAnswer(query.number, [])
         match query.arguments:

@@ -29,7 +29,7 @@ class LegacyMoves:
         self._names: LegacyNames | None = None
 
     def move(self, core: Replica, attach: Attach) -> bool:
-        """Moves the requested object from its former namespace. Returns whether it had one."""
+        """Proposes to move the requested object from its former namespace. Returns whether it has one."""
         former = self._names_in(core).former_namespace(attach)
         if former is None and is_in_project(attach):
             former = legacy_projects.former_namespace(core.machine, attach)
@@ -47,10 +47,13 @@ class LegacyMoves:
         raise ProtocolError("the query 'home' takes a path, a name, a kind and a project")
 
     def _names_in(self, core: Replica) -> LegacyNames:
-        """The names of version 0.1.0. They are collected at first use, when the log has been replayed."""
+        """The names of version 0.1.0. They are collected at first use, when the log has been replayed.
+
+        The first call also proposes an `Inherit`, unless the log has one. That records which objects are old, so that
+        a later start takes no newer object for one of them.
+        """
         if self._names is None:
             self._names = LegacyNames(core.machine.registry)
-            # Record once in the log which objects are old, so that a later start takes no newer object for one of them.
             if core.machine.registry.inherited is None:
                 self._wake()
                 core.submit_own(Inherit(core.machine.registry.made))

@@ -63,7 +63,10 @@ class LegacyNames:
         return self._script_to_move_from(attach.namespace, attach.name, attach.kind)
 
     def _script_to_move_from(self, namespace: str, name: str, kind: str) -> str | None:
-        """Returns the one script whose object belongs in `namespace`. If there are several, warns and returns None."""
+        """Returns the one script whose object belongs in `namespace`; None if there is none, or several.
+
+        Several scripts cause one warning, which is the only use of `kind`.
+        """
         projects = self._projects.get(name)
         if projects is None or namespace in projects:  # no old object exists, or the script's path itself is asked for
             return None
