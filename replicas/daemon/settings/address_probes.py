@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 
@@ -15,11 +16,9 @@ __all__ = ["inherited_address", "is_on_this_machine", "resolve", "source_address
 def is_on_this_machine(address: Address) -> bool:
     """Whether the address belongs to this machine, which is so if a socket can be bound to it."""
     for family, host in resolve(address):
-        with socket.socket(family, socket.SOCK_STREAM) as probe:
-            try:
-                probe.bind((host, 0))
-            except OSError:
-                continue
+        # The address may be another machine's, or the kernel may lack its family.
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_STREAM) as probe:
+            probe.bind((host, 0))
             return True
     return False
 
@@ -27,11 +26,9 @@ def is_on_this_machine(address: Address) -> bool:
 def source_address_for(server: Address) -> str:
     """The source address for the route to `server`; "" if there is none. No packet is sent."""
     for family, host in resolve(server):
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            try:
-                probe.connect((host, server.port))
-            except OSError:
-                continue
+        # There may be no route, or the kernel may lack the address family.
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, server.port))
             source, *_ = probe.getsockname()
             return str(source)
     return ""
@@ -49,7 +46,7 @@ def resolve(address: Address) -> list[tuple[int, str]]:
 
 
 def inherited_address(descriptor: int) -> Address:
-    """The address of an inherited listening socket."""
+    """The address of an inherited listening socket. Raises BadOptions if it has none that clients could use."""
     try:
         with socket.socket(fileno=os.dup(descriptor)) as listening:
             family = listening.family
