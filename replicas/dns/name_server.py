@@ -77,10 +77,13 @@ class NameServer:
                     self._udp.sendmsg([answer], [_reply_info(*item) for item in ancillary], 0, client)
 
     async def _answer_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answers the queries on one connection, until it ends, is idle, or there are too many connections."""
+        """Answers the queries on one connection, until it ends, is idle, or sends a message that gets no answer."""
+        if self._connections >= CONNECTIONS_MAX:
+            writer.close()
+            return
         self._connections += 1
         try:
-            while self._connections <= CONNECTIONS_MAX:
+            while True:
                 async with asyncio.timeout(IDLE_S):
                     length = int.from_bytes(await reader.readexactly(LENGTH_BYTES))
                     packet = await reader.readexactly(length)
@@ -90,7 +93,7 @@ class NameServer:
                     writer.write(len(answer).to_bytes(LENGTH_BYTES) + answer)
                     await writer.drain()
         except TimeoutError:
-            writer.transport.abort()
+            writer.transport.abort()  # `close` would keep the socket until the client has read all answers
         except (OSError, EOFError):  # the client has gone
             pass
         finally:
@@ -103,4 +106,4 @@ def _reply_info(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:
     if level == socket.IPPROTO_IP:
         _interface, source, _destination = IN_PKTINFO.unpack(data)
         return level, kind, IN_PKTINFO.pack(0, source, b"")  # interface 0 lets the kernel choose the route
-    return level, kind, data
+    return level, kind, data  # IPv6 has one field for the destination when receiving and the source when sending

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from dthreading._system.spellings import NOT_A_PATH, is_secret
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, OptionType
-from replicas.daemon.settings.options import PATHS
+from replicas.daemon.settings.option_values import PATHS
 
 __all__ = ["REPLICA_KEYS", "PlanSection", "host_tables", "parse_host_table", "parse_top_level"]
 
@@ -68,7 +68,7 @@ def _parse_section(table: dict[str, object], types: dict[str, OptionType], where
         _check_not_table(spelling, value, where)
         _check_key(key, spelling, types, where)
         # This check precedes those that quote the value, so that no message shows a secret.
-        if key in {"secret_file", "tls_key"} and is_secret(str(value)):
+        if key == "secret_file" and is_secret(str(value)):
             raise BadOptions(f"{where} {spelling} {NOT_A_PATH}")
         values[key] = types[key].check(f"{where} {spelling}", value)
         if isinstance(value, str) and not _is_clean_text(value):
