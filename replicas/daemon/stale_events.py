@@ -20,8 +20,8 @@ def warning_for(machine: Machine, attach: Attach) -> str | None:
         return None
     if event.run in machine.registry.owners.finished:
         return None  # attaching resets the Event, unless the attaching process took part in the finished run
-    # The nonce of the session that has set the Event. The name may also belong to an object of another kind, and
-    # the daemon's layer may not import the classes of the kinds.
+    # While an unnamed Event is set, `setter` is the nonce of the session that set it; otherwise it is empty. Objects of
+    # other kinds lack the attribute, and the daemon's layer may not import the Event's class to test for it.
     setter: bytes = getattr(event, "setter", b"")
     session = machine.sessions.get(attach.session)
     if not setter or session is None:

@@ -21,7 +21,11 @@ class _SignOfLife(NamedTuple):
 
 
 class LeaderWatch:
-    """Follows the leader's signs of life in the views that one replica reads."""
+    """Follows the leader's signs of life in the views that one replica reads.
+
+    A *view* is the result of one poll of the database. The queries are meaningful only after `observe` has had one from
+    the present connection. `rng` returns a random number from 0 to 1.
+    """
 
     def __init__(self, timing: Timing, rng: Callable[[], float]) -> None:
         self._timing = timing
@@ -34,7 +38,7 @@ class LeaderWatch:
     def observe(self, view: Found, now_ms: int, latency_ms: int) -> None:
         """Records a view that the database took `latency_ms` to return."""
         sign = _SignOfLife(view.term, view.beat, view.last)
-        if sign != self._last_sign or view.busy:
+        if sign != self._last_sign or view.busy:  # a leader whose statement is still running counts as alive
             # The timeout is randomized, and grows with the database's latency, which delays the leader too.
             timeout_ms = int(self._timing.election_ms * (1 + self._rng())) + 2 * latency_ms
             if self._last_sign is None:

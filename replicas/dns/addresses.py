@@ -35,7 +35,7 @@ class HostResolver:
     def __init__(self) -> None:
         self._cache: dict[str, tuple[str, ...]] = {}
         self.private: set[str] = set()
-        """Names that resolve only here: from /etc/hosts, or by this machine's search domains."""
+        """Names that do not exist as absolute names. They resolve only by /etc/hosts or a search domain, if at all."""
 
     def addresses(self, host: str) -> Sequence[str]:
         """The host's numeric addresses, as far as they are known."""
@@ -44,7 +44,7 @@ class HostResolver:
         return self._cache.get(host, ())
 
     async def look_up(self, nodes: Sequence[ReachableMember]) -> None:
-        """Resolves all nodes that have a host name."""
+        """Resolves all nodes that have a host name. A name that no longer exists keeps its last addresses."""
         hosts = [node.host for node in nodes if not is_numeric(node.host)]
         own_names: list[str] = []  # the hosts that resolve only to loopback, and so name this machine
 
@@ -73,7 +73,7 @@ class HostResolver:
         self._cache.update(dict.fromkeys(own_names, _source_address(others)))
 
     async def _update_private(self, host: str) -> None:
-        """Notes whether the name resolves only on this machine. If the resolver fails, the last result stands."""
+        """Notes whether the name belongs in `private`. If the resolver fails, the last result stands."""
         try:
             addresses = await _resolve(f"{host}.")  # with a final dot, no search domain is tried
         except _ResolverFailed:

@@ -43,11 +43,14 @@ def main(argv: Sequence[str]) -> None:
 
 
 async def _run(domain: dns.name.Name, sockets: list[int] | None, hosted_zone: str | None) -> None:
-    """Builds the zone for each view, and passes it to the name server and to Route 53, where those are enabled."""
+    """Builds the zone for each view, and passes it to the name server and to Route 53.
+
+    `sockets` has the name server's UDP and TCP descriptors. If it or `hosted_zone` is None, that service is disabled.
+    """
     server = None
     if sockets is not None:
         udp, tcp = (socket.socket(fileno=number) for number in sockets)
-        server = NameServer(udp, tcp, Responder(domain, zone=None))
+        server = NameServer(udp, tcp, Responder(domain, zone=None))  # there is no zone until the first view
         await server.start()
     sync = None
     if hosted_zone is not None:

@@ -24,7 +24,8 @@ class Certificate:
         issued: the files of the operator's certificate; None to make a self-signed one.
 
     Raises:
-        ImportError: `cryptography` is not installed.
+        ImportError: `cryptography` is not installed, and the certificate is to be self-signed.
+        OSError: the files of the issued certificate cannot be loaded.
 
     """
 
@@ -33,7 +34,7 @@ class Certificate:
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.minimum_version = ssl.TLSVersion.TLSv1_3
         self.fingerprint = ""
-        """The fingerprint of a self-signed certificate, to compare with what the browser shows."""
+        """The fingerprint of a self-signed certificate, to compare with what the browser shows; else ""."""
         if issued is None:
             self.fingerprint = self._load_self_signed()
         self.reload()
@@ -41,6 +42,7 @@ class Certificate:
     def reload(self) -> None:
         """Reads the files of an issued certificate again."""
         if self._issued is not None:
+            # Without a key file, `ssl` reads the key from the certificate's file.
             self.context.load_cert_chain(self._issued.certificate, self._issued.key or None)
 
     def _load_self_signed(self) -> str:

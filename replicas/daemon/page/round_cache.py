@@ -30,7 +30,10 @@ T = TypeVar("T")
 
 
 class RoundCache:
-    """The tasks of this round and the last one, by key. `on_idle` is called when no further round has begun."""
+    """The tasks of this round and the last one, by key. `on_idle` is called when no further round has begun.
+
+    Rounds do not advance by themselves: call `begin_round_if_due` before serving a request.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_idle: Callable[[], None]) -> None:
         self._loop = loop
@@ -79,7 +82,7 @@ class RoundCache:
         """Waits briefly for tasks of `once`, and returns their results by the same keys.
 
         An unfinished task is represented by its result of the last round, if any, so that a stalled member delays
-        nobody.
+        nobody. Otherwise its key is left out. If a task whose result is used has failed, its exception is raised.
         """
         if waiting := [task for task in tasks.values() if not task.done()]:
             await asyncio.wait(waiting, timeout=PATIENCE_S)

@@ -40,7 +40,7 @@ class TraceService:
 
         """
         match query.arguments:
-            case (str(), str()) if connection in self._recordings:
+            case (str(), str()) if connection in self._recordings:  # the first query has chosen the object
                 part = _take_changes(self._recordings[connection], core)
             case (str(namespace), str(name)):
                 part = self._start_recording(connection, core, namespace, name)

@@ -50,7 +50,10 @@ def raise_descriptor_limit(connections_max: int) -> int:
 
 
 def spare_descriptors(connections: int) -> int:
-    """How many descriptors are left for watching processes, beside that many connections."""
+    """How many descriptors are left for watching processes, beside that many connections.
+
+    For Linux only, and to be called after `raise_descriptor_limit`.
+    """
     assert IS_LINUX  # other systems watch processes without descriptors
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import replicas
+
 __all__ = ["UNKNOWN", "foreign_package", "version"]
 
 UNKNOWN: Final = "unknown"
@@ -21,14 +23,12 @@ def version() -> str:
 
 
 def foreign_package() -> str | None:
-    """An error message if another distribution's `replicas` has overwritten ours, which pip permits."""
-    import replicas  # noqa: PLC0415
-
+    """An error message if another distribution's `replicas` has overwritten ours, which pip permits; else None."""
     actual = getattr(replicas, "__version__", None)  # a foreign package may have none
     expected = version()
     if actual == expected:
         return None
-    if actual is not None and expected == UNKNOWN:  # a source tree
+    if actual is not None and expected == UNKNOWN:  # a bare source tree has no installed version to compare with
         return None
     return (
         f"the package `replicas` found at {replicas.__file__} is version {actual}, and the installed dthreading is"

@@ -24,7 +24,7 @@ WRITE_TIMEOUT_S: Final = 0.05
 """How long a line waits for a slow reader, a quarter of the heartbeat interval. The lines after it do not wait."""
 
 WAITING_MAX: Final = 100
-"""The most lines that are queued for a stalled reader. Further ones are dropped, and counted."""
+"""The most lines that are queued for a stalled reader. `write` drops further ones, and returns False."""
 
 EXIT_TIMEOUT_S: Final = 1.0
 """How long the process waits at exit for its last lines, if the descriptor has room for them."""
@@ -48,7 +48,7 @@ class LineWriter:
         """Whether a write has timed out since the queue was last empty. Callers do not wait then."""
         self._error: OSError | None = None
         """The error of the last text that the thread has handled. With nothing waiting, that is the newest text."""
-        with blocking_signals():
+        with blocking_signals():  # the thread inherits the mask, and so never receives a stop signal
             threading.Thread(target=self._work, name="dthreading-journal", daemon=True).start()
         atexit.register(self._finish)
 

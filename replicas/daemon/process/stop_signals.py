@@ -30,11 +30,12 @@ def on_stop_signals(loop: asyncio.AbstractEventLoop, action: Callable[[], object
 
 
 def ignore_stop_signals() -> None:
-    """Ignores stop signals from now on, even after the loop has removed its handlers."""
+    """Ignores stop signals from now on, even after the loop has removed its handlers. For the main thread only."""
     if sys.platform == "win32":
         for number in _STOP_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
     else:
+        # SIG_IGN would not last: closing the loop restores the default handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
 
 

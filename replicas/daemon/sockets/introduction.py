@@ -34,7 +34,10 @@ class Introduction(NamedTuple):
 
 
 def _excess_length(introduction: Introduction) -> str | None:
-    """The codec's validator: names the excess length, if any. A refusal quotes these fields, and must fit a frame."""
+    """The codec's validator. Returns the length of an overlong field as text for the error; None if there is none.
+
+    The lengths are limited because a refusal quotes from the introduction, and must fit a frame.
+    """
     longest = max(map(len, (introduction.cluster, introduction.incarnation, introduction.address)))
     if longest > limits.NAME_BYTES_MAX:
         return f"{longest} characters"
@@ -42,12 +45,16 @@ def _excess_length(introduction: Introduction) -> str | None:
 
 
 introductions: Final[Codec[Introduction]] = Codec(
-    {INTRODUCTION_TAG: Introduction}, natural=[Introduction], validators={Introduction: _excess_length}
+    {INTRODUCTION_TAG: Introduction},
+    natural=[Introduction],  # negative ids are refused
+    validators={Introduction: _excess_length},
 )
 
 
 def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is_founder: bool) -> PeerRefusal | None:
-    """Decides whether a peer's link is accepted. Returns the refusal, or None after noting the peer's address.
+    """Decides whether a peer's link is accepted. Returns the refusal, or None if it is accepted.
+
+    If both are in the group, an accepted peer's address is also passed to `core.known_peers`.
 
     A refusal's code is LATER if a retry may succeed, GIVEN_UP if our group has replaced the peer's, and WRONG_GROUP if
     the two are misconfigured. A peer of our own group is also checked by `core.known_peers`, which has further codes.

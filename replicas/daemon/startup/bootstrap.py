@@ -58,9 +58,13 @@ class Bootstrap:
             self._carry_out()
 
     def link_up(self) -> None:
-        """Repeats our status at once, since messages were dropped while the link was down."""
+        """Repeats our status at once, since messages were dropped while the link was down.
+
+        Does nothing once the repetitions have ended, which the formation shows by a `wake_ms` of None.
+        """
         if not self._stopped and self.formation.wake_ms is not None:
-            self.formation.tick(self.formation.wake_ms)  # as if its next repetition were due
+            # This brings the next repetition forward. The one after it keeps its time.
+            self.formation.tick(self.formation.wake_ms)
             self._carry_out()
 
     def _tick(self) -> None:

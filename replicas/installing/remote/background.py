@@ -32,11 +32,11 @@ LOG_BYTES_MAX: Final = 10_000_000
 
 
 def start(folder: Path) -> None:
-    """Forks the watcher, unless one is running. The parent returns at once."""
+    """Forks the watcher, unless one is running. The parent returns at once, and the watcher when it is done."""
     with (folder / "pid").open("a") as pid_file:
         if not _try_lock(pid_file):
             return
-        pid_file.truncate(0)
+        pid_file.truncate(0)  # only now: mode "w" would have erased the pid of a running watcher
         watcher_pid = os.fork()
         if watcher_pid:
             pid_file.write(str(watcher_pid))

@@ -39,7 +39,10 @@ class Hosts:
 
     @property
     def query_host(self) -> RemoteHost:
-        """The host that runs `dthreading` commands: preferably one that has it installed, and a running replica."""
+        """The host that runs `dthreading` commands: preferably one that has it installed, and a running replica.
+
+        At least one host must be reachable.
+        """
         return max(self.reachable, key=lambda host: (bool(host.facts.version), host.facts.is_running))
 
     @property
@@ -57,7 +60,7 @@ class Hosts:
 
 
 def spread_over_zones(spares: Sequence[RemoteHost], members: Iterable[RemoteHost], count: int) -> list[RemoteHost]:
-    """Chooses `count` spare hosts, each from the zone that has the fewest members by then."""
+    """Chooses up to `count` spare hosts, each from the zone that has the fewest members by then."""
     zones = Counter(host.zone for host in members)
     chosen: list[RemoteHost] = []
     for _ in range(min(count, len(spares))):

@@ -46,6 +46,7 @@ def stop(folder: str) -> FoundProcesses:
 
 
 def _pids(folder: str) -> list[int]:
+    # These must match the launcher in `replica_files.py`, and `RemoteHost._background_command`.
     # /proc/PID/cmdline has a NUL after each argument.
     endings = (
         os.fsencode(f"\0-m\0replicas.cli\0--config\0{folder}/server.toml\0"),
