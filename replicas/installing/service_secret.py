@@ -22,6 +22,7 @@ def secret_to_write(secret_source: str | None, parsed: options.Options, path: Pa
 
     Raises:
         BadOptions: the source is needed but not named, is invalid, or differs from the installed secret.
+        OSError: the source or the installed secret cannot be read.
 
     """
     if secret_source is not None:

@@ -73,7 +73,12 @@ class RemoteShell:
     def call(self, function: Callable[..., Result], *arguments: object) -> Result:
         """Runs a top-level function on the host, and returns its result, a dict that travels as JSON.
 
-        The host may have none of our code yet, so the source of the function's module is sent along.
+        The host may have none of our code yet, so the source of the function's module is sent along. That module
+        may import only the standard library. The arguments are sent as their `repr`, so they must be literals.
+
+        Raises:
+            StepFailed: the login has failed, the host has no suitable Python, or the function has raised.
+
         """
         # The empty `print` ends any line that a wrapper script has begun, so that `json_in` finds the result.
         call = f"import json; print(); print(json.dumps({function.__name__}(*{arguments!a})))"

@@ -67,6 +67,9 @@ def replica_files(
 
 
 def _launcher(python: str, module: str, variables: dict[str, str]) -> bytes:
-    """The text of a shell script that runs `module` with these environment variables."""
+    """The text of a shell script that runs `module` with these environment variables.
+
+    `-P` keeps the working directory out of `sys.path`, where its files could hide the bundle's modules.
+    """
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     return "\n".join(["#!/bin/sh", *exports, f'exec {shlex.quote(python)} -P -m {module} "$@"\n']).encode()

@@ -53,7 +53,14 @@ _SPECIAL: Final = re.compile(rb"[^ -~]|['\\!]")
 
 @contextlib.contextmanager
 def connections() -> Iterator[Callable[[Sequence[str]], Runner]]:
-    """Yields a function that makes a `Runner` from the arguments of `ssh`. All logins end with the block."""
+    """Yields a function that makes a `Runner` from the arguments of `ssh`. All logins end with the block.
+
+    That function is not thread-safe, but the runners may be used from any thread.
+
+    Raises:
+        BadOptions: `ssh` is not installed.
+
+    """
     if shutil.which("ssh") is None:
         raise BadOptions("there is no `ssh` on this machine: install OpenSSH's client")
     control_sockets: list[Path] = []
