@@ -32,7 +32,10 @@ def change_classes(state: MachineState, command: log_commands.Define | log_comma
 
 
 def _update_attachments(state: MachineState, before: _Definitions) -> None:
-    """Detaches the clients of each class whose new definition does not admit them."""
+    """Detaches the clients of each class whose new definition does not admit them.
+
+    If the version is the same, only constants have changed, and private objects stay attached.
+    """
     for key, old in before.items():
         new = state.classes.definitions.get(key)
         if new is None or new is old:

@@ -19,7 +19,8 @@ __all__ = ["evict", "note_fault", "quarantine", "run_hook"]
 def run_hook(state: MachineState, obj: Replicated, hook: Callable[..., None], *arguments: object) -> None:
     """Calls `hook(*arguments)`, which may change `obj`. If it raises, the object is put in quarantine.
 
-    Nothing is called for an object that is in quarantine already.
+    Nothing is called for an object that is in quarantine already. The hooks of a deleted object (`GONE`) still run,
+    since its evicted waiters have to be cleaned up: a Condition's waiter pins the lock, for example.
     """
     if obj.fault is not None and obj.fault is not GONE:
         return

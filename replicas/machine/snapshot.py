@@ -65,7 +65,10 @@ class SnapshotWriter:
             self.save_object(obj)
 
     def step(self, budget: int) -> bytes:
-        """The next slice, of about `budget` in `weight`; b"" when all is written, which closes the writer."""
+        """The next slice, of about `budget` in `weight`; b"" when all is written, which closes the writer.
+
+        `budget` must be positive, since an empty slice means the end.
+        """
         chunks: list[bytes] = []
         size = 0
         while size < budget:
@@ -84,7 +87,7 @@ class SnapshotWriter:
         self._state.snapshot_done(self)
 
     def _was_alive(self, obj: Replicated) -> bool:
-        """Whether it existed at the snapshot's slot; it may have been dropped before or since."""
+        """Whether `obj` existed at the snapshot's slot; it may have been dropped before or since."""
         return obj.number in self._objects
 
     def _in_order(self, head: list[tuple[object, ...]]) -> Image:

@@ -18,8 +18,11 @@ Steps: TypeAlias = Generator[None, None, T]
 def strong_components(
     successors: Mapping[Node, list[Node]], predecessors: Mapping[Node, list[Node]]
 ) -> Steps[list[list[Node]]]:
-    """Returns the components of the subgraph whose nodes are the keys of `predecessors`, by Kosaraju's algorithm."""
-    finished = yield from _postorder(predecessors, successors)
+    """Returns the components of the subgraph whose nodes are the keys of `predecessors`, by Kosaraju's algorithm.
+
+    Each of those nodes must also be a key of `successors`, and none may be None. Edges to other nodes are ignored.
+    """
+    finished = yield from _postorder(nodes=predecessors.keys(), edges=successors)
     components = []
     unseen = set(predecessors)
     for root in reversed(finished):

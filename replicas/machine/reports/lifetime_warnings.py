@@ -43,6 +43,7 @@ def _warning_of_conversion(state: MachineState, attach: Attach) -> str | None:
 
 
 def _has_data(obj: Replicated) -> bool:
+    """Whether `obj` is a container or a user's object with data. For queues, see `Registry.keeps_permanent`."""
     if isinstance(obj, Container):
         return bool(obj.summary()["entries"])
     return isinstance(obj, UserObject) and not obj.is_initial()

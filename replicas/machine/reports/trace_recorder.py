@@ -19,7 +19,7 @@ CHANGES_MAX: Final = 30_000
 """The most changes that are buffered, which fit one answer. Recording pauses while the buffer is full."""
 
 _Hold: TypeAlias = tuple[int, int | None]
-"""(session, fence)."""
+"""(session, fence). The fence is None if the object shows none for its holders."""
 
 
 class Recording:
@@ -36,7 +36,7 @@ class Recording:
         self._open_spans: dict[_Hold | Waiter, int] = {}
         """The span of each present hold and wait."""
         self._fingerprint: list[object] | None = None
-        """A summary of the holders and waiters that were last recorded, which is cheap to compare."""
+        """A summary of the holders and waiters that were last recorded, which is cheap to compare; None at first."""
         self._changes: list[SpanChange] = []
 
     def on_applied(self, state: MachineState, now_us: int) -> None:
@@ -76,7 +76,10 @@ class Recording:
         self._changes.append(start)
 
     def take(self) -> TracePart:
-        """The changes since the last call, and whether some may be missing."""
+        """Removes and returns up to CHANGES_MAX changes. `has_gap` says that a full buffer has paused the recording.
+
+        The changes of one entry are recorded together, so the buffer may hold more. The next call returns the rest.
+        """
         changes = self._changes[:CHANGES_MAX]
         del self._changes[:CHANGES_MAX]
         return {"changes": changes, "has_gap": len(changes) == CHANGES_MAX}
