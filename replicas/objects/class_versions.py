@@ -31,7 +31,7 @@ def refusal_after(old: Definition, new: Definition, machine_version: int) -> Ref
         return _outdated(old.name, new.version, old.version)
     if machine_version < REVISED_SINCE:
         return None
-    if names := other_constants(old, new):
+    if names := other_constants(old, new):  # empty if the code differs too
         return Refused("class_mismatch", f"another program has brought {old.name} with another value of {names}")
     return None
 

@@ -17,7 +17,13 @@ ARGUMENTS_SHOWN: Final = 200
 
 
 def mismatch_message(obj: Replicated, wanted: Attach) -> str:
-    """The message for an Attach with another kind or other arguments."""
+    """The message for an Attach with another kind or other arguments.
+
+    Raises:
+        IndexError: both are users' objects, and `wanted` is malformed: it names no class. The machine stores that as
+            an internal refusal, which is replicated state, and so can change only with the machine version.
+
+    """
     subject = f"{wanted.name!r} in namespace {wanted.namespace!r}"
     if obj.kind == wanted.kind == UserObject.kind:  # the first argument is the name of the user's class
         own_class = obj.arguments[0]

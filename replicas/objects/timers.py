@@ -25,7 +25,7 @@ class Timers:
         # Invariant: each item of `due` is in the heap, as (time, number). Other items of the heap are out of date.
         self._heap: list[tuple[int, int]] = []
         self.earliest: int | None = None
-        """The earliest time, which is at the top of the heap."""
+        """The earliest time, which is at the top of the heap; None if no timer is set."""
 
     def set(self, number: int, due: int | None) -> None:
         """Sets the timer of the object `number` to `due`, or cancels it if `due` is None."""

@@ -30,11 +30,12 @@ class ClaimTaker(NamedTuple):
         return cls(machine.label_of(session), is_saved=machine.limits.machine_version >= TAKERS_SINCE)
 
     def summary(self, until_ms: int) -> dict[str, object]:
-        """The fields that a taken claim adds to `Replicated.summary`."""
+        """The fields that a taken claim adds to `Replicated.summary`. `taken_until` is in seconds since 1970."""
         return {"taken_by": self.label[:_TAKER_SHOWN], "taken_until": until_ms // 1000}
 
 
 NO_TAKER: Final = ClaimTaker("", is_saved=False)
+"""Stands for the taker of a claim that was never taken, or whose taker a snapshot has omitted."""
 
 
 def is_taken(answer: object) -> bool:

@@ -31,7 +31,7 @@ class Event(Replicated):
 
     @operation(takes=True)
     def wait(self, call: Caller, thread: int = 0) -> bool | Parked:
-        """Answers True; False if the caller times out first."""
+        """Answers True; False if the caller times out first. `thread` identifies the waiter in reports."""
         if self.flag:
             return True
         return call.park(self.waiting, thread=thread)

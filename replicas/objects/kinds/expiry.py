@@ -18,6 +18,7 @@ from replicas.objects.kinds.shards import BY_SERIAL, Shards
 __all__ = ["Expiry"]
 
 _SERIAL_BITS: Final = 64
+"""How many low bits of a `_sort_key` hold the serial."""
 
 
 class Expiry:
@@ -52,7 +53,7 @@ class Expiry:
         return due_us is not None and due_us <= now_us
 
     def earliest(self, most: int) -> list[tuple[int, int]]:
-        """The time and the serial of the first `most` entries to expire."""
+        """The time and the serial of the first `most` entries to expire, except those that wait for `start`."""
         sort_keys = self._by_time.slice(0, min(most, self._by_time.size))
         return [divmod(sort_key, 1 << _SERIAL_BITS) for sort_key in sort_keys]
 

@@ -53,7 +53,7 @@ class LargeItems(dict[bytes, LargeItem]):
         self._add_bytes = add_bytes
 
     def add(self, session: int, item_ref: bytes, index: int, part: bytes) -> None:
-        """Appends the next part of an item that is not put yet.
+        """Appends the next part of an item that is not put yet. The caller must have checked `is_item_ref(item_ref)`.
 
         The parts of a session are dropped when it ends, so a part that is out of sequence is reported as a lost
         session.
@@ -71,7 +71,7 @@ class LargeItems(dict[bytes, LargeItem]):
         self._add_bytes(large.putter, len(part))
 
     def find(self, item: bytes) -> LargeItem | None:
-        """The large item, if `item` is its item reference."""
+        """The large item, if `item` is its item reference; otherwise None."""
         if self and is_item_ref(item):  # most queues have no large items
             return self.get(item)
         return None

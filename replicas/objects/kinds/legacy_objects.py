@@ -41,7 +41,7 @@ class LegacyJournal:
         self.events: list[tuple[object, ...]] = []
         """The events since that snapshot, each a `Tag` followed by its fields."""
         self._program: object = None
-        """The program in the latest `Tag.CLASS` event."""
+        """The program in the latest `Tag.CLASS` event, or None if there is no such event."""
 
     def __bool__(self) -> bool:
         """Whether there are events to replay."""

@@ -17,8 +17,9 @@ from replicas.classes.worker_messages import Change, Hunk
 __all__ = ["PickledState"]
 
 ROW_BYTES: Final = 64 * 1024
+"""The most bytes of the image in one snapshot row, few enough to be written between two messages."""
 ROW_ENTRIES: Final = 200
-"""The size of one snapshot row, small enough to be written between two messages."""
+"""The most entries of a table in one snapshot row, whatever their size."""
 
 
 @dataclass(slots=True)
@@ -35,7 +36,7 @@ class PickledState:
         return PickledState(self.image, {number: entries.copy() for number, entries in self.tables.items()})
 
     def apply(self, change: Change) -> None:
-        """Applies the differences that a worker has reported."""
+        """Applies the differences that a worker has reported. None in place of a table or an entry removes it."""
         if change.hunks:
             self._patch_image(change.hunks)
         for number, changed in change.tables.items():
@@ -45,6 +46,7 @@ class PickledState:
                 self._patch_table(number, changed)
 
     def _patch_image(self, hunks: Iterable[Hunk]) -> None:
+        """Replaces ranges of the image. The hunks must be in ascending order, and must not overlap."""
         pieces: list[bytes | memoryview] = []
         view = memoryview(self.image)
         position = 0

@@ -59,6 +59,7 @@ class ContainerDeferrals(ContainerBatches):
         return uses_indexes and self._count_expired() > 0
 
     def defer(self, call: Caller, operation: Operation, arguments: tuple[object, ...]) -> Parked:  # noqa: ARG002
+        """Parks the call until `on_time` runs it. `operation` is unused, since the waiter gets it from `call`."""
         call.park(self.deferred, arguments)
         waiter = next(reversed(self.deferred))
         self.machine.tell_parked(waiter)  # or the client would take the wait of a read for an outage
@@ -76,6 +77,7 @@ class ContainerDeferrals(ContainerBatches):
         return self._next_alarm_us()
 
     def withdrawn(self, waiter: Waiter) -> None:
+        """Refuses a call that has not taken effect yet. The usual answer, False, could be mistaken for its result."""
         if waiter.queue in {self.deferred, self.checking}:
             waiter.leave()
             code, message, _ = WITHDRAWN
@@ -98,9 +100,11 @@ class ContainerDeferrals(ContainerBatches):
             waiter.run_deferred()
 
     def _update_may_defer(self) -> None:
+        """Keeps `may_defer` set while any timed work remains. The machine calls `defers` only while it is set."""
         self.may_defer = bool(self.change or self.expiry or self.tick_us or self.turns)
 
     def _next_alarm_us(self) -> int | None:
+        """Returns when `on_time` is due again, or None if no timed work remains."""
         if self.change is not None:
             return SOON
         if self.deferred and not self.rewriter:  # during a turn, its end sets the alarm

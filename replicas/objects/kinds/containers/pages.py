@@ -38,7 +38,10 @@ class EntryPage(NamedTuple):
 
 
 def read_page(container: ContainerEntries, where: slice, after: int, *, with_values: bool) -> EntryPage:
-    """Returns the first page of the entries in that slice whose version is above `after`."""
+    """Returns the first page of the entries in that slice whose version is above `after`.
+
+    The step of `where` must be None or 1.
+    """
     start, stop, _ = where.indices(container.order.size)
     indexes = range(start, max(start, stop))
     most = PAGE_ROWS_MAX + 1  # the extra one shows that another page follows
@@ -76,7 +79,7 @@ def _sort_newer(container: ContainerEntries, indexes: range, after: int) -> list
 
 
 def _scan_newer(container: ContainerEntries, indexes: range, after: int, wanted: int) -> list[StoredEntry]:
-    """As `_sort_newer`, for a slice that is too long to sort for each page. Stops once it has `wanted` entries."""
+    """As `_sort_newer`, for a slice that is too long to sort for each page. It may stop after `wanted` entries."""
     order = container.order
     lowest_version = after + 1
     # Collect the serials inside the slice or those outside it, whichever are fewer.

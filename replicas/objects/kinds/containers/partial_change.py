@@ -19,6 +19,7 @@ class PartialChange:
     """
 
     batch: bytes
+    """Packed strings: the values for a sequence, or alternating keys and values for a mapping."""
     count: int
     """The number of strings in the batch."""
     index: int = 0
@@ -28,7 +29,7 @@ class PartialChange:
     discards: bool = False
     """Whether an empty value in a mapping's batch removes its key."""
     new_keys: int | None = None
-    """While the batch is only being checked against ENTRIES_MAX, the keys that it would add so far."""
+    """While the batch is only being checked against ENTRIES_MAX, the keys that it would add so far; else None."""
     done: int = 0
     """How many strings `take` has returned."""
     done_bytes: int = 0

@@ -39,6 +39,7 @@ def encoded_sum(first: bytes, second: bytes) -> bytes | None:
 
 
 def _decode(value: bytes) -> int | float | None:
+    """Returns the int or float that `value` encodes, or None if it is anything else, including a bool."""
     if len(value) > _NUMBER_BYTES_MAX or not value.startswith(_PLAIN):
         return None
     try:

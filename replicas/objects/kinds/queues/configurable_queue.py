@@ -101,6 +101,7 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         return super()._is_in_use(position)
 
     def _use_arguments(self) -> None:
+        """Applies the options, but leaves `contents.maxsize`, which `resize` or `set_maxsize` may have changed."""
         contents = self.contents
         contents.options = QueueOptions(*self.arguments)
         contents.deliveries.mode = KEEP if contents.options.redeliver else COUNT

@@ -20,7 +20,11 @@ def is_failed_name(machine: Services, namespace: str, name: str) -> bool:
 
 
 def check_failed_name(machine: Services, wanted: Attach, existing: Replicated | None) -> None:
-    """Refuses an `Attach` after which the name of a queue's failed items would be too long, or taken."""
+    """Refuses an `Attach` after which the name of a queue's failed items would be too long, or taken.
+
+    `existing` is the object that has the wanted name, or None if there is none yet. Only a new conflict is refused, so
+    two objects that conflict already remain usable.
+    """
     if machine.limits.machine_version < FAILURES_SINCE:
         return
     namespace = wanted.namespace
@@ -46,6 +50,7 @@ def _has_max_deliveries(queue: Attach | Replicated) -> bool:
 
 
 def _check_kind(namespace: str, name: str, kind: str) -> None:
+    """Raises Refused unless an object of this kind can hold failed items, which only a plain `Queue` can."""
     if kind != "Queue":
         what = f"{name!r} in namespace {namespace!r} cannot name both this {kind} and the failed items"
         raise Refused("mismatch", f"{what} of {name.removesuffix(FAILED_SUFFIX)!r}, which has max_deliveries")

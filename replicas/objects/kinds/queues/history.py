@@ -76,7 +76,7 @@ class ItemHistory:
                 self.failures.pop(entry.serial, None)
 
     def restricted_to(self, entries: Iterable[QueueEntry]) -> ItemHistory:
-        """Returns a copy that has only the records of these items."""
+        """Returns a copy that has only the records of these items. Its failures are in the order of their serials."""
         serials = [entry.serial for entry in entries]
         copy = ItemHistory()
         copy.returns = {serial: self.returns[serial] for serial in serials if serial in self.returns}

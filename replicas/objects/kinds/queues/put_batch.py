@@ -30,6 +30,7 @@ class PutBatch(NamedTuple):
     offset: int = 0
     """Where the next item begins in `bodies`."""
     delay_us: int = 0
+    """How long the items wait before getters can have them."""
 
     @property
     def payload(self) -> tuple[object, ...]:
@@ -50,7 +51,7 @@ class PutBatch(NamedTuple):
         return sum(sizes_of(self.sizes, self.done, n))
 
     def entries(self, n: int, first_serial: int, putter: int) -> Iterable[QueueEntry]:
-        """Returns the next `n` items as entries."""
+        """Returns the next `n` items as entries, numbered from `first_serial`. `putter` is their session."""
         sizes = self.sizes[self.done * SIZE_BYTES : (self.done + n) * SIZE_BYTES]
         bodies = self.bodies[self.offset : self.offset + self.size(n)]
         run = Run.of_batch(first_serial, sizes, bodies, putter)

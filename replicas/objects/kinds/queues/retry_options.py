@@ -64,7 +64,10 @@ class FormerOptions:
         return any(changed == position for changed, _ in self._replaced)
 
     def is_outdated(self, position: int, value: object, session: int, machine: Services) -> bool:
-        """Whether `value` is to be ignored: another session has replaced it since the process of `session` began."""
+        """Whether `value` is to be ignored: another session has replaced it since the process of `session` began.
+
+        Once the replacement has a time, a later session whose process has no recorded start counts as a new process.
+        """
         replacement = self._replaced.get((position, value))
         if replacement is None or replacement.session == session:
             return False
