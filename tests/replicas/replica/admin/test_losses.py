@@ -25,6 +25,7 @@ def loss_of(client: Client) -> Loss:
         (["n"], ": it held Lock 'lock 0'"),
         (["n", "n", "other"], ": it held Lock 'lock 0' and 2 more"),
         (["other"], ": it held 1 of other namespaces"),
+        (["other", "n"], ": it held Lock 'lock 1' and 1 more"),
     ],
 )
 def test_expiry_names_first_hold_only_in_own_namespace(ann: Client, namespaces: list[str], held: str) -> None:
