@@ -53,11 +53,11 @@ class Losses:
 
 
 def _summarize(held: Sequence[Replicated], namespace: str) -> str:
-    """Names the first object and counts the rest. Readers may have no right to names in other namespaces."""
-    first, *others = held
-    if first.namespace != namespace:
+    """Names the first object of `namespace` and counts the rest. Readers may have no right to names elsewhere."""
+    first = next((obj for obj in held if obj.namespace == namespace), None)
+    if first is None:
         return f"{len(held)} of other namespaces"
     text = f"{first.kind} {first.name!r}"
-    if others:
-        text += f" and {len(others)} more"
+    if len(held) > 1:
+        text += f" and {len(held) - 1} more"
     return text
