@@ -14,22 +14,22 @@ LEADERLESS_MS: Final = 3000
 
 
 class LeaderView:
-    """The leader that consensus reported at the last `update`."""
+    """The leader that consensus reported at the last `update`; None if it knew none."""
 
     def __init__(self, paxos: Consensus, now_ms: int) -> None:
         self.leader: int | None = None
         self._paxos = paxos
-        self._promised = paxos.ballot
-        self._follows = False
+        self._promised = paxos.promised
+        self._follows = False  # a leader may be known before it is followed: see `Paxos.follows`
         self._waiting_since_ms = now_ms
 
     def is_current(self) -> bool:
-        """Whether consensus still says the same."""
+        """Whether the leader, the promised ballot and `follows` are as they were at the last `update`."""
         paxos = self._paxos
         return paxos.leader == self.leader and paxos.promised == self._promised and paxos.follows == self._follows
 
     def update(self, now_ms: int) -> None:
-        """Records what consensus says now."""
+        """Records what consensus says now, and restarts the wait for a leader."""
         self.leader = self._paxos.leader
         self._promised = self._paxos.promised
         self._follows = self._paxos.follows
