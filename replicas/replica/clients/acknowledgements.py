@@ -37,7 +37,7 @@ class Acknowledgements:
         self._due_ms = now_ms + HOLD_MS
 
     def add(self, message: Acknowledge) -> None:
-        """Holds a client's acknowledgements back."""
+        """Holds a client's acknowledgements back, or drops them if they could exceed a session's call slots."""
         call_slots = self._newer.setdefault(message.session, {})
         if len(call_slots) + len(message.answers) <= LANES_PER_SESSION_MAX:  # only a faulty client has more
             call_slots.update(message.answers)
@@ -50,21 +50,24 @@ class Acknowledgements:
     def take(self, session: int, machine: Machine) -> list[Acknowledge]:
         """Removes that session's acknowledgements. Returns the command to log for them, if one is needed."""
         call_slots = self._older.pop(session, {}) | self._newer.pop(session, {})
-        answers = machine.sessions.unacknowledged(session, call_slots)
-        if not answers:
-            return []
-        return [Acknowledge(session, answers)]
+        return _commands_for({session: call_slots}, machine)
 
     def take_due(self, now_ms: int, machine: Machine) -> list[Acknowledge]:
         """Removes the acknowledgements that were held long enough, and returns the commands to log for them."""
         if now_ms < self._due_ms:
             return []
         self._due_ms = now_ms + HOLD_MS
-        commands = []
-        for session, call_slots in self._older.items():
-            answers = machine.sessions.unacknowledged(session, call_slots)
-            if answers:
-                commands.append(Acknowledge(session, answers))
+        commands = _commands_for(self._older, machine)
         self._older = self._newer
         self._newer = {}
         return commands
+
+
+def _commands_for(held: _Held, machine: Machine) -> list[Acknowledge]:
+    """Returns a command for each session that has acknowledgements which the state still lacks."""
+    commands = []
+    for session, call_slots in held.items():
+        answers = machine.sessions.unacknowledged(session, call_slots)
+        if answers:
+            commands.append(Acknowledge(session, answers))
+    return commands
