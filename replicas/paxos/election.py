@@ -9,7 +9,7 @@ from replicas.paxos.consensus import Timing
 
 
 class ElectionTimer:
-    """The timing of elections; the votes are in candidate.py."""
+    """The timing of elections; the votes are in candidate.py. `rng` returns a random number from 0 to 1."""
 
     __slots__ = ("_heard_ms", "_rng", "_timeout_ms", "_timing", "deadline_ms", "leader")
 
@@ -19,6 +19,7 @@ class ElectionTimer:
         self._heard_ms = now_ms
         self._timeout_ms = self.draw_timeout_ms()
         self.leader: int | None = None
+        """The leader that was heard last, however long ago. None at the start, and after `forget_leader`."""
         # The first election comes early, since replicas that start together have no leader to wait for. If there is a
         # leader already, the pre-vote keeps this replica from disturbing it.
         self.deadline_ms = now_ms + int(timing.election_ms * rng())

@@ -48,12 +48,15 @@ class Following:
         return slot
 
     def accept(self, message: Accept) -> None:
-        """Accept the entries that continue our log. An old or short message never truncates it."""
+        """Accepts the entries that continue our log. An old or short message never truncates it.
+
+        The follower must have joined.
+        """
         acceptor = self._acceptor
         received = self.received
         assert received is not None
         if received < acceptor.log.chosen:
-            received = self.received = acceptor.log.chosen
+            received = self.received = acceptor.log.chosen  # chosen slots count, as in `_accepted_before`
         values = message.values
         overlap = received + 1 - message.first  # how many of its entries we have already
         if overlap < 0:

@@ -23,6 +23,7 @@ def encode_results(run: RunRecord, done: Done, new_name: Callable[[], tuple[int,
     A large change takes several entries. Each names the state that it follows, and the last has the calls.
     `new_name` returns an unused name for a state.
     """
+    # `run.calls` has the calls that went straight to the worker. Each is logged here once, whatever its steps.
     bodies = {key: run.calls[key].body for _, key, _ in done.steps if key in run.calls}
     entries: dict[StateName, bytes] = {}
     after = run.state
@@ -68,6 +69,6 @@ def refusals_as_results(run: RunRecord, now_ms: int) -> Done:
         now_ms=now_ms,
         due_ms=run.obj.due_ms,
         asks_again=False,
-        listens=False,
+        listens=False,  # applies to these steps only: a refused caller is not registered for `@left`
         last_error=last_error,
     )

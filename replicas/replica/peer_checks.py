@@ -4,6 +4,8 @@
 A peer that knows the secret is trusted: a message that contradicts our state fails an assert, which stops us before any
 harm is done. But a message that no state could have produced is damage, and closes its connection. The codec checks
 that numbers are not negative; this file checks that fields are consistent.
+
+Each check returns a description of what is wrong, or None if nothing is.
 """
 
 from __future__ import annotations

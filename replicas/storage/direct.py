@@ -44,6 +44,7 @@ class DirectWriter:
     def write(self, offset: int, data: bytes) -> bool:
         """Writes `data` durably and returns True, or returns False if the caller must write it in another way."""
         size = len(data)
+        # Outside Linux a writer is always closed, but the type checker needs `IS_LINUX`: Windows has no `os.pwrite`.
         if not IS_LINUX or size > ROOM_BYTES or self._descriptor == _CLOSED:
             return False
         self._buffer[:size] = data

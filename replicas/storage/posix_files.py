@@ -14,6 +14,7 @@ assert sys.platform != "win32"
 __all__ = ["REPLACES_OPEN_FILES", "lock", "open_folder", "read_at", "sync_file", "write_at"]
 
 REPLACES_OPEN_FILES: Final = True
+"""Whether a rename may replace a file that is open."""
 
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """The fcntl command that flushes the drive's cache. Only macOS has it, and needs it: its fsync does not do that."""
@@ -46,6 +47,7 @@ def lock(descriptor: int) -> None:
 
 
 def open_folder(path: Path) -> _Folder:
+    """Opens a directory. Raises NotADirectoryError if `path` is a file."""
     return _Folder(path)
 
 

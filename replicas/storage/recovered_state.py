@@ -28,7 +28,10 @@ def find_gap(state: LogState, header: SnapshotHeader | None) -> str | None:
 
 
 def durable_state(state: LogState, header: SnapshotHeader | None) -> Durable:
-    """Returns the state that consensus starts from. Doubtful slots between its entries get placeholders."""
+    """Returns the state that consensus starts from. Doubtful slots between its entries get placeholders.
+
+    `find_gap` must have found nothing, so that every slot without an entry is doubtful.
+    """
     floor = state.floor
     entries = []
     for slot in range(floor + 1, max(state.entries, default=floor) + 1):

@@ -19,7 +19,10 @@ from replicas.storage.segments import Segment, SegmentMaker, load_segment, segme
 
 
 def repair(disk: Disk, state: LogState, segment_bytes: int) -> tuple[File, SegmentMaker]:
-    """Makes the disk match `state`. Returns the segment to append to, and the maker of the next."""
+    """Makes the disk match `state`. Returns the segment to append to, and the maker of the next.
+
+    `state` must have no `rot`, which cannot be repaired. If a doubtful batch is replaced, `state` is updated too.
+    """
     assert state.rot is None
     segment = state.segments[-1]
     file = disk.open(segment.name)
@@ -103,7 +106,7 @@ def _replace_doubtful(state: LogState, doubtful: DoubtfulBatch, maker: SegmentMa
 
 
 def _ranges(slots: list[int]) -> list[Doubtful]:
-    """One record for each run of consecutive slots."""
+    """One record for each run of consecutive slots in the ascending list."""
     ranges: list[Doubtful] = []
     for slot in slots:
         if ranges and ranges[-1].last == slot - 1:

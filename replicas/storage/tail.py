@@ -34,6 +34,7 @@ class _Sector(NamedTuple):
     segment: int
     position: int
     stamp: int
+    """The batch number that the sector carries."""
 
 
 def find_doubtful(

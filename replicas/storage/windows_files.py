@@ -23,6 +23,7 @@ __all__ = ["REPLACES_OPEN_FILES", "lock", "open_folder", "read_at", "sync_file",
 T = TypeVar("T")
 
 REPLACES_OPEN_FILES: Final = False
+"""Whether a rename may replace a file that is open."""
 
 LOCKED_BYTE: Final = 1 << 30
 """The offset of the byte that `lock` locks. Others cannot read a locked byte, so it lies far beyond the contents."""
@@ -55,7 +56,8 @@ def lock(descriptor: int) -> None:
 
 
 def open_folder(path: Path) -> _Folder:
-    if path.is_file():
+    """Opens a directory. Raises NotADirectoryError if `path` is a file."""
+    if path.is_file():  # `open_shared` would open it too
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
     return _Folder(path)
 

@@ -36,7 +36,10 @@ class _Calls(NamedTuple):
     by_session: dict[int, list[tuple[int, int]]]
     """The call slot and number of each call."""
     victim: Waiter | None
-    """The youngest call that may raise `Deadlock`. Its client is told to raise, which ends the cycle."""
+    """The youngest call that may raise `Deadlock`. Its client is told to raise, which ends the cycle.
+
+    None if no call may raise.
+    """
 
 
 class DeadlockReporter:
@@ -103,7 +106,7 @@ def _deadlocked_calls(deadlock: FoundDeadlock) -> Generator[None, None, _Calls]:
     """Groups the deadlock's calls by session, and picks the victim. Each waiter takes one step."""
     by_session: dict[int, list[tuple[int, int]]] = {}
     victim = None
-    for waiter in reversed(deadlock.waiters):
+    for waiter in reversed(deadlock.waiters):  # the youngest first
         by_session.setdefault(waiter.session, []).append((waiter.call_slot, waiter.number))
         if victim is None and deadlock.graph.members[waiter].wait.raises:
             victim = waiter

@@ -25,17 +25,17 @@ class FoundDeadlock:
     def __init__(self, machine: Machine, graph: Graph, nodes: Iterable[Node]) -> None:
         self._machine = machine
         self.graph = graph
-        self._nodes = dict.fromkeys(nodes)
+        self._nodes = dict.fromkeys(nodes)  # an ordered set
         self.waiters = [node for node in self._nodes if isinstance(node, Waiter)]
         """The waiters among the nodes, the oldest first."""
-        self.waiters.sort(key=lambda waiter: graph.members[waiter])
+        self.waiters.sort(key=lambda waiter: graph.members[waiter])  # `BlockedCall`s sort by age
 
     def persists(self) -> bool:
         """Whether the state, which has moved on since the scan, still has this deadlock."""
         return self.graph.persists(self._nodes)
 
     def shown(self, rights: Rights) -> ShownDeadlock:
-        """Describes the deadlock to a reader with these rights."""
+        """Describes the deadlock to a reader with these rights. Only the oldest `WAITS_SHOWN_MAX` waits appear."""
         indexes = {waiter: index for index, waiter in enumerate(self.waiters[:WAITS_SHOWN_MAX])}
         waits = []
         for waiter in indexes:
@@ -44,7 +44,7 @@ class FoundDeadlock:
         return ShownDeadlock(size=len(self.waiters), waits=waits)
 
     def _shown_wait(self, waiter: Waiter, others: list[int], rights: Rights) -> ShownWait:
-        """Describes one wait, or leaves it blank if the reader may not see it.
+        """Describes one wait, or leaves it blank if its session has ended or the reader may not see it.
 
         `others` are the positions, in the list of shown waits, of those that block it.
         """

@@ -17,7 +17,7 @@ __all__ = ["Divergence"]
 LEAVE_MS: Final = 500
 """How long the replica stays up once the object is named, while its clients move and another takes the lead."""
 
-LAST_ACCOUNTS_MS: Final = 1_000
+LAST_DIGESTS_MS: Final = 1_000
 """How long it waits for the others' digests, once audits have covered every object."""
 
 
@@ -27,6 +27,7 @@ class Divergence:
     def __init__(self, reason: str, now_ms: int) -> None:
         self.reason = reason
         self.exit_ms = now_ms + HUNT_MS
+        """When the replica is to exit. At first, that leaves time for the leader's whole search for the object."""
         self._is_located = False
         self._unaudited: set[int] | None = None
         """The numbers of the objects that no audit has covered since the divergence; None before the first audit."""
@@ -46,4 +47,4 @@ class Divergence:
         self._unaudited.intersection_update(live)
         self._unaudited.difference_update(audit.objects)
         if not self._unaudited:
-            self.exit_ms = min(self.exit_ms, now_ms + LAST_ACCOUNTS_MS)
+            self.exit_ms = min(self.exit_ms, now_ms + LAST_DIGESTS_MS)

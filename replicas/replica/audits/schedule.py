@@ -46,14 +46,14 @@ class AuditSchedule:
     """The times of audits. Every replica keeps them up to date, since it may come to lead.
 
     Args:
-        paxos: knows who is a member.
+        paxos: knows who is a member. If its replicas do not speak to each other, there are no audits.
         audit_ms: how long after an audit the next one is due; 0: a leader begins none.
 
     """
 
     def __init__(self, paxos: Consensus, audit_ms: int, now_ms: int) -> None:
         self.last_slot = 0
-        """The slot of the newest audit."""
+        """The slot from which new entries are counted. `take_due` sets it, and the auditor does at each audit."""
         self._paxos = paxos
         self._audit_ms = audit_ms if paxos.has_peers else 0
         self._cursor = AuditCursor()

@@ -15,7 +15,7 @@ NAMED_MAX: Final = 3
 
 def names_of(parts: list[int], digester: AuditDigester) -> str:
     """Lists the first few of these parts of the state by name."""
-    # Objects come first: the head and the sessions usually differ only because an object does.
+    # Objects, whose keys are above `HEAD`, come first: the other parts usually differ only because an object does.
     names = [digester.name(part) for part in sorted(parts, key=lambda part: (part <= HEAD, part))]
     text = ", ".join(names[:NAMED_MAX])
     if len(names) > NAMED_MAX:

@@ -31,9 +31,9 @@ class Leases(Generic[K]):
         # Other entries of the heap belong to dropped keys, and are skipped.
         self._deadlines: dict[K, int] = {}
         self._heap: list[tuple[int, int, K]] = []  # (deadline, order of pushing, key)
-        self._heaped: dict[K, int] = {}
-        self._order = 0
-        self._slept_ms = 0
+        self._heaped: dict[K, int] = {}  # the deadline in each key's valid entry
+        self._order = 0  # breaks ties in the heap, so that keys are never compared
+        self._slept_ms = 0  # the sum of all pauses: the daemon's clock less lease time
 
     def extend_all(self, gap_ms: int) -> None:
         """Moves every deadline by `gap_ms`, a time during which this process did not run."""

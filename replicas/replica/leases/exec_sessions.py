@@ -38,23 +38,23 @@ class ExecSessions:
         """The arrivals by (namespace, process)."""
 
     def on_bound(
-        self, sessions: Sessions, session: Session, connection: int, is_here: Callable[[int], bool]
+        self, sessions: Sessions, session: Session, connection: int, is_connected: Callable[[int], bool]
     ) -> list[int]:
         """Records that a session was bound to a connection. Returns the sessions that exec() has left behind.
 
         Those belong to earlier programs of the same process. A session is returned only if all its messages have
-        arrived: its last connection was to this replica, and has ended according to `is_here`.
+        arrived: its last connection was to this replica, and has ended according to `is_connected(session_id)`.
         """
         origin = program_in(session.nonce)
         if origin is None:
-            return []
+            return []  # the nonce does not identify a program
         if len(self._arrivals) > 2 * len(sessions):  # rarely enough that it takes constant time on average
             self._forget_ended(sessions)
         key = session.namespace, origin.process  # a grant for one namespace ends no session in another
         others = [other for other in self._arrivals.get(key, ()) if other.is_latest(sessions)]
         self._arrivals[key] = [*others, _Arrival(session.id, session.epoch, connection, origin.program)]
         earlier = [other for other in others if other.program != origin.program and other.connection < connection]
-        return [other.session for other in earlier if not is_here(other.session)]
+        return [other.session for other in earlier if not is_connected(other.session)]
 
     def _forget_ended(self, sessions: Sessions) -> None:
         for key, arrivals in list(self._arrivals.items()):

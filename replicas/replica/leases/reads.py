@@ -39,7 +39,7 @@ class Reads:
         """Requests a heartbeat round for a keepalive. A follower passes its own clients' keepalives to the leader."""
         if leadership is not None:
             if leadership.serves(keepalive.session):
-                self._paxos.confirm(keepalive)
+                self._paxos.confirm(keepalive)  # if consensus declines, the client's next keepalive tries again
         elif keepalive.source is None and self._paxos.leader is not None and not self._paxos.leads:
             output.send_now.append((self._paxos.leader, ConfirmKeepalive(keepalive.session, keepalive.beat)))
 
@@ -70,7 +70,10 @@ class Reads:
     def answer(
         self, reading: Reading, machine: Machine, executor: Callable[[], MethodExecutor], output: ReplicaOutput
     ) -> None:
-        """Answers a confirmed read from the state, or else leaves it to a worker or to the log."""
+        """Answers a confirmed read from the state, or else leaves it to a worker or to the log.
+
+        `executor` returns the executor of users' methods. It is called only if the state cannot answer.
+        """
         if self._clients.connection(reading.call.session) != reading.connection:
             return  # the client has left this connection, and repeats the read on its next one
         answer = reads.read(machine, reading.call)

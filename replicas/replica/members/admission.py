@@ -42,7 +42,10 @@ class Admission(NamedTuple):
 
     @classmethod
     def of(cls, formation: bytes, incarnation: bytes) -> Admission:
-        """Derives the admission from the fields of an identity file. A founding member gets one without seeds."""
+        """Derives the admission from the fields of an identity file. A founding member gets one without seeds.
+
+        `formation` must not be a `CorruptionMark`.
+        """
         admission = cls.decode(formation)
         if admission is not None:
             return admission

@@ -26,7 +26,7 @@ class LearnerProgress:
         """Its last report."""
         self.heard_ms = now_ms
         self.near_since_ms: int | None = None
-        """Since when the learner has been near; None while it is not."""
+        """Since when the learner has been near; None while it is not. The leader sets it after each report."""
         self.rate = 0
         """The entries that it has recently applied in a second."""
         self.snapshot_rate = 0
@@ -62,6 +62,7 @@ class LearnerProgress:
 
 
 def _time_left(missing: int, rate: int) -> str:
+    """The estimate as a clause to append, or "" if there is no progress to estimate from."""
     if not rate:
         return ""
     return f", about {max(0, missing) // rate + 1:,} s left"

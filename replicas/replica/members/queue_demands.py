@@ -23,7 +23,7 @@ def would_lose_backlog(message: Attach | Call, machine: Machine) -> bool:
 def needs_retry_options(message: Attach | Call, machine: Machine) -> bool:
     """Whether an older version would refuse a queue's new retry options, or run a `retry_failed` without any.
 
-    A `Call` is assumed to be a `retry_failed`.
+    A `Call` must be a `retry_failed`: `VersionUpgrade.note_demand` filters the other operations out.
     """
     if isinstance(message, Attach):
         obj = machine.registry.find(message.namespace, message.name)
@@ -40,7 +40,7 @@ def needs_retry_options(message: Attach | Call, machine: Machine) -> bool:
 def _has_any_queue_lost_options(machine: Machine) -> bool:
     """Whether any queue with failed items was dropped while empty, or was made anew without its retry options."""
     for (namespace, name), failed in machine.registry.objects.items():
-        if isinstance(failed, Queue) and failed.contents.origin:
+        if isinstance(failed, Queue) and failed.contents.origin:  # only a queue of failed items has an origin
             origin = machine.registry.find(namespace, name.removesuffix(FAILED_SUFFIX))
             if not isinstance(origin, Queue) or origin.forgotten_options():
                 return True
