@@ -49,9 +49,8 @@ def _fingerprint(code: CodeType) -> Hashable:
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             constants.append(_fingerprint(constant))
+        elif isinstance(constant, frozenset):  # as in `x in {9, 1}`; loading it from a .pyc file may change its order
+            constants.append(frozenset(map(repr, constant)))
         else:
-            # Limit: a set literal, as in `x in {9, 1}`, may have another order when it is loaded from a .pyc file, and
-            # then counts as edited. Ignoring the order would change some digests, since `include_annotated` leaves
-            # out a class that is refused.
             constants.append(repr(constant))  # as values, 1, 1.0 and True would be equal
     return code.co_name, code.co_firstlineno, code.co_code, code.co_names, code.co_varnames, tuple(constants)
