@@ -71,10 +71,10 @@ class Pipe:
     """
 
     def __init__(self) -> None:
-        assert IS_POSIX
         reading, writing = os_pipe()
         self.reading = Descriptor(move_to_high_number(reading))
         self._writing = Descriptor(move_to_high_number(writing))
+        assert IS_POSIX
         os.set_blocking(self.reading.number, False)
         os.set_blocking(self._writing.number, False)
 
