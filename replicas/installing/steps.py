@@ -56,7 +56,7 @@ def run_locally(command: Sequence[str], stdin: bytes) -> subprocess.CompletedPro
 
 def output_of(result: subprocess.CompletedProcess[bytes]) -> str:
     """Both outputs of a command that has failed, for a message."""
-    texts = [output.decode(errors="replace").strip() for output in (result.stdout, result.stderr)]
+    texts = [output.decode(errors="replace").strip() for output in (result.stdout, result.stderr) if output]
     return "\n".join(text for text in texts if text)
 
 
