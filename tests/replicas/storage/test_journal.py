@@ -9,13 +9,13 @@ import random
 import pytest
 
 from replicas.storage import JournalMark
-from replicas.storage.journal import JOURNAL_NAME, Journal
+from replicas.storage.journal import JOURNAL_NAME, KEY_BYTES, Journal, read_journal
 from tests.replicas.storage.crashes import states
 from tests.replicas.storage.crashes.crash_model import Unsynced
 from tests.replicas.storage.crashes.recorder import RecordingDisk
 from tests.replicas.storage.harness import accepted, formatted, open_storage, reopen
 
-MARK = JournalMark(b"key", fence_limit=100)
+MARK = JournalMark(b"k" * KEY_BYTES, fence_limit=100)
 
 
 def logs_after_power_cut(disk: RecordingDisk) -> set[tuple[bytes, ...]]:
@@ -64,8 +64,20 @@ def test_entry_beyond_a_gap_never_returns() -> None:
 def test_frame_with_another_key_is_ignored() -> None:
     disk = RecordingDisk()
     formatted(disk).write_journal([accepted(1)], MARK)
-    Journal(disk, b"another key").append([accepted(1, b"stale")])
+    Journal(disk, b"x" * KEY_BYTES).append([accepted(1, b"stale")])
     assert reopen(disk).recovered.durable.entries == ()
+
+
+def test_frame_that_is_torn_at_any_byte_is_ignored() -> None:
+    disk = RecordingDisk()
+    entry = accepted(1, b"value")
+    Journal(disk, MARK.key).append([entry])
+    frame = bytes(disk.files()[JOURNAL_NAME])
+    for cut in range(len(frame) + 1):
+        start, end = frame[:cut], frame[cut:]
+        for data in (start, start + bytes(len(end)), bytes(len(start)) + end):
+            expected = [entry] if data == frame else []
+            assert read_journal(RecordingDisk({JOURNAL_NAME: data}), MARK.key, last_slot=0) == expected
 
 
 def test_closing_restores_the_files_of_format_1() -> None:

@@ -14,6 +14,7 @@ from replicas.paxos.values import Configuration, EntryKind, Member, encode_confi
 from replicas.replica.members.admission import Admission
 from replicas.storage import JournalMark, Storage
 from replicas.storage.disk import Directory
+from replicas.storage.journal import KEY_BYTES
 from tests.replicas.storage.harness import INCARNATION, SEGMENT_BYTES, accepted
 
 GENESIS = Configuration("group", 1, (Member(1, "a:1", INCARNATION),), Limits(machine_version=4).to_settings())
@@ -25,7 +26,7 @@ def test_any_server_skips_reserved_fences_once_and_keeps_the_latest_settings(tmp
         storage.format(INCARNATION)
         storage.form(Admission(1, GENESIS, ()).encode())
         storage.sync([accepted(1, encode_configuration(upgraded), kind=EntryKind.CONFIGURATION)])
-        storage.write_journal([accepted(2)], JournalMark(b"key", fence_limit=700))
+        storage.write_journal([accepted(2)], JournalMark(b"k" * KEY_BYTES, fence_limit=700))
     for _ in range(2):
         machine = Machine(GENESIS)
         with open_storage(parse(["--data-dir", str(tmp_path)], {})) as storage:
