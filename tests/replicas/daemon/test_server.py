@@ -7,10 +7,12 @@ import resource
 import signal
 import socket
 from collections.abc import Callable
+from unittest import mock
 
 import pytest
 
-from dthreading.wire.messages import Call, MoveOn, Reply, Resume, Resumed, Status, Welcome
+from dthreading.wire.codec import encode
+from dthreading.wire.messages import Acknowledge, Call, Close, MoveOn, Reply, Resume, Resumed, Status, Welcome
 from replicas.daemon import server
 from replicas.machine.core import Machine
 from tests.cluster import Cluster, Node
@@ -282,3 +284,24 @@ def test_only_core_keeps_state_loaded_at_start(
     daemon = start_daemon().daemon
     assert daemon.core.machine is loaded
     assert loaded not in vars(daemon).values()
+
+
+def test_acknowledgement_takes_no_iteration_and_still_counts(start_daemon: Callable[..., Running]) -> None:
+    running = start_daemon()
+    getter, other = running.client(), running.client()
+    queue = other.attach("SimpleQueue", "jobs")
+    for item in (b"first", b"second"):
+        other.call(queue, "put", True, item)
+    handle = getter.attach("SimpleQueue", "jobs")
+    for call_slot in (1, 2):
+        getter.write(Call(getter.session, call_slot, 1, handle, "get", (True,), False))
+        getter.take(Reply)
+
+    core = running.daemon.core
+    with mock.patch.object(running.loop, "soon") as schedule:
+        message = Acknowledge(getter.session, ((1, 1),))
+        running.daemon.on_client_message(core.clients.connection(getter.session), message, encode(message))
+    schedule.assert_not_called()
+
+    getter.write(Close(getter.session))
+    assert other.call(queue, "get", True) == b"second"
