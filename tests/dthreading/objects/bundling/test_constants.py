@@ -82,3 +82,25 @@ def test_constant_with_right_targets_does_not_warn(definitions: str, result: str
     cls = class_that_returns(result, definitions, tmp_path)
     assert Replica(cls).call("run") == cls().run()
     named("one", replicated(cls))  # a warning would fail the test
+
+
+@pytest.mark.parametrize("scope", ["class Other", "def other()"])
+def test_class_that_is_confused_with_a_nested_one_warns(scope: str, tmp_path: Path) -> None:
+    cls = class_that_returns("Level.LOW", f"class Level: LOW = 1\n{scope}:\n    class Level: LOW = 5", tmp_path)
+    assert Replica(cls).call("run") != cls().run()
+    with pytest.warns(RuntimeWarning, match=r"ther\.(<locals>\.)?Level takes the place of Level.*rename"):
+        named("one", replicated(cls))
+
+
+@pytest.mark.parametrize(
+    "definitions",
+    [
+        "class Level: LOW = 1\nclass Other:\n    class Level: LOW = 1",
+        "class Level: LOW = 5\nclass Level: LOW = 1",
+        "class Level:\n    LOW = 1\n    def method(self): pass\nclass Other:\n    class Level: LOW = 5",
+    ],
+)
+def test_harmless_class_of_the_same_name_does_not_warn(definitions: str, tmp_path: Path) -> None:
+    cls = class_that_returns("Level.LOW", definitions, tmp_path)
+    assert Replica(cls).call("run") == 1
+    named("one", replicated(cls))  # a warning would fail the test

@@ -51,6 +51,13 @@ def test_definition_of_finds_statement_that_made_object(module, name, ending):
     assert file == module.__file__
 
 
+@pytest.mark.parametrize("addition", ["def unfinished(", "return"])
+def test_definition_of_refuses_file_that_no_longer_compiles(module, addition):
+    Path(module.__file__).write_text(TEXT + addition)
+    with pytest.raises(Refusal, match="has changed since Cart was made"):
+        source.definition_of(module.Cart)
+
+
 def test_definition_of_refuses_edited_class_but_not_its_neighbor(module):
     Path(module.__file__).write_text(TEXT.replace("return 2", "return 200"))
     with pytest.raises(Refusal, match="has changed since Cart was made"):

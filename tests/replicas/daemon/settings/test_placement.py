@@ -36,6 +36,11 @@ def test_advertise_address_may_differ_from_listen_address() -> None:
     assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "198.51.100.1:7450")
 
 
+def test_advertised_unix_socket_is_bound_by_default() -> None:
+    options = parse(["--advertise", "unix:/run/replica"], {})
+    assert str(options.listen) == "unix:/run/replica"
+
+
 def test_replica_id_is_inferred_from_local_address(monkeypatch: pytest.MonkeyPatch) -> None:
     """An operator runs the same command on all three hosts."""
     for number in (1, 2, 3):
