@@ -47,8 +47,12 @@ def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
     name = target.__qualname__
     if not lines:
         raise Refusal(f"the text of {name} is not known ({file}): save it in a file, and import or run that")
-    statements = _definitions(target, line, ast.parse("".join(lines)))
-    has_changed = is_edited(target.__module__, codes, file, lines)
+    try:
+        statements = _definitions(target, line, ast.parse("".join(lines)))
+        has_changed = is_edited(target.__module__, codes, file, lines)
+    except SyntaxError:
+        statements = []
+        has_changed = True
     if statements and not has_changed:
         return statements[-1], file
     if target.__name__ == "<lambda>" and not has_changed:
