@@ -102,5 +102,5 @@ def test_class_that_is_confused_with_a_nested_one_warns(scope: str, tmp_path: Pa
 )
 def test_harmless_class_of_the_same_name_does_not_warn(definitions: str, tmp_path: Path) -> None:
     cls = class_that_returns("Level.LOW", definitions, tmp_path)
-    assert Replica(cls).call("run") == 1
+    assert Replica(cls).call("run") == cls().run()
     named("one", replicated(cls))  # a warning would fail the test
