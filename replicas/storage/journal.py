@@ -31,6 +31,8 @@ JOURNAL_BYTES_MAX: Final = 4 * 1024 * 1024
 """Limits what one sync has to move into the log. Writing this much takes a disk about as long as a sync does."""
 
 KEY_BYTES: Final = 16
+"""The size of the random key, which is too long to occur in other data by chance."""
+
 _HEAD: Final = struct.Struct(f">II{KEY_BYTES}s")
 
 
