@@ -9,6 +9,7 @@ import pytest
 
 from dthreading.errors import ClassMismatch
 from dthreading.wire.classes.program import Program
+from dthreading.wire.messages import Reply, Status
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
@@ -84,6 +85,16 @@ def test_ran_is_ignored_entirely_if_one_caller_has_withdrawn(bench: Bench, cart:
     )
     assert staying.waits
     assert not cart.is_made()
+
+
+def test_duplicate_call_is_reported_as_parked_only_at_guard(bench: Bench, cart: Handle) -> None:
+    """The report starts the caller's timeout, which must not run out before the guard has been evaluated."""
+    pending = call(cart)
+    assert cart.client.again(cart.number, "call", "add", b"", call=pending.call) == []
+    assert ran(bench, step(CallOutcome.WAITS, pending))
+    parked = Reply(*pending.call, Status.PARKED, None)
+    assert cart.client.heard[-1] == parked
+    assert cart.client.again(cart.number, "call", "add", b"", call=pending.call) == [parked]
 
 
 def test_reset_discards_state_and_invalidates_ran_in_flight(bench: Bench, cart: Handle) -> None:

@@ -143,6 +143,10 @@ class Model:
 
     # --- timeouts and ended sessions
 
+    def starts_timeout(self, waiting: Waiting) -> bool:
+        """Return whether the call may be reported as parked, which starts its caller's timeout."""
+        return True
+
     def timed_out(self, waiting: Waiting) -> None:
         """Handle the timeout of a waiting call, whose caller expects the outcome."""
         waiting.leave()

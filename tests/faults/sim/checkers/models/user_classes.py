@@ -78,6 +78,10 @@ class Object(Model):
         self.park(caller, self.waiting, data=[name, DATA.loads(data), waits != [False], False])
         return WAITS
 
+    def starts_timeout(self, waiting: Waiting) -> bool:
+        *_, was_guard_false = waiting.data
+        return bool(was_guard_false)
+
     def ended(self, session: int) -> None:
         self.missed.append(session)
 
