@@ -8,8 +8,9 @@ duplicate, and a lower one is stale. `index` is the position of a call slot in i
 from __future__ import annotations
 
 from dthreading.wire.messages import WITHDRAWN, Acknowledge, Reply, Status, Withdraw
+from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE
 from replicas.machine.quarantine import run_hook
-from replicas.machine.sessions import CallRecord, Session, error_reply
+from replicas.machine.sessions import CallRecord, Session, error_reply, parked_reply
 from replicas.machine.state import MachineState
 from replicas.objects.base import Refused, Waiter
 from replicas.objects.registry import GONE
@@ -28,7 +29,7 @@ def begin_call(state: MachineState, session: Session, index: int, number: int) -
         return _add_call_slot(state, session, index, number)
     if number <= call_slot.number:
         if number == call_slot.number:
-            _repeat(state, session, call_slot)
+            _repeat(state, session, index, call_slot)
         return None
     # A client reuses a call slot only when it has given up the previous call, or has received its answer.
     if call_slot.waiter is not None:
@@ -51,12 +52,15 @@ def _add_call_slot(state: MachineState, session: Session, index: int, number: in
     return session.call_slots[index]
 
 
-def _repeat(state: MachineState, session: Session, call_slot: CallRecord) -> None:
+def _repeat(state: MachineState, session: Session, index: int, call_slot: CallRecord) -> None:
     """Answers a duplicate call again, unless the answer was acknowledged."""
     if call_slot.reply is not None:
         state.send(session.id, call_slot.reply)
     elif call_slot.waiter is not None:
-        state.tell_parked(call_slot.waiter)
+        if state.limits.machine_version >= GUARD_TIMEOUTS_SINCE:
+            state.tell_parked(call_slot.waiter)
+        else:
+            state.send(session.id, parked_reply(index, call_slot.number))
 
 
 def on_withdraw(state: MachineState, session: Session, withdraw: Withdraw) -> None:
@@ -86,7 +90,7 @@ def _withdraw_current(state: MachineState, session: Session, withdraw: Withdraw,
         _abandon(state, session, waiter)  # still parked, so it has obtained nothing
         _reply_withdrawn(state, session, withdraw, call_slot)
     elif not withdraw.undo or call_slot.is_final:
-        _repeat(state, session, call_slot)  # granted after all, or nothing to undo
+        _repeat(state, session, withdraw.call_slot, call_slot)  # granted after all, or nothing to undo
     else:
         _undo(state, session, withdraw.call_slot, call_slot)
         _reply_withdrawn(state, session, withdraw, call_slot)
