@@ -32,6 +32,14 @@ def group(request: pytest.FixtureRequest) -> Iterator[Any]:
         yield made
 
 
+def test_group_starts_in_relative_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with Group(1, directory=Path("data")) as group:
+        group.wait_until_ready()
+    assert (tmp_path / "data" / "secret").exists()
+    assert not (tmp_path / "data" / "data").exists()
+
+
 def test_new_leader_is_elected_after_leader_fault(group: Any) -> None:
     first = group.wait_until_ready()
     group.kill(first)
