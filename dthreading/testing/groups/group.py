@@ -69,6 +69,7 @@ class Group:
         self.keeper = keeper or Reaper()
         if directory is None:
             directory = self.keeper.folder
+        directory = directory.absolute()  # the replicas have another working directory
         self.terms = GroupSettings(
             keeper=self.keeper,
             directory=directory,
