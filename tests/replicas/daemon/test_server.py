@@ -12,12 +12,25 @@ from unittest import mock
 import pytest
 
 from dthreading.wire.codec import encode
-from dthreading.wire.messages import Acknowledge, Call, Close, MoveOn, Reply, Resume, Resumed, Status, Welcome
+from dthreading.wire.messages import (
+    Acknowledge,
+    Call,
+    Close,
+    ConnectorRole,
+    MoveOn,
+    Reply,
+    Resume,
+    Resumed,
+    Status,
+    Welcome,
+)
 from replicas.daemon import server
 from replicas.machine.core import Machine
+from replicas.paxos.values import Configuration, Member
+from replicas.replica.members.admission import Admission
 from tests.cluster import Cluster, Node
 from tests.raw_client import Raw
-from tests.replicas.daemon.harness import Running
+from tests.replicas.daemon.harness import Client, Running
 
 
 def held(cluster: Cluster, node: Node, name: str) -> list[int]:
@@ -305,3 +318,21 @@ def test_acknowledgement_takes_no_iteration_and_still_counts(start_daemon: Calla
 
     getter.write(Close(getter.session))
     assert other.call(queue, "get", True) == b"second"
+
+
+@pytest.mark.parametrize("joins", [False, True], ids=["forms", "joins"])
+def test_client_welcomed_without_group_id_must_reconnect(forming: Running, joins: bool) -> None:
+    """Only `Welcome` gives the id. A client that lacks it would refuse the pickled proxies of its own group."""
+    daemon = forming.daemon
+    early = Client(forming.loop, daemon, ConnectorRole.CLIENT)
+    operator = forming.operator()
+    member = Member(1, str(daemon.options.address), daemon.storage.identity.incarnation)
+    configuration = Configuration(cluster="0123456789abcdef", epoch=1, members=(member,), settings=b"")
+    if joins:
+        forming.loop.call(daemon.on_admitted, Admission(1, configuration, seeds=()))
+    else:
+        forming.loop.call(daemon.on_formed, configuration)
+
+    assert operator.query("status")["cluster"] == configuration.cluster
+    assert [type(message) for message in early.received] == [MoveOn]
+    forming.loop.until(lambda: early.closed)
