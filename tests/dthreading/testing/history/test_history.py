@@ -19,6 +19,7 @@ from dthreading.objects.ready import Bank, Election, JobManager, Stack
 from dthreading.testing import local
 from dthreading.testing.history import History
 from dthreading.testing.history.recorded import Outcome
+from dthreading.testing.history.watcher import Watcher
 
 WAIT_S = 30
 
@@ -175,6 +176,47 @@ def test_session_loss_between_calls_is_recorded_from_new_session(group):
     history.check()
     sessions = {call.session for call in history.calls if call.operation == "acquire"}
     assert len(sessions) == 2
+
+
+def lose_sessions_before_next_answer_is_recorded(group, history, monkeypatch, count=1):
+    """Delays the next caller after its answer, while another thread goes on in new sessions."""
+    event = history.watch(dthreading.Event(name="other"))
+    event.set()
+    returned = Watcher.returned
+
+    def delayed(*arguments):
+        monkeypatch.setattr(Watcher, "returned", returned)
+        for _ in range(count):
+            group.lose(group.own)
+            in_threads(event.wait)
+        returned(*arguments)
+
+    monkeypatch.setattr(Watcher, "returned", delayed)
+
+
+@pytest.mark.parametrize("losses", [1, 2])
+def test_permit_recorded_after_session_loss_returns_once(group, monkeypatch, losses):
+    history = History()
+    permits = history.watch(dthreading.Semaphore(1, name="permits"))
+    lose_sessions_before_next_answer_is_recorded(group, history, monkeypatch, losses)
+    in_threads(permits.acquire)
+    assert permits.acquire(timeout=WAIT_S)
+    history.check()
+    History.from_json(history.to_json()).check()
+
+    history.returned(history.invoke("another process", "permits", "acquire"), True)
+    with pytest.raises(AssertionError, match="no order of its calls explains"):
+        history.check()
+
+
+def test_item_recorded_after_session_loss_may_be_redelivered(group, monkeypatch):
+    history = History()
+    tasks = history.watch(dthreading.queue.Queue(name="tasks", redeliver=True))
+    tasks.put("job")
+    lose_sessions_before_next_answer_is_recorded(group, history, monkeypatch)
+    assert tasks.get() == "job"
+    assert tasks.get(timeout=WAIT_S) == "job"
+    history.check()
 
 
 @pytest.mark.parametrize("redelivers", [True, False])
