@@ -131,6 +131,8 @@ class History(Recording):
         with_conditions = {name} | {other for other in self.objects if self.lock_of(other) == name}
         calls = [call for call in self.calls if call.object in with_conditions]
         sessions = {call.session for call in calls}
+        for call in calls:
+            sessions.update(call.earlier_sessions or ())
         endings = [call for call in self.calls if call.operation == SESSION_ENDED and call.session in sessions]
         return sorted([*calls, *endings], key=lambda call: call.called)
 

@@ -89,6 +89,8 @@ class Call:
     """The position at which its caller learned that it is in the wait queue."""
     after: int | None = None
     """For an UNDO, the number of the abandoned call, which must take effect first."""
+    earlier_sessions: list[str] | None = None
+    """The sessions that ended during the call, if the answer may have come in one of them and not in `session`."""
 
     @property
     def is_settled(self) -> bool:

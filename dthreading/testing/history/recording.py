@@ -105,10 +105,14 @@ class Recording:
 
     def session_of(self, process: str) -> str:
         """The name of the current session of `process`."""
-        ended = self._ended_sessions[process]
-        if not ended:
-            return process
-        return f"{process}, life {ended + 1}"
+        return _session_name(process, self._ended_sessions[process])
+
+    def _sessions_ended_during(self, call: Call) -> list[str] | None:
+        """The sessions of its process that have ended since the open `call` began; None if none has."""
+        if call.session == self.session_of(call.process):
+            return None
+        ended = [_session_name(call.process, index) for index in range(self._ended_sessions[call.process])]
+        return ended[ended.index(call.session) :]
 
     def parked(self, call: Call) -> None:
         """Records that the caller of `call` has learned that it is waiting in line."""
@@ -163,7 +167,7 @@ class Recording:
 
     def _record_retry(self, call: Call, session: str) -> None:
         """Moves a call to the session in which it was retried. A copy stays behind: it may take effect in both."""
-        former = replace(call, number=next(self._numbers), outcome=Outcome.UNKNOWN, value=None)
+        former = replace(call, number=next(self._numbers), outcome=Outcome.UNKNOWN, value=None, earlier_sessions=None)
         self.calls.append(former)
         self._write_call(former)
         call.session = session
@@ -200,3 +204,10 @@ class Recording:
         answered = [call for call in own if call.is_settled]
         last = max(answered, key=lambda call: call.called, default=own[0])
         self.session_lost(at=last.at, since=last.called)
+
+
+def _session_name(process: str, index: int) -> str:
+    """The name of a session of `process`. The first has the index 0."""
+    if not index:
+        return process
+    return f"{process}, life {index + 1}"

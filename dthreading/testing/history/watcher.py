@@ -84,11 +84,15 @@ class Watcher:
         self._record_session_change()
         if _is_refusal(call, value) and self._may_be_unanswered(call):
             self._record_unanswered(call, time.monotonic())
-        elif grant is None:
-            session_name = call.session if call.operation in NEVER_RETRIED else None  # None: the current session
-            self.history.returned(call, value, time.monotonic(), session=session_name)
-        else:
+        elif grant is not None:
             self.history.returned(call, grant.fence, time.monotonic(), session=self._sessions.names.get(grant.session))
+        elif call.operation in NEVER_RETRIED:
+            self.history.returned(call, value, time.monotonic(), session=call.session)
+        else:
+            # If the session has changed, either the call was retried, or this thread was delayed after its answer.
+            with self._sessions.lock:
+                call.earlier_sessions = self.history._sessions_ended_during(call)  # noqa: SLF001
+                self.history.returned(call, value, time.monotonic())
 
     def failed(self, call: Call, error: BaseException) -> None:
         """Records an exception."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple, TypeAlias
 
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, freeze
@@ -97,6 +98,8 @@ class Model:
             for answer, following in self.answers(state, call, part):
                 if call.allows(answer):
                     yield following
+            for session in call.earlier_sessions or ():
+                yield from self.steps(state, replace(call, session=session, earlier_sessions=None), part)
 
     def ended(self, state: State, session: str) -> Iterable[State]:
         """The possible states after the session has ended and its holdings have passed on."""
