@@ -235,9 +235,11 @@ def test_session_loss_under_concurrency_causes_no_false_positive(group, redelive
                 with lock:
                     tasks.put((number, round_), timeout=0.001)
                 if permits.acquire(timeout=0.001):
-                    tasks.get(timeout=0.001)
-                    tasks.task_done()
-                    permits.release()
+                    try:
+                        tasks.get(timeout=0.001)
+                        tasks.task_done()
+                    finally:  # until a lost permit is released, every change of this thread raises LockLost
+                        permits.release()
             except foreseen:
                 pass
 
