@@ -90,9 +90,9 @@ class Watcher:
             self.history.returned(call, value, time.monotonic(), session=call.session)
         else:
             # If the session has changed, either the call was retried, or this thread was delayed after its answer.
-            with self._sessions.lock:
-                call.earlier_sessions = self.history._sessions_ended_during(call)  # noqa: SLF001
-                self.history.returned(call, value, time.monotonic())
+            session = self.history.session_of(call.process)  # first, so that a concurrent loss leaves no session out
+            call.earlier_sessions = self.history._sessions_ended_during(call)  # noqa: SLF001
+            self.history.returned(call, value, time.monotonic(), session=session)
 
     def failed(self, call: Call, error: BaseException) -> None:
         """Records an exception."""
