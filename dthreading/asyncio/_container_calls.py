@@ -11,8 +11,8 @@ import weakref
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from dthreading._client.calls import event_loops, runtime
-from dthreading._client.containers import copies
 from dthreading._client.containers.base import Container
+from dthreading._client.containers.nested_values import copies
 from dthreading._client.containers.steps import Step, Steps
 from dthreading._client.process import pending_writes
 from dthreading._client.process.coroutines import require_loop

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NoReturn
 
-from dthreading._client.containers import copies
+from dthreading._client.containers.nested_values import copies
 from dthreading.objects.bundling.statements import MUTATORS
 from dthreading.wire.classes import arrays
 from dthreading.wire.classes.instance_parts import is_immutable

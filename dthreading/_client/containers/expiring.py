@@ -8,8 +8,9 @@ from contextlib import suppress
 from numbers import Number
 from typing import Any, ClassVar, Final
 
-from dthreading._client.containers import added_methods, nested, steps
+from dthreading._client.containers import added_methods, steps
 from dthreading._client.containers.base import Container
+from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Step, Steps
 from dthreading._client.primitives.durations import Duration, in_seconds
 from dthreading._client.session.calls import CALL

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from dthreading._client.containers import nested, steps, turns, values
+from dthreading._client.containers import steps, turns, values
 from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Row, Steps
 
 __all__ = ["Keyed"]

@@ -8,7 +8,7 @@ import dis
 from itertools import pairwise
 from typing import Final
 
-from dthreading._client.containers import parts
+from dthreading._client.containers.nested_values import parts
 from dthreading.wire.classes.instance_parts import is_immutable
 
 __all__ = ["is_none_by_mistake"]

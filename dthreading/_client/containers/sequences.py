@@ -11,8 +11,9 @@ import operator
 from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, SupportsIndex, TypeVar, overload
 
-from dthreading._client.containers import nested, steps, turns
+from dthreading._client.containers import steps, turns
 from dthreading._client.containers.indexed import Indexed, bounded_index, bounded_slice, without_step
+from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading.wire.limits import ENTRIES_MAX

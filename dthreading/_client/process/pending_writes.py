@@ -31,7 +31,7 @@ _SENDING_RESULTS: Final = {("multiprocessing.pool", "worker"), ("concurrent.futu
 
 
 class _Source(Protocol):
-    """What is used of `containers.sources.Source`, which is in a higher layer."""
+    """What is used of `nested_values.sources.Source`, which is in a higher layer."""
 
     @property
     def loose(self) -> Sized: ...
@@ -48,7 +48,7 @@ sources: Final[dict[Any, None]] = {}
 """An ordered set of the sources that the next `write` compares, the most recently used last.
 
 Hot paths test it directly, which saves them the call of `write` when it is empty. The keys are `Any` because
-`containers.sources` also reads attributes that `_Source` lacks.
+`nested_values.sources` also reads attributes that `_Source` lacks.
 """
 
 _still_held = 0

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from dthreading._client.containers import copies
+from dthreading._client.containers.nested_values import copies
 from dthreading.objects import named, replicated
 
 

@@ -578,7 +578,7 @@ def test_child_writes_inserted_list_after_fork_during_write_of_another_thread(gr
                 may_finish.wait()
                 return int, ()
         # Hooks run in reverse order, so this one follows that of the containers, which waits for writes.
-        assert "dthreading._client.containers.sources" not in sys.modules
+        assert "dthreading._client.containers.nested_values.sources" not in sys.modules
         os.register_at_fork(before=lambda: (writer.start(), is_writing.wait()))
         jobs = threading.Dict(job={}, name="jobs")
         job = jobs["job"]

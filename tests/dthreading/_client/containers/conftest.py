@@ -3,7 +3,8 @@
 
 import pytest
 
-from dthreading._client.containers import base, copies
+from dthreading._client.containers import base
+from dthreading._client.containers.nested_values import copies
 from dthreading._client.process import pending_writes
 
 

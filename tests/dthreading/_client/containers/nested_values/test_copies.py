@@ -8,7 +8,7 @@ from functools import cached_property
 import pytest
 
 from dthreading import Dict
-from dthreading._client.containers import copies
+from dthreading._client.containers.nested_values import copies
 
 
 @dataclass

@@ -23,12 +23,13 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 from dthreading._client.calls import runtime
-from dthreading._client.containers import copies, counterparts, parts, turns
-from dthreading._client.containers.counterparts import Pairs
-from dthreading._client.containers.held_values import HeldValue
-from dthreading._client.containers.method_calls import MethodCall
-from dthreading._client.containers.nodes import Conflict, Node
-from dthreading._client.containers.parts import Contents, Survey, Surveyed
+from dthreading._client.containers import turns
+from dthreading._client.containers.nested_values import copies, counterparts, parts
+from dthreading._client.containers.nested_values.counterparts import Pairs
+from dthreading._client.containers.nested_values.held_values import HeldValue
+from dthreading._client.containers.nested_values.method_calls import MethodCall
+from dthreading._client.containers.nested_values.nodes import Conflict, Node
+from dthreading._client.containers.nested_values.parts import Contents, Survey, Surveyed
 from dthreading._client.containers.steps import UNKNOWN_VERSION, Row, Steps
 from dthreading._client.process import pending_writes
 from dthreading._client.session.calls import Target

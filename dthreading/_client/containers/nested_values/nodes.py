@@ -20,8 +20,8 @@ from itertools import starmap
 from types import FrameType
 from typing import Any, ClassVar, Final, Protocol, SupportsIndex, TypeVar
 
-from dthreading._client.containers import chains, copies, parts, views
-from dthreading._client.containers.method_calls import CHANGING_METHODS, MethodCall
+from dthreading._client.containers.nested_values import chains, copies, parts, views
+from dthreading._client.containers.nested_values.method_calls import CHANGING_METHODS, MethodCall
 from dthreading.wire.values import decode_item, encode_item
 
 __all__ = ["NODE_OF", "Conflict", "NestedList", "Node", "NodeSource"]

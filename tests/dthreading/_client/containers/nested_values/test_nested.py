@@ -18,7 +18,8 @@ import pytest
 
 from dthreading import Dict, List, Value
 from dthreading._client.calls import runtime
-from dthreading._client.containers import nested, steps, values
+from dthreading._client.containers import steps, values
+from dthreading._client.containers.nested_values import nested
 from dthreading._client.process import pending_writes
 from dthreading.wire.classes.data import DataCodec
 

@@ -21,10 +21,10 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable
 from typing import Final, TypeVar
 
-from dthreading._client.containers import counterparts, parts
-from dthreading._client.containers.counterparts import Pairs
-from dthreading._client.containers.nodes import NODE_OF, Conflict, Node, NodeSource
-from dthreading._client.containers.parts import Contents, Part, Replacer, Survey, Surveyed
+from dthreading._client.containers.nested_values import counterparts, parts
+from dthreading._client.containers.nested_values.counterparts import Pairs
+from dthreading._client.containers.nested_values.nodes import NODE_OF, Conflict, Node, NodeSource
+from dthreading._client.containers.nested_values.parts import Contents, Part, Replacer, Survey, Surveyed
 
 __all__ = ["HeldValue"]
 

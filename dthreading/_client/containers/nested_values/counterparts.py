@@ -11,8 +11,8 @@ through. A *loose* part is a plain one that the program has inserted itself. The
 from collections.abc import Callable, Container
 from typing import Any, NamedTuple, TypeAlias
 
-from dthreading._client.containers import parts
-from dthreading._client.containers.parts import BASE_OF, PLAIN, Contents, Part
+from dthreading._client.containers.nested_values import parts
+from dthreading._client.containers.nested_values.parts import BASE_OF, PLAIN, Contents, Part
 
 __all__ = ["Matching", "Pairs", "rebuilt"]
 

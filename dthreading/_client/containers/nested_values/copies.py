@@ -15,7 +15,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from dthreading._client.calls import runtime
-from dthreading._client.containers.parts import Survey, is_equal, survey
+from dthreading._client.containers.nested_values.parts import Survey, is_equal, survey
 from dthreading._client.proxies.proxy import Proxy
 
 __all__ = ["check", "forget", "remember", "remember_all", "warn", "watched"]

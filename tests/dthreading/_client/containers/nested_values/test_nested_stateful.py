@@ -7,8 +7,9 @@ import random
 import pytest
 
 from dthreading import Dict, List
-from dthreading._client.containers import parts, steps
-from dthreading._client.containers.nodes import Node
+from dthreading._client.containers import steps
+from dthreading._client.containers.nested_values import parts
+from dthreading._client.containers.nested_values.nodes import Node
 from dthreading._client.process import pending_writes
 from tests.scale import SCALE
 

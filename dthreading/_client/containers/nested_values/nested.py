@@ -22,9 +22,9 @@ from typing import Any, Final, TypeAlias, TypeVar
 from weakref import WeakValueDictionary
 
 from dthreading._client.calls import runtime
-from dthreading._client.containers import parts
-from dthreading._client.containers.nodes import NestedList, Node
-from dthreading._client.containers.sources import HeldEntry, Source, SourceContainer, watch
+from dthreading._client.containers.nested_values import parts
+from dthreading._client.containers.nested_values.nodes import NestedList, Node
+from dthreading._client.containers.nested_values.sources import HeldEntry, Source, SourceContainer, watch
 from dthreading._client.containers.steps import UNKNOWN_VERSION, Row
 from dthreading._client.process import pending_writes
 from dthreading._client.process.interpreter import strong_copy
