@@ -17,19 +17,16 @@ from typing import Final
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.messages import Attach, Call, ToReplica
 from dthreading.wire.versions import (
-    BACKLOGS_SINCE,
     CLASSES_SINCE,
     EMBEDDED_VERSION,
     MACHINE_VERSION,
     OPTIONAL_READS,
-    RETRY_OPTIONS_SINCE,
     WORKERS_SINCE,
 )
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.paxos.consensus import Consensus
-from replicas.replica.members.queue_demands import needs_retry_options, would_lose_backlog
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
 
@@ -57,9 +54,6 @@ def _needed_versions() -> dict[str, int]:
 
 _NEEDED_VERSIONS: Final = _needed_versions()
 
-_RETRY_FAILED: Final = "retry_failed"
-"""The operation for which the needed version depends on the state of its queue."""
-
 
 class VersionUpgrade:
     """One replica's part in an upgrade: a follower reports its versions, and a leader proposes the change."""
@@ -81,21 +75,13 @@ class VersionUpgrade:
         # Every message comes here, and class patterns would take several times as long.
         if type(message) is Call:
             name = message.operation
-            if name not in _NEEDED_VERSIONS and name != _RETRY_FAILED:
-                return
         elif type(message) is Attach:
             name = message.kind
         else:
             return
-        if _NEEDED_VERSIONS.get(name, 0) > self.wanted:
+        if name in _NEEDED_VERSIONS and _NEEDED_VERSIONS[name] > self.wanted:
             self.demand(_NEEDED_VERSIONS[name])
-        elif self.wanted < BACKLOGS_SINCE and would_lose_backlog(message, machine):
-            self.demand(BACKLOGS_SINCE)
-        elif self.wanted < RETRY_OPTIONS_SINCE and needs_retry_options(message, machine):
-            self.demand(RETRY_OPTIONS_SINCE)
-        else:
-            return
-        self.advance(machine, output)
+            self.advance(machine, output)
 
     def demand(self, version: int) -> None:
         """Asks for `version`. A group's only replica holds calls back until the upgrade is proposed."""

@@ -48,12 +48,6 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         self.contents.maxsize = n
         self.putters.admit()
 
-    def is_rolling_edit(self, wanted: Attach) -> bool:
-        """Whether that attachment would change a retry option that a running process has given."""
-        if not wanted.arguments or wanted.kind != self.kind:
-            return False
-        return any(position in RETRY_OPTIONS and self._is_in_use(position) for position in self._changes_in(wanted))
-
     def _change_or_refuse(self, wanted: Attach, changes: Changes) -> None:
         """As in `Resizable`, but retry options may change while they are in use, as a rolling deployment needs.
 

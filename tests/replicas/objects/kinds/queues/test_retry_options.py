@@ -127,16 +127,16 @@ def test_retry_does_not_restore_a_limit_that_was_removed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_in_use", "flags", "given", "version", "in_force"),
+    ("is_in_use", "flags", "given", "in_force"),
     [
-        pytest.param(True, EDITS, (5,), MACHINE_VERSION, 5, id="rolling deploy"),
-        pytest.param(False, BY_NAME, (), MACHINE_VERSION, 1, id="retry into a dropped queue"),
-        pytest.param(True, BY_NAME, (), EMBEDDED_VERSION, 1, id="retry into a queue in use"),
-        pytest.param(False, EDITS, (5,), EMBEDDED_VERSION, 5, id="deploy after a stop"),
+        pytest.param(True, EDITS, (5,), 5, id="rolling deploy"),
+        pytest.param(False, BY_NAME, (), 1, id="retry into a dropped queue"),
+        pytest.param(True, BY_NAME, (), 1, id="retry into a queue in use"),
+        pytest.param(False, EDITS, (5,), 5, id="deploy after a stop"),
     ],
 )
-def test_embedded_group_is_upgraded_only_if_that_changes_the_result(is_in_use, flags, given, version, in_force) -> None:
-    group = Group(1, version=EMBEDDED_VERSION, on_demand=True)
+def test_embedded_group_of_version_5_gets_the_new_rules_at_its_start(is_in_use, flags, given, in_force) -> None:
+    group = Group(1, version=5, on_demand=True)
     session, handle = group.open(group.leader(), 1), next_handle(1, flags)
     group.attach(1, 1, session, "Queue", 0, False, 1)
     calls = [("put", (False, b"job")), ("get_many", (False, 1, 1, 7)), ("fail_block", (7, 0, "why"))]
@@ -148,7 +148,8 @@ def test_embedded_group_is_upgraded_only_if_that_changes_the_result(is_in_use, f
     group.send(1, 1, Call(session, 1, 1, handle, "retry_failed", (-1,), False))
     group.pass_ms(100)
     machine = group.replicas[1].machine
-    assert (machine.limits.machine_version, machine.find("test", "x").arguments) == (version, (0, False, in_force))
+    assert machine.limits.machine_version == EMBEDDED_VERSION
+    assert machine.find("test", "x").arguments == (0, False, in_force)
 
 
 def test_change_is_logged_once() -> None:
