@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from dthreading.commands import cli
 from dthreading.wire.auth.keys import make_keys
 from dthreading.wire.messages import Call, Reply, Status
 from tests.cluster import Cluster
@@ -153,3 +154,22 @@ def test_expiring_grant_is_warned_about(days: int, times: int, busy: Cluster, tm
         command = [sys.executable, "-c", "import dthreading; dthreading.Lock(name='a').locked(); input()"]
         with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL):
             busy.until(lambda: any(f"the grant 7 ends on {until}" in node.log_text() for node in busy.nodes))
+
+
+@pytest.mark.parametrize("name", cli._SUBCOMMANDS)
+def test_subcommand_has_the_same_help_alone_as_among_all(name: str, capsys) -> None:
+    helps = []
+    for parser in cli.make_parser(name), cli.make_parser():
+        with pytest.raises(SystemExit, match="0"):
+            parser.parse_args([name, "--help"])
+        helps.append(capsys.readouterr().out)
+    assert helps[0] == helps[1]
+
+
+@pytest.mark.parametrize("name", ["lock", "status", "docs"])
+def test_command_imports_no_other_subcommand(name: str) -> None:
+    program = "import atexit, sys; atexit.register(lambda: print(*sys.modules))\n"
+    program += "from dthreading.commands.cli import main; main()"
+    loaded = subprocess.check_output([sys.executable, "-c", program, name, "--help"], text=True).split()
+    imported = [each for each, (module, _) in cli._SUBCOMMANDS.items() if f"dthreading.commands.{module}" in loaded]
+    assert imported == [name]
