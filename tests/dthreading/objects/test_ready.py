@@ -264,3 +264,13 @@ def test_invalid_resize_changes_nothing(arguments: tuple[Any, ...]) -> None:
     with pytest.raises(ValueError, match="must be"):
         limiter.resize(*arguments)
     assert admitted(limiter) == 2
+
+
+@pytest.mark.parametrize(("calls", "burst", "period"), [(12 / 60, 1, 5000), (2.5, 3, 1200)])
+def test_fractional_rate_stretches_the_period(group: LocalGroup, calls: float, burst: int, period: int) -> None:
+    limiter = named("api", RateLimiter, calls, 1000)
+    assert admitted(limiter) == burst
+    later(group, period - 100)
+    assert admitted(limiter) == 0
+    later(group, 101)
+    assert admitted(limiter) == burst
