@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading._client.session.calls import Answer, PendingCall, Request
+    from dthreading._client.session.retry_policy import Deadline
 
     _OnOutcome: TypeAlias = Callable[[Answer | Exception], object]
 
@@ -81,6 +82,41 @@ class AsyncCall:
             self._calls.clear()  # only now, so that `leave` finds a call whose collection was interrupted
             if answer is not None:
                 return answer
+
+    async def answer_within(self, seconds: float) -> Answer:
+        """As `answer`, for a call that parks. At a thread's deadline, it withdraws the call and awaits the result."""
+        if asyncio.current_task() in deferred_tasks:
+            await asyncio.sleep(0)
+        with self._client.timing(self._request.policy, seconds, wake=self) as deadline:
+            while True:
+                self._sleeper = LoopSleeper(self.leave)
+                try:
+                    call = self._client.start_call(self._request, self, tell=True)
+                    self._calls.append(call)
+                    await self._sleep(self._sleeper, call, deadline)
+                    while not call.completed:
+                        self._sleeper = LoopSleeper(self.leave)
+                        if not call.completed:  # it may have completed before the sleeper was set
+                            await self._sleep(self._sleeper, call, deadline)
+                finally:
+                    self._sleeper = None
+                answer = self._client.collect(call, deadline)
+                self._calls.clear()
+                if answer is not None:
+                    return answer
+
+    async def _sleep(self, sleeper: LoopSleeper, call: PendingCall, deadline: Deadline) -> None:
+        """Waits until the call is parked or completed, or its deadline comes. An overdue call is withdrawn first."""
+        left = deadline.plan_wait(call, self._client.clock())
+        if left <= 0:
+            self._client.withdraw(call)
+            await sleeper.future
+            return
+        timer = sleeper.future.get_loop().call_later(left, sleeper.wake)
+        try:
+            await sleeper.future
+        finally:
+            timer.cancel()
 
     async def outcome(self) -> Answer | None:
         """Withdraws the call and awaits its final answer, ignoring cancellations.

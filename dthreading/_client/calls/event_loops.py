@@ -64,7 +64,7 @@ async def await_call(request: Request, on_late_answer: Callable[[Answer], object
         async_call.leave()
 
 
-async def await_change(request: Request, *, false_is_withdrawn: bool = False) -> Answer:
+async def await_change(request: Request, *, false_is_withdrawn: bool = False, seconds: float | None = None) -> Answer:
     """`await_call` for a change that cannot be undone. If it is cancelled it waits for the outcome: a change that has
     happened returns its answer, and the cancellation is deferred.
 
@@ -72,11 +72,14 @@ async def await_change(request: Request, *, false_is_withdrawn: bool = False) ->
         request: the request.
         false_is_withdrawn: whether the object answers False to a call that was withdrawn before it ran, and to no
             other. This applies to methods of users' classes, which can be withdrawn while they wait for the worker.
+        seconds: the timeout of a call that parks, as for `Client.call`.
 
     """
     async_call = AsyncCall(request)
     deferred = DeferredCancel()
     try:
+        if seconds is not None:
+            return await async_call.answer_within(seconds)
         return await async_call.answer()
     except asyncio.CancelledError as cancelled:
         try:

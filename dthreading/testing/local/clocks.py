@@ -8,7 +8,7 @@ import contextlib
 import itertools
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 __all__ = ["Clock"]
@@ -71,5 +71,15 @@ class Clock:
         self._sleepers[number] = _Sleeper(until, wake)
         try:
             wake.acquire(timeout=max(0.0, until - self.now()))
+        finally:
+            del self._sleepers[number]
+
+    @contextlib.contextmanager
+    def waking(self, wake: _thread.LockType, until: float) -> Iterator[None]:
+        """Makes `advance` release `wake` when it passes `until`, for a coroutine, which cannot block in `wait`."""
+        number = next(self._numbers)
+        self._sleepers[number] = _Sleeper(until, wake)
+        try:
+            yield
         finally:
             del self._sleepers[number]
