@@ -91,6 +91,8 @@ class TableSet:
             if number not in numbers_in_use:
                 del self.trackers[number]
                 self._unlogged[number] = None
+                if not tracker.table:  # it was emptied, and not replaced with a copy
+                    self._conversions.clear()
             elif tracker.touched or tracker.deleted:
                 changed = tracker.commit()
                 if changed:
