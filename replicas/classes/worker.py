@@ -58,8 +58,8 @@ class Worker:
             self._busy.pop(number, None)
         elif number in self._runs:
             run = self._runs[number]
-            is_queued = run.receive(tag, fields)
-            if is_queued:
+            has_work = run.receive(tag, fields)
+            if has_work:
                 self._busy[number] = run
 
     def _begin_run(self, number: int, stored: Stored) -> None:
