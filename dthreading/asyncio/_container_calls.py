@@ -18,6 +18,8 @@ from dthreading._client.process import pending_writes
 from dthreading._client.process.coroutines import require_loop
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import READ, Answer, Request
+from dthreading.errors import is_too_old
+from dthreading.wire.versions import READ_AHEAD_SINCE
 
 __all__ = ["AwaitedContainer"]
 
@@ -117,6 +119,13 @@ async def _read(request: Request) -> Answer:
         expected = cache.expect(request.target, request.operation, request.arguments)
         answer = await event_loops.await_call(request)
         cache.keep(expected, answer)
+        if ahead := cache.plan_read_ahead(expected):
+            try:
+                entries = await event_loops.await_call(Request(request.target, "entries_after", ahead, READ))
+                cache.keep_entries(expected, entries)
+            except TypeError as error:
+                if not is_too_old(error, READ_AHEAD_SINCE):
+                    raise
     else:
         require_loop()
         await asyncio.sleep(0)  # a loop of reads lets other tasks run, and can be cancelled

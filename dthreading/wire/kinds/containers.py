@@ -18,6 +18,8 @@ from typing import Final
 __all__ = [
     "CUT_EXTENDED",
     "KEYS_AT_ONCE_MAX",
+    "READ_AHEAD_BYTES_MAX",
+    "READ_AHEAD_ENTRIES_MAX",
     "SPELLED",
     "identity_of",
     "pack_numbers",
@@ -34,6 +36,12 @@ CUT_EXTENDED: Final = "thin"
 
 KEYS_AT_ONCE_MAX: Final = 4096
 """The most keys in one `values_at` call. Other calls wait for the lookups, which take some ten milliseconds."""
+
+READ_AHEAD_ENTRIES_MAX: Final = 256
+"""The most entries in an answer to `entries_after`. With this many, the round trip is a small part of their cost."""
+
+READ_AHEAD_BYTES_MAX: Final = 256 * 1024
+"""The most bytes of keys and values in that answer, so that entries which are never used cost little."""
 
 SPELLED: Final = b"+"
 """The first byte of a spelled key."""

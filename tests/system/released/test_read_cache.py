@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client that reuses answers sees the changes of a successor that knows nothing of the counts."""
+"""A client that reuses answers and reads ahead, with an embedded replica of the previous release."""
 
 import os
 import signal
@@ -21,6 +21,8 @@ while stop.is_set() or not runtime.read_cache().find(stop._proxy_target, "is_set
 print("reused", flush=True)
 input()
 print(stop.is_set())
+numbers = dthreading.Dict(enumerate(range(200)), name="numbers")
+print(sum(numbers[key] for key in numbers))
 """
 
 SETTER = """
@@ -52,5 +54,6 @@ def test_paused_reader_sees_a_change_under_a_replica_of_the_previous_release(pre
             print(file=reader.stdin, flush=True)
             reader.send_signal(signal.SIGCONT)
             assert reader.stdout.readline() == "True\n"
+            assert reader.stdout.readline() == f"{sum(range(200))}\n"
         finally:
             reader.kill()

@@ -24,6 +24,7 @@ from dthreading._client.session.calls import CHANGE
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings import config
 from dthreading.wire.change_counts import CHECK_S
+from dthreading.wire.kinds.containers import READ_AHEAD_BYTES_MAX
 from tests.call_helpers import until
 from tests.dthreading._client.discovery.embedded_programs import program
 from tests.tracing import interrupted_at
@@ -231,3 +232,63 @@ def test_loop_of_reads_lets_other_greenlets_run():
             assert process.communicate(timeout=120) == ("stopped\n", "")
         finally:
             process.kill()
+
+
+def cached_dict(content, name):
+    shared = dthreading.Dict(content, name=name)
+    until(lambda: not round_trips(lambda: len(shared)))
+    return shared
+
+
+@pytest.mark.parametrize(("size", "key_of"), [(3000, str), (3000, float), (40_000, int)])
+def test_loop_over_keys_reads_ahead(size, key_of, name):
+    """The largest exceeds the cache."""
+    content, found = {key_of(number): number for number in range(size)}, {}
+    shared = cached_dict(content, name)
+    assert round_trips(lambda: found.update((key, shared[key]) for key in shared)) < size / 20
+    assert found == content
+
+
+def test_awaited_loop_over_keys_reads_ahead(name):
+    async def main():
+        assert [await shared.get(key) for key in range(1000)] == list(range(1000))
+
+    shared = dthreading.asyncio.Dict({key: key for key in range(1000)}, name=name)
+    assert round_trips(lambda: asyncio.run(main())) < 200
+
+
+def test_entry_that_was_read_ahead_is_not_used_after_a_change(name):
+    shared = cached_dict(dict.fromkeys(range(100), "old"), name)
+    assert round_trips(lambda: [shared[key] for key in range(50)]) < 50
+    with program(f"import dthreading; d = dthreading.Dict(name={name!r}); d[50] = 'new'; del d[51]") as writer:
+        assert writer.wait() == 0
+    assert [shared.get(key) for key in (50, 51, 52)] == ["new", None, "old"]
+
+
+def test_entries_are_not_kept_if_the_dict_changed_while_they_were_read(name, monkeypatch):
+    def change_and_keep(*arguments):
+        shared[40] = "new"
+        keep(*arguments)
+
+    shared = cached_dict(dict.fromkeys(range(100), "old"), name)
+    keep = runtime.read_cache().keep_entries
+    monkeypatch.setattr(runtime.read_cache(), "keep_entries", change_and_keep)
+    assert [shared[key] for key in range(41)][-1] == "new"
+
+
+def test_reading_ahead_keeps_to_its_limit_in_bytes(name):
+    shared = cached_dict(dict.fromkeys(range(32), b"") | dict.fromkeys(range(32, 64), bytes(50_000)), name)
+    runtime.read_cache()._bytes = 0
+    assert [shared[key] for key in range(32)] == [b""] * 32
+    assert 50_000 < runtime.read_cache()._bytes <= READ_AHEAD_BYTES_MAX
+
+
+def test_nothing_is_read_ahead_while_an_entry_can_expire(name):
+    shared = cached_dict(dict.fromkeys(range(100)), name)
+    shared.touch(50, 600)
+    assert round_trips(lambda: [shared[key] for key in range(100)]) == 100
+
+
+def test_nothing_is_read_ahead_in_a_loop_that_writes(name):
+    shared = cached_dict(dict.fromkeys(range(100), 0), name)
+    assert round_trips(lambda: [shared.set(key, shared[key] + 1) for key in range(100)]) == 200
