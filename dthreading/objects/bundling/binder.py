@@ -29,6 +29,7 @@ from dthreading.objects.bundling.constants import ConstantWriter, call_of
 from dthreading.objects.bundling.draft import Draft, GlobalName
 from dthreading.objects.bundling.filled_tables import filling_statements, is_running_before
 from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS, ModuleAttribute, replaced_attribute
+from dthreading.objects.bundling.name_clashes import is_nested
 from dthreading.objects.bundling.origins import OBJECTS, PUBLIC_MODULES, has_source, origin_of
 from dthreading.objects.bundling.own_modules import is_own
 from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
@@ -86,6 +87,7 @@ class NameBinder:
             raise ForwardReference(why, use.line)
         name = GlobalName(scope.module, use.name)
         value = plain_class(scope.names[use.name])
+        self._draft.used[name] = value
         earlier = self._draft.bound.get(name, value)  # a new name has no conflicting value
         if isinstance(value, ModuleType):  # even if it is bound already, since this use may need other submodules
             self._import_submodules(value, use, scope)
@@ -113,10 +115,24 @@ class NameBinder:
         """Bundles or imports a class or function, and returns its name: a generated one, unless it is built in."""
         if target.__module__ == "builtins" and vars(builtins).get(target.__name__) is target:
             return ast.Name(target.__name__, ast.Load())
-        name = f"${target.__name__}"  # it may not be unique: see `name_clashes`
+        name = f"${target.__name__}"
+        if target.__name__ in self._draft.corrections.clashing:
+            name = self._unique_name(plain_class(target), use, scope)
         names = {name: target, "__name__": scope.names.get("__name__")}
         self.bind(Use(name, use.line), scope._replace(names=names))
         return self._draft.reference_to(GlobalName(scope.module, name))
+
+    def _unique_name(self, target: Any, use: Use, scope: Scope) -> str:
+        """A generated name with the target's module. Stored state may refer to it, so it must outlast edits."""
+        origin = origin_of(target, use, scope)
+        if origin is not None:
+            module = origin.module
+        else:
+            module = module_name(getattr(sys.modules.get(target.__module__), "__dict__", {})) or scope.module
+        name = f"${module}:{target.__name__}"
+        while self._draft.bound.get(GlobalName(scope.module, name), target) is not target:  # it is defined twice
+            name += "'"
+        return name
 
     def add_table_checks(self) -> None:
         """Adds statements that raise unless the tables which a worker fills again have their size here."""
@@ -188,6 +204,9 @@ class NameBinder:
         elif has_source(value):
             if _is_made_by_function(value, use.name, scope):
                 raise NotByValue(f"{use.name}() is made by another function", use.line)
+            if is_nested(value) and value.__name__ in self._draft.corrections.clashing:
+                why = f"{scope.subject} uses {value.__qualname__} and another {value.__name__}: rename one of them"
+                raise NotByValue(why, use.line)
             self._bundler.include(value)
             self._import_definition(name, value)
         else:

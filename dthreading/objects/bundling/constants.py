@@ -93,7 +93,7 @@ class ConstantWriter:
             return ast.List(write_all(value), ast.Load())
         if not value:  # an empty set has no literal
             return call_of("set")
-        return ast.Set(write_all(sorted(value, key=repr)))
+        return ast.Set(write_all(sorted(value, key=_order_in_set)))
 
     def _write_element(self, value: object, use: Use, scope: Scope, *, is_filled: bool) -> ast.expr:
         if type(value) in CONSTANT_CONTAINERS:
@@ -159,6 +159,14 @@ class ConstantWriter:
 def call_of(function: str, *arguments: ast.expr) -> ast.expr:
     """An expression that calls the function of that name."""
     return ast.Call(ast.Name(function, ast.Load()), [*arguments], [])
+
+
+def _order_in_set(value: object) -> tuple[str, str]:
+    """Sorts by `repr`, and functions of the same name by their modules, since their addresses vary."""
+    if isinstance(value, FunctionType | BuiltinFunctionType):
+        text, _, _ = repr(value).partition(" at 0x")
+        return text, str(value.__module__)
+    return repr(value), ""
 
 
 def _describe(use: Use, scope: Scope) -> str:

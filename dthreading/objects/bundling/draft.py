@@ -17,7 +17,7 @@ from dthreading.wire.classes.data import DataCodec, NotPlain
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import Refusal, encode_tree
 
-__all__ = ["Draft", "GlobalName", "NameBinding"]
+__all__ = ["Corrections", "Draft", "GlobalName", "NameBinding"]
 
 
 class GlobalName(NamedTuple):
@@ -39,10 +39,20 @@ class NameBinding(NamedTuple):
     part: Part
 
 
+class Corrections(NamedTuple):
+    """What an earlier draft of the same class has got wrong. Applied to all classes, these would change digests."""
+
+    clashing: frozenset[str] = frozenset()
+    """The names that several functions or classes have: see `name_clashes`."""
+    missing: frozenset[GlobalName] = frozenset()
+    """The globals that are used only by a class body which also assigns that name, as in `LIMIT = LIMIT`."""
+
+
 class Draft:
     """The statements of one program. Their order and form decide its digest, so they must not change."""
 
-    def __init__(self) -> None:
+    def __init__(self, corrections: Corrections) -> None:
+        self.corrections = corrections
         self.parts: list[Part] = []
         self.classes: dict[str, type] = {}
         """The classes whose instances may be passed and returned, and the sentinels, by their dotted names."""
@@ -64,6 +74,12 @@ class Draft:
         """The generated statements, by the id of their part."""
         self.references: dict[ast.AST, NameBinding] = {}
         """For each result of `reference_to`, the binding that it is meant to read."""
+        self.used: dict[GlobalName, object] = {}
+        """The value that the code expects under each name that it uses."""
+        self.last_written: dict[GlobalName, object] = {}
+        """The value that the latest definition or generated statement gives to each name."""
+        self.shadowed: set[GlobalName] = set()
+        """The globals that a class body reads before it assigns the same name."""
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
@@ -77,6 +93,7 @@ class Draft:
         bound = self.bound.copy()
         closure_names = self.closure_names.copy()
         class_sources = self.class_sources.copy()
+        last_written = self.last_written.copy()
         try:
             yield
         except Refusal:
@@ -86,6 +103,7 @@ class Draft:
             self.bound = bound
             self.closure_names = closure_names
             self.class_sources = class_sources
+            self.last_written = last_written
             raise
 
     def define(self, name: GlobalName, target: object) -> None:
@@ -114,6 +132,7 @@ class Draft:
         """Appends a generated statement that binds the name to `value`."""
         self._keep_alive.append(value)
         self.bound[name] = value
+        self.last_written[name] = value
         statement.lineno = 1  # `encode_tree` needs a line, and a generated statement has none
         part = Part(name.module, encode_tree(statement))
         self.parts.append(part)

@@ -1,39 +1,63 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the constants in which a worker gets the wrong one of two functions or classes that have the same name.
+"""Finds the names under which a worker would confuse two functions or classes.
 
-`NameBinder.bind_reference` binds both `math.sqrt` and `cmath.sqrt` to `$sqrt`, so a constant gets whichever was bound
-last. Distinct names would change the digests of registered classes, so the client can only warn.
+A first draft binds both `math.sqrt` and `cmath.sqrt` to `$sqrt`, and defines the static method `Csv.parse` as the
+global `parse`. That is often harmless, and registered classes have such digests. So a class is bundled again with
+distinct names only if its draft is wrong.
 """
 
 from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
-from typing import Any
 
 from dthreading.objects.bundling.draft import Draft, GlobalName, NameBinding
 from dthreading.objects.bundling.statements import assigned_names
 from dthreading.wire.classes.program import Part
 from dthreading.wire.classes.syntax_trees import decode_tree
 
-__all__ = ["wrong_targets"]
+__all__ = ["clashing_names", "is_nested", "last_bindings"]
 
 
-def wrong_targets(draft: Draft) -> tuple[str, ...]:
-    """Describes each function or class in a constant for which a worker gets another one of the same name."""
+def clashing_names(draft: Draft) -> set[str]:
+    """The `__name__` of each function or class that a worker would get in the place of another."""
+    return _clashes_in_constants(draft) | _replaced_globals(draft)
+
+
+def last_bindings(draft: Draft) -> dict[GlobalName, object]:
+    """The values that the generated statements leave in a worker."""
+    return {binding.name: binding.value for binding in _bindings_in_worker_order(draft)}
+
+
+def is_nested(definition: object) -> bool:
+    """Whether it is a function or class that was defined inside another."""
+    return "." in getattr(definition, "__qualname__", "")
+
+
+def _replaced_globals(draft: Draft) -> set[str]:
+    """The globals that the source uses, and that a nested definition of the same name overwrites."""
+    replaced = set()
+    for name, meant in draft.used.items():
+        last = draft.last_written.get(name, meant)
+        if last is not meant and draft.definitions.get(id(last)) == name and is_nested(last):
+            replaced.add(name.name)
+    return replaced
+
+
+def _clashes_in_constants(draft: Draft) -> set[str]:
     targets = {(binding.name, id(binding.value)) for binding in draft.references.values()}
     if len(targets) == len({name for name, _ in targets}):  # no two have the same name
-        return ()
+        return set()
     latest: dict[GlobalName, NameBinding] = {}
     mistakes: dict[GlobalName, list[str]] = {}
     for binding in _bindings_in_worker_order(draft):
         mistakes[binding.name] = [
-            f"{binding.name} has {_title(latest[meant.name].value)} in place of {_title(meant.value)}"
+            meant.value.__name__
             for meant in _read_by(draft, binding)
             if not _is_same_in_worker(draft, meant, latest[meant.name])
         ]
         latest[binding.name] = binding
-    return tuple(sorted({text for texts in mistakes.values() for text in texts}))
+    return {name for names in mistakes.values() for name in names}
 
 
 def _bindings_in_worker_order(draft: Draft) -> Iterator[NameBinding]:
@@ -80,7 +104,3 @@ def _defined_by(part: Part) -> set[GlobalName]:
     if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
         return {GlobalName(part.module, statement.name)}
     return {GlobalName(part.module, node.id) for node in assigned_names(statement)}
-
-
-def _title(target: Any) -> str:
-    return f"{target.__module__}.{target.__name__}"

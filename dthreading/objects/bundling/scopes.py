@@ -7,13 +7,14 @@ import ast
 import dis
 import re
 import sys
+from collections.abc import Iterator
 from types import CodeType
 from typing import Any, NamedTuple
 
 from dthreading.objects.bundling.own_modules import is_own
 from dthreading.wire.classes.syntax_trees import Refusal
 
-__all__ = ["NotByValue", "Scope", "Use", "attribute_paths", "global_uses", "names_in_annotations"]
+__all__ = ["NotByValue", "Scope", "Use", "attribute_paths", "global_uses", "names_in_annotations", "shadowed_uses"]
 
 
 class Use(NamedTuple):
@@ -47,15 +48,13 @@ class NotByValue(Refusal):
 
 
 def global_uses(statement: ast.stmt) -> list[Use]:
-    """The global names that a statement uses and does not define, read from its bytecode."""
+    """The global names that a statement uses and does not define, read from its bytecode. See `shadowed_uses`."""
     module_code = compile(ast.fix_missing_locations(ast.Module([statement], [])), "<names>", "exec", dont_inherit=True)
     lines: dict[str, int] = {}
     pending = [module_code]
     while pending:
         code = pending.pop()
         instructions = list(dis.get_instructions(code))
-        # Limit: the global in a class body's `LIMIT = LIMIT` is missed, so the worker has it only if other code uses
-        # it. Finding it could reorder the statements of such a class, and so change its digest.
         defined = {instruction.argval for instruction in instructions if instruction.opname == "STORE_NAME"}
         for instruction in instructions:
             is_global = instruction.opname in {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
@@ -65,6 +64,47 @@ def global_uses(statement: ast.stmt) -> list[Use]:
         pending += [inner for inner in code.co_consts if isinstance(inner, CodeType)]
     # Python provides names such as `__name__`, and the worker provides its helpers, whose names begin with "$".
     return [Use(name, line) for name, line in lines.items() if not name.startswith(("__", "$"))]
+
+
+def shadowed_uses(statement: ast.stmt) -> Iterator[Use]:
+    """Yields the names that a class body reads before it assigns them, as in `LIMIT = LIMIT`."""
+    for node in ast.walk(statement):
+        if not isinstance(node, ast.ClassDef):
+            continue
+        names = [name for inner in node.body for name in _names_in_order(inner)]
+        unassigned = {name.id for name in names if isinstance(name.ctx, ast.Store)}
+        for name in names:
+            if isinstance(name.ctx, ast.Store):
+                unassigned.discard(name.id)
+            elif name.id in unassigned:
+                yield Use(name.id, node.lineno)
+
+
+def _names_in_order(node: ast.AST) -> Iterator[ast.Name]:
+    """Yields the names that a part of a class body reads or assigns in the class's own scope, as it runs."""
+    parts: list[ast.AST]
+    match node:
+        case ast.Name():
+            yield node
+            return
+        case ast.Assign():
+            parts = [node.value, *node.targets]
+        case ast.AnnAssign():
+            parts = [node.value, node.target] if node.value else []
+        case ast.AugAssign(target=ast.Name(id=name)):
+            parts = [ast.Name(name, ast.Load()), node.value, node.target]
+        case ast.FunctionDef() | ast.AsyncFunctionDef():
+            parts = [*node.decorator_list, node.args, ast.Name(node.name, ast.Store())]
+        case ast.ClassDef():
+            parts = [*node.decorator_list, *node.bases, *node.keywords, ast.Name(node.name, ast.Store())]
+        case ast.Lambda():
+            parts = [node.args]
+        case ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
+            parts = [node.generators[0].iter]
+        case _:
+            parts = [*ast.iter_child_nodes(node)]
+    for part in parts:
+        yield from _names_in_order(part)
 
 
 def attribute_paths(statement: ast.stmt) -> dict[str, list[str]]:

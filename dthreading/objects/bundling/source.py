@@ -110,14 +110,42 @@ def _definitions(target: type | FunctionType, line: int | None, module: ast.Modu
     assignments = [node for node in nodes if isinstance(node, ast.Assign)]
     if isinstance(target, type):
         classes = [node for node in nodes if isinstance(node, ast.ClassDef) and _defines(node, name, line)]
-        if classes:
-            return [*classes]
-        return [node for node in assignments if _makes_class(node, name)]
+        calls = [node for node in assignments if _makes_class(node, name)]
+        if line is None:
+            return _with_qualified_name(target.__qualname__, [*classes], calls, module)
+        return [*(classes or calls)]
     if name == "<lambda>":
         expression = _lambda_of(target.__code__, nodes)
         return [node for node in assignments if node.value is expression]
     functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
     return [node for node in functions if _defines(node, name, line)]
+
+
+def _with_qualified_name(
+    name: str, classes: list[Definition], calls: list[ast.Assign], module: ast.Module
+) -> list[Definition]:
+    """Of the candidates for a class without methods, those that give it this `__qualname__`; or else all of them."""
+    qualified = dict(_qualified_names(module))
+    exact = [node for node in classes if qualified[node] == name]
+    if exact:
+        return exact
+    for node in reversed(calls):
+        match node.value:
+            case ast.Call(args=[ast.Constant(value=given), *_]) if given == name and classes:
+                return [node]
+    return classes or [*calls]
+
+
+def _qualified_names(node: ast.AST, prefix: str = "") -> Iterator[tuple[ast.AST, str]]:
+    """Yields each class statement with its qualified name."""
+    if isinstance(node, ast.ClassDef):
+        yield node, prefix + node.name
+        prefix += f"{node.name}."
+    elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        prefix += f"{node.name}.<locals>."
+    for child in ast.iter_child_nodes(node):
+        if not isinstance(child, ast.expr):
+            yield from _qualified_names(child, prefix)
 
 
 def _defines(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, name: str, line: int | None) -> bool:

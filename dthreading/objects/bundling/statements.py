@@ -122,9 +122,7 @@ def set_up_of(name: str, file: str) -> list[ast.stmt]:
 def _sets_up(statement: ast.stmt, name: str) -> bool:
     match statement:
         case ast.For() | ast.If():
-            # A block under `if __name__ == "__main__"` is the program itself, and not set-up. This test also skips a
-            # block that only uses `function.__name__`, but a narrower one would change digests.
-            if "__name__" in ast.unparse(statement):
+            if _tests_module_name(statement):  # such a block is the program itself, and not set-up
                 return False
             return any(_sets_up(inner, name) for inner in statement.body + statement.orelse)
         case ast.Expr(value=ast.Call(func=function)):
@@ -133,6 +131,19 @@ def _sets_up(statement: ast.stmt, name: str) -> bool:
             return _is_part_of(target, name)
         case ast.FunctionDef(decorator_list=[outermost, *_]):
             return _is_part_of(outermost, name)
+    return False
+
+
+def _tests_module_name(statement: ast.stmt) -> bool:
+    """Whether the statement contains `if __name__ == "__main__"` or similar."""
+    tests = [node.test for node in ast.walk(statement) if isinstance(node, ast.If)]
+    for test in tests:
+        for node in ast.walk(test):
+            match node:
+                case ast.Name(id="__name__"):
+                    return True
+                case ast.Constant(value="__main__") if "__name__" in ast.unparse(test):
+                    return True
     return False
 
 

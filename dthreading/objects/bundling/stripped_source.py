@@ -10,8 +10,10 @@ Throughout, `names` has the values of the globals that the source uses.
 # ruff: noqa: N802 - the methods of a visitor are named after the classes of `ast`
 
 from __future__ import annotations
+import __future__
 
 import ast
+import dataclasses
 import typing
 from collections.abc import Container, Iterator
 from contextlib import suppress
@@ -111,12 +113,27 @@ class _Stripper(GlobalsRewriter):
         decorators = [decorator for decorator in node.decorator_list if self._decorator_name(decorator) != "replicated"]
         node.decorator_list = self._without_checker_decorators(decorators)
         node.body = _without_docstring([statement for statement in node.body if not self._is_overload(statement)])
+        if "dataclass" in map(self._decorator_name, decorators) and not self._keeps_annotations:
+            for statement in node.body:
+                if isinstance(statement, ast.AnnAssign):
+                    statement.annotation = self._unquoted_mark(statement.annotation)
         self.generic_visit(node)
         return node
 
+    def _unquoted_mark(self, annotation: ast.expr) -> ast.expr:
+        """Removes the quotes from `"ClassVar[int]"` and the like, if a dataclass recognizes it."""
+        if not isinstance(annotation, ast.Constant) or not isinstance(annotation.value, str):
+            return annotation
+        if self._names.get("annotations") is __future__.annotations:  # the dataclass sees the quotes too
+            return annotation
+        with suppress(SyntaxError):
+            mark = _without_type_arguments(ast.parse(annotation.value.strip(), mode="eval").body)
+            if self._resolve(mark) in (typing.ClassVar, dataclasses.InitVar, dataclasses.KW_ONLY):
+                return mark
+        return annotation
+
     def visit_AnnAssign(self, node: ast.AnnAssign) -> ast.AST:
         """Keeps the annotated name, of which a dataclass makes a field, and drops the type."""
-        # Limit: a quoted "ClassVar[int]" is not recognized, and becomes a field. Recognizing it would change digests.
         dotted_name, _, _ = ast.unparse(node.annotation).partition("[")
         _, _, type_name = dotted_name.rpartition(".")
         if type_name == "ClassVar" and not self._keeps_annotations:
