@@ -7,10 +7,10 @@ The work is of three kinds: applying the next part of a large `change` (`batches
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 
 from dthreading.wire.kinds.containers import CUT_EXTENDED
+from dthreading.wire.kinds.transactions import TRANSACT
 from dthreading.wire.messages import WITHDRAWN
 from replicas.objects.base import PARKED, Caller, Parked, Refused, Services, Waiter, WaitQueue
 from replicas.objects.clock import SOON
@@ -21,6 +21,9 @@ __all__ = ["ContainerDeferrals"]
 
 _DEFERRED_CALL_WEIGHT: Final = 16
 """How many units of `clock.WORK_AT_ONCE` it costs to run one deferred call."""
+
+_TRANSACTION_BYTES_PER_UNIT: Final = 2
+"""A deferred transaction costs a further unit for this many bytes of its steps, of which each has ten or more."""
 
 _BY_INDEX: Final = frozenset({"entry", "store", "remove"})
 """Operations whose first argument may be an index."""
@@ -95,9 +98,15 @@ class ContainerDeferrals(ContainerBatches):
         """Runs deferred calls that need not wait any longer, in order, for about `most` units of work."""
         # This must be lazy: each call may begin a change or a turn that defers the following calls again.
         ready = (waiter for waiter in tuple(self.deferred) if not self.defers(waiter.operation, waiter.payload))
-        for waiter in islice(ready, 1 + most // _DEFERRED_CALL_WEIGHT):
+        for waiter in ready:
             waiter.leave()
             waiter.run_deferred()
+            most -= _DEFERRED_CALL_WEIGHT
+            if waiter.operation.name == TRANSACT:
+                _, steps, *_ = waiter.payload
+                most -= len(steps) // _TRANSACTION_BYTES_PER_UNIT
+            if most < 0:
+                break
 
     def _update_may_defer(self) -> None:
         """Keeps `may_defer` set while any timed work remains. The machine calls `defers` only while it is set."""
