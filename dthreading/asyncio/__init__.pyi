@@ -50,6 +50,7 @@ from asyncio.transports import *
 from asyncio.unix_events import *
 
 from dthreading._client.naming.names import TemporaryName as TemporaryName
+from dthreading._transactions.transaction import Transaction as Transaction
 from dthreading.asyncio._containers import Array as Array
 from dthreading.asyncio._containers import Dict as Dict
 from dthreading.asyncio._containers import List as List

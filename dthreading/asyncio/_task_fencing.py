@@ -97,4 +97,14 @@ def _oldest_hold() -> fencing.Held | None:
     return min(holds, default=None)
 
 
+def _own_holds() -> list[fencing.OwnHold]:
+    """The holds of the calling task. Inherited ones are left out, since their task may release them at any time."""
+    return [
+        fencing.OwnHold(record, record.label, record.fence_of(task))
+        for record, task in _fencing_holds.get()
+        if task == task_token() and record.session_of(task) != NO_SESSION
+    ]
+
+
 fencing.sources.append(_oldest_hold)
+fencing.task_hold_sources.append(_own_holds)

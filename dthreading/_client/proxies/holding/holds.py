@@ -113,6 +113,10 @@ class Holds(KeepableRecord):
         hold = self._by_thread.get(thread)
         return hold is not None and hold.session == session and hold.left < hold.depth + hold.inner
 
+    def fence_of(self, thread: int) -> int:
+        hold = self._by_thread.get(thread)
+        return 0 if hold is None else hold.fence
+
     def inner_levels_of(self, fence: int) -> int:
         """The inner levels of the hold with that fence, whatever thread of this process has it."""
         for hold in list(self._by_thread.values()):

@@ -85,6 +85,11 @@ class Levels(Record):
         levels = self.by_thread.get(thread)
         return levels is not None and levels[0].session == session
 
+    def fence_of(self, thread: int) -> int:
+        """The fence of that task's or thread's outermost level; 0 if it has none."""
+        levels = self.by_thread.get(thread)
+        return levels[0].fence if levels else 0
+
     def is_held_by(self, task: int, session: int) -> bool:
         """The same as `fences`, under the name by which the asyncio classes query their records of holds."""
         return self.fences(task, session)

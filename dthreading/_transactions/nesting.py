@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Refuses a transaction that ends after a lock, permit or task under which its steps were recorded.
+
+`with Transaction() as t, lock:` would commit after the release, and lose the updates of the next holder.
+"""
+
+from __future__ import annotations
+
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.queues import tasks
+
+__all__ = ["NestingCheck"]
+
+
+class NestingCheck:
+    """What the callers of one transaction held at its steps. Create it when the transaction is entered."""
+
+    def __init__(self) -> None:
+        self._holds: set[fencing.OwnHold] = set()
+        self._blocks: set[tasks.Block] = set()
+        self._outer_blocks = tasks.entered_blocks()
+        """These are exempt: an asyncio task inherits the blocks in which it was started, and may outlive them."""
+
+    def note_step(self) -> None:
+        """Notes what the caller holds now."""
+        self._holds.update(fencing.own_holds())
+        self._blocks.update(tasks.entered_blocks())
+
+    def check(self) -> None:
+        """Raises RuntimeError if any of that has ended."""
+        if self._holds and (released := self._holds.difference(fencing.own_holds())):
+            label = min(hold.label for hold in released)
+            raise RuntimeError(
+                f"the transaction did not happen: {label} was held at one of its steps, and released before its end."
+                " Write the transaction last: `with lock, Transaction() as t:`"
+            )
+        for block in self._blocks.difference(self._outer_blocks):
+            if block.record is not None and not block.is_open:  # the blocks of a private queue have no record
+                raise RuntimeError(
+                    f"the transaction did not happen: a task of {block.record.label} has ended before it. Write the"
+                    " transaction last: `with queue.task() as job, Transaction(finish=queue) as t:`"
+                )

@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Checks the objects, keys and values that a program gives to the steps of a transaction, and encodes them."""
+
+# ruff: noqa: SLF001, PLC0415 - proxies know each other; asyncio is imported only by programs that use it
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from dthreading._client.containers import type_codes
+from dthreading._client.containers.nested_values.nodes import Node
+from dthreading._client.proxies.proxy import Proxy
+from dthreading.errors import LimitExceeded
+from dthreading.wire.limits import KEY_BYTES_MAX
+from dthreading.wire.values import encode_item
+
+__all__ = [
+    "check_kind", "encode_amount", "encode_expected", "encode_key", "encode_value", "proxy_for_puts", "queue_proxy",
+]  # fmt: skip
+
+_QUEUES: Final = ("Queue", "LifoQueue", "PriorityQueue")
+
+_EQUAL_TO_COPIES: Final = frozenset({type(None), bool, int, str, bytes})
+
+
+def check_kind(obj: object, kinds: tuple[str, ...]) -> None:
+    """Raises TypeError unless `obj` is one of our objects, of one of these kinds."""
+    cls = type(obj)
+    if getattr(cls, "_proxy_kind", None) not in kinds:
+        given = f"{cls.__module__}.{cls.__qualname__}".removeprefix("builtins.")
+        raise TypeError(f"the transaction needs a {' or '.join(kinds)} of dthreading here, not {given}")
+
+
+def encode_key(container: Any, key: object, kinds: tuple[str, ...]) -> bytes:
+    """Returns the bytes of a key of the container, which has to be of one of these kinds."""
+    check_kind(container, kinds)
+    if container._proxy_kind == "Value" and key != "value":
+        raise TypeError(f'in a transaction, the key of a Value is "value", not {key!r}')
+    encoded: bytes = container._proxy_key(key)
+    if len(encoded) > KEY_BYTES_MAX:
+        raise LimitExceeded(f"a key in a transaction has at most {KEY_BYTES_MAX} bytes (KEY_BYTES_MAX)")
+    return encoded
+
+
+def encode_value(container: Any, value: object) -> bytes:
+    """Returns the bytes of a value for `set`."""
+    if isinstance(value, Node) and not value._node_is_local():
+        raise TypeError("edits of this value are written at once, outside the transaction: read it with d[key].copy()")
+    encoded: bytes = container._proxy_encode_value(value)
+    return encoded
+
+
+def encode_expected(container: Any, value: object) -> bytes:
+    """As `encode_value`, but refuses a value whose copies differ, for which a loop would retry for ever."""
+    encoded = encode_value(container, value)
+    if type(value) in _EQUAL_TO_COPIES:
+        return encoded
+    first = container._proxy_decode(encoded)
+    second = container._proxy_decode(encoded)
+    refusal = f"the transaction cannot expect this {type(value).__qualname__}"
+    advice = "Keep a version number under another key, and expect that"
+    try:
+        is_equal = bool(first == second)
+    except (TypeError, ValueError) as error:  # as for an array
+        raise TypeError(f"{refusal}: == does not say whether two of them are equal. {advice}") from error
+    if not is_equal:
+        raise TypeError(f"{refusal}: it never equals its stored copy, like NaN or an object without __eq__. {advice}")
+    return encoded
+
+
+def encode_amount(container: Any, n: object) -> bytes:
+    """Returns the bytes of the number that `increment` adds."""
+    if container._proxy_kind == "Value" and container._proxy_code is not None:
+        n = type_codes.convert(container._proxy_code, n)
+    if type(n) not in {int, float}:
+        raise TypeError(f"a transaction adds an int or a float, not {type(n).__name__}: use expect() and set()")
+    return encode_item(n)
+
+
+def queue_proxy(queue: Any) -> Any:
+    """Returns the resolved proxy that a thread would use. A private queue moves to the group, with its open blocks."""
+    check_kind(queue, _QUEUES)
+    if not isinstance(queue, Proxy):
+        if not queue._proxy_is_shared:
+            from dthreading.asyncio._shareable import make_shared
+
+            make_shared(queue)
+        queue = queue._proxy
+    if not queue._proxy_resolved:
+        queue._proxy_resolve()
+    return queue
+
+
+def proxy_for_puts(queue: Any) -> Any:
+    """As `queue_proxy`, but refuses a subclass that has to see each item."""
+    proxy = queue_proxy(queue)
+    if proxy is queue:
+        is_overridden = queue._proxy_overrides("put", "_put")
+    else:
+        from dthreading.asyncio._queue_blocks import overrides
+
+        is_overridden = overrides(queue, "put", "put_nowait", "_put")
+    if is_overridden:
+        raise TypeError(f"{type(queue).__qualname__} overrides how items are put, which a transaction would bypass")
+    return proxy

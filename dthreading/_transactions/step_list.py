@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The steps that a transaction has recorded, in the form in which they are sent."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import reprlib
+from typing import Any
+
+from dthreading._client.session.calls import Target
+from dthreading.errors import Conflict, LimitExceeded
+from dthreading.wire.codec import pack_call
+from dthreading.wire.kinds import transactions as verbs
+from dthreading.wire.kinds.containers import identity_of
+from dthreading.wire.limits import ITEM_BYTES_MAX
+
+__all__ = ["Participant", "StepList"]
+
+
+class Participant:
+    """One object of a transaction, through whichever of its proxies the steps were given."""
+
+    __slots__ = ("has_puts", "index", "proxy", "target", "written")
+
+    def __init__(self, index: int, proxy: Any) -> None:
+        self.index = index
+        self.proxy = proxy
+        self.target: Target = proxy._proxy_target
+        self.has_puts = False
+        self.written: set[bytes] = set()
+        """The identities of the keys that the steps change."""
+
+
+class StepList:
+    """The steps of one transaction, and their objects. A step that is refused leaves no trace."""
+
+    def __init__(self) -> None:
+        self.participants: list[Participant] = []
+        self._by_name: dict[tuple[str, str, str], Participant] = {}
+        self._steps: list[tuple[Any, ...]] = []
+        self._proxies: list[Any] = []
+        """The proxy of each step. Two proxies of one object may have different serializers."""
+        self._steps_left = verbs.STEPS_MAX
+        self._bytes = 0
+        """The size of the keys, values and items so far. The packed steps are somewhat larger."""
+
+    def add(self, proxy: Any, verb: int, arguments: tuple[Any, ...]) -> None:
+        """Records a step on a resolved proxy. `wire.kinds.transactions` lists the arguments of each verb."""
+        if not self._steps_left:
+            raise LimitExceeded(f"a transaction has at most {verbs.STEPS_MAX} steps (STEPS_MAX)")
+        size = self._bytes + sum([len(argument) for argument in arguments if type(argument) is bytes])
+        _check_size(size)
+        participant = self._participant(proxy)
+        match verb, *arguments:
+            case verbs.EXPECT, key, _ if identity_of(key) in participant.written:
+                raise ValueError(
+                    f"the transaction has already written {_describe(proxy, key)}. An expectation is about the state"
+                    " before the transaction, so put it first"
+                )
+            case verbs.SET | verbs.INCREMENT, key, *_:
+                participant.written.add(identity_of(key))
+            case verbs.PUT, *_:
+                participant.has_puts = True
+        if verb != verbs.FINISH:
+            self._steps_left -= 1
+        self._bytes = size
+        self._proxies.append(proxy)
+        self._steps.append((participant.index, verb, *arguments))
+
+    def _participant(self, proxy: Any) -> Participant:
+        target = proxy._proxy_target
+        name = target.namespace, target.name, target.kind
+        if name not in self._by_name:
+            participant = Participant(len(self.participants), proxy)
+            self.participants.append(participant)
+            self._by_name[name] = participant
+        return self._by_name[name]
+
+    def pack(self) -> bytes:
+        """Returns the steps as bytes."""
+        packed = pack_call(self._steps)
+        _check_size(len(packed))
+        return packed
+
+    def compare(self, position: int, stored: bytes | None) -> None:
+        """Raises Conflict unless the stored value meets an expectation. Otherwise makes it expect these very bytes.
+
+        The group compares bytes, and equal values can have different ones: 1 and 1.0, or dicts in another order.
+        """
+        index, verb, key, expected = self._steps[position]
+        proxy = self._proxies[position]
+        if stored is None:
+            problem = "is missing"
+            is_met = proxy._proxy_kind == "Value" and proxy._proxy_decode(expected) is None  # as an unset one reads
+        elif stored == verbs.OMITTED:
+            problem = "exists" if expected is None else "has another value"
+            is_met = False
+        else:
+            problem = "has another value"
+            is_met = proxy._proxy_decode(stored) == proxy._proxy_decode(expected)
+        if not is_met:
+            raise Conflict(f"the transaction did not happen: {_describe(proxy, key)} {problem}")
+        self._steps[position] = index, verb, key, stored
+
+
+def _check_size(size: int) -> None:
+    if size > ITEM_BYTES_MAX:
+        raise LimitExceeded(f"a transaction of {size} bytes; the most is {ITEM_BYTES_MAX} (ITEM_BYTES_MAX)")
+
+
+def _describe(container: Any, key: bytes) -> str:
+    return f"{reprlib.repr(container._proxy_decode_key(key))} of {container._proxy_target}"

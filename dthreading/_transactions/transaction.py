@@ -1,0 +1,195 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Transaction: records steps on containers and queues, and commits them when its `with` block ends."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import _thread
+import os
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeAlias, TypeVar
+
+from dthreading._client.calls import runtime
+from dthreading._client.containers.expiring import ttl_in_us
+from dthreading._client.queues import tasks
+from dthreading._client.queues.delays import as_delay_us
+from dthreading._system.modules.lazy_import import loading
+from dthreading._transactions import operands
+from dthreading._transactions.commit import TransactionCommit
+from dthreading._transactions.nesting import NestingCheck
+from dthreading._transactions.step_list import StepList
+from dthreading.wire.kinds import transactions as verbs
+from dthreading.wire.values import encode_item
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+if TYPE_CHECKING:
+    from dthreading._client.containers.mappings import DictBase
+    from dthreading._client.containers.sequences import ListBase
+    from dthreading._client.containers.sets import SetBase
+    from dthreading._client.containers.variables import ValueBase
+    from dthreading._client.primitives.durations import Duration
+    from dthreading._client.queues.shared import Queue
+    from dthreading.asyncio.classes import Queue as AsyncQueue
+
+    AnyQueue: TypeAlias = Queue[V] | AsyncQueue[V]
+    DictOrValue: TypeAlias = DictBase[K, V] | ValueBase[V]
+    DictOrSet: TypeAlias = DictBase[K, Any] | SetBase[K]
+
+__all__ = ["Transaction"]
+
+_WITH_VALUES: Final = ("Dict", "Value")
+_WITH_KEYS: Final = ("Dict", "Set")
+
+
+class Transaction:
+    """Changes of containers and puts into queues that happen together when the block ends, or not at all.
+
+    It works under `with` and `async with`. Its methods only record steps, so they return None and are never awaited.
+    Other calls inside the block happen at once, and reads do not see the steps. The key of a `Value` is "value".
+
+    Args:
+        finish: a queue whose `task()` or `tasks()` block the caller is in. Its items are done together with the steps.
+        timeout: the most seconds to wait for room in a queue; None for no limit.
+
+    Raises:
+        Conflict: an expectation was not met.
+        Full: there was no room in time. `async with` raises `asyncio.QueueFull`.
+        RuntimeError: a lock or permit that was held at a step was released before the end of the block.
+        OutcomeUnknown: the session ended during the call; all steps have happened, or none.
+
+    """
+
+    __module__ = "dthreading"
+
+    _nesting: NestingCheck
+    """Set when the block is entered."""
+
+    def __init__(self, *, finish: AnyQueue[Any] | None = None, timeout: float | None = None) -> None:
+        if timeout is not None and not timeout >= 0:  # also NaN
+            raise ValueError("the timeout of a transaction must be a non-negative number")
+        self._finish = finish
+        self._timeout = timeout
+        self._block: tasks.Block | None = None
+        self._steps: StepList | None = None
+        """None outside the `with` block."""
+        self._process: int | None = None
+        """The id of the process that has entered the block, once one has."""
+        self._recording = _thread.RLock()
+        """Held while a step is added, since several threads may do that."""
+
+    def expect(self, container: DictOrValue[K, V], key: K, value: V) -> None:
+        """Require that the value of `key` in `container`, a Dict or Value, equals `value` before the transaction.
+
+        Raises:
+            TypeError: copies of `value` are not equal, as with NaN or a class without `__eq__`.
+            ValueError: an earlier step has written the key.
+
+        """
+        encoded = operands.encode_key(container, key, _WITH_VALUES)
+        self._record(container, verbs.EXPECT, encoded, operands.encode_expected(container, value))
+
+    def expect_missing(self, container: DictOrSet[K], key: K) -> None:
+        """Require that `key` is not in `container`, a Dict or Set, before the transaction."""
+        self._record(container, verbs.EXPECT, operands.encode_key(container, key, _WITH_KEYS), None)
+
+    def set(self, container: DictOrValue[K, V], key: K, value: V, ttl: Duration | None = None) -> None:
+        """Store `value` under `key` in `container`, a Dict or Value. It expires after `ttl` seconds, if given."""
+        encoded = operands.encode_key(container, key, _WITH_VALUES)
+        self._record(container, verbs.SET, encoded, operands.encode_value(container, value), ttl_in_us(ttl))
+
+    def increment(self, container: DictOrValue[K, Any], key: K, n: float = 1, ttl: Duration | None = None) -> None:
+        """Add `n` to the float or 64-bit int under `key` in `container`, a Dict or Value.
+
+        A missing key counts as 0, and gets the time to live `ttl`.
+        """
+        encoded = operands.encode_key(container, key, _WITH_VALUES)
+        self._record(container, verbs.INCREMENT, encoded, operands.encode_amount(container, n), ttl_in_us(ttl))
+
+    def add(self, container: SetBase[K], element: K) -> None:
+        """Add `element` to the Set `container`."""
+        self._record(container, verbs.SET, operands.encode_key(container, element, ("Set",)), encode_item(None), None)
+
+    def discard(self, container: DictOrSet[K], key: K) -> None:
+        """Remove `key` from `container`, a Dict or Set, if it is there."""
+        self._record(container, verbs.SET, operands.encode_key(container, key, _WITH_KEYS), None, None)
+
+    def append(self, container: ListBase[V], value: V) -> None:
+        """Append `value` to the List `container`."""
+        operands.check_kind(container, ("List",))
+        self._record(container, verbs.APPEND, container._proxy_encode_value(value))
+
+    def put(self, queue: AnyQueue[V], item: V, delay: Duration | None = None) -> None:
+        """Put `item` into `queue`. With a `delay`, it becomes available so many seconds later.
+
+        The transaction waits while the queue is full. Then all its items go in, even beyond `maxsize`.
+        """
+        self._open_steps()  # before a private queue is moved
+        proxy = operands.proxy_for_puts(queue)
+        body = encode_item(item, proxy._serializer)
+        self._record(proxy, verbs.PUT, body, proxy._proxy_priority(item), as_delay_us(delay))
+
+    def _record(self, proxy: Any, verb: int, *arguments: object) -> None:
+        if not proxy._proxy_resolved:
+            proxy._proxy_resolve()
+        with self._recording:
+            self._open_steps().add(proxy, verb, arguments)
+            self._nesting.note_step()
+
+    def _open_steps(self) -> StepList:
+        if self._steps is None:
+            raise RuntimeError("a transaction takes steps only inside its `with` block")
+        if self._process != os.getpid():
+            raise RuntimeError("this transaction belongs to the parent process")
+        return self._steps
+
+    def __enter__(self) -> Self:
+        if self._process is not None:
+            raise RuntimeError("a transaction can be entered only once; make a new one for each attempt")
+        self._process = os.getpid()
+        steps = StepList()
+        if self._finish is not None:
+            queue = operands.queue_proxy(self._finish)
+            self._block = tasks.unfinished_block_of(queue)
+            if self._block is None:
+                raise RuntimeError(
+                    f"the transaction is not inside an unfinished task of {queue._proxy_target}: write"
+                    " `with queue.task() as job, Transaction(finish=queue) as t:`"
+                )
+            steps.add(queue, verbs.FINISH, (self._block.token,))
+        self._nesting = NestingCheck()
+        self._steps = steps
+        return self
+
+    def _close(self, error_type: type[BaseException] | None) -> TransactionCommit | None:
+        """Ends the block, and returns what is to be committed, if anything. A forked child commits nothing."""
+        if self._process != os.getpid():
+            return None
+        with self._recording:
+            steps = self._steps
+            self._steps = None
+        if error_type is not None or steps is None or not steps.participants:
+            return None
+        self._nesting.check()
+        return TransactionCommit(steps, self._block, self._timeout)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        commit = self._close(kind)
+        while commit is not None and not commit.is_done:
+            (target, operation, arguments, policy, others, within), seconds = commit.next_call(runtime.thread_token())
+            answer = runtime.client().call(target, operation, arguments, policy, seconds, others=others, within=within)
+            commit.on_answer(answer.value)
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        commit = self._close(kind)
+        if commit is not None:
+            with loading():
+                from dthreading._transactions import awaiting  # noqa: PLC0415 - it imports asyncio
+            await awaiting.run(commit)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a transaction cannot be pickled or copied, since the steps of a copy would never happen")
