@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgpack
 
-from dthreading.errors import ProtocolError
+from dthreading.errors import NotPlain, ProtocolError
 from dthreading.wire.classes import arrays, pickled, standard_types
 from dthreading.wire.classes.instance_parts import filled, state_of
 from dthreading.wire.classes.standard_types import Reader, Tagged, Writer
@@ -82,10 +82,6 @@ _SLACK_BYTES: Final = 8
 
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 """The types that are plain data and contain nothing else."""
-
-
-class NotPlain(TypeError):
-    """A value is not plain data; the message says what it is."""
 
 
 class Iterated(tuple[object, ...]):
