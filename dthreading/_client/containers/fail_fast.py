@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A Dict that a site can do without: its calls have a timeout, and fail at once in an outage.
+
+The cache for Django and the storage for `limits` keep their entries in one.
+"""
+
+from __future__ import annotations
+
+import functools
+from contextlib import suppress
+from threading import TIMEOUT_MAX
+from typing import Any
+
+from dthreading._client.calls import runtime
+from dthreading._client.calls.outages import failing_fast
+from dthreading._client.containers.many_keys import ManyKeys
+from dthreading._client.containers.steps import Step
+from dthreading._client.primitives.durations import Duration, in_seconds
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.session.calls import Request
+from dthreading.errors import GroupUnreachable, ObjectGone
+
+__all__ = ["FailFastDict"]
+
+
+class _TimedDict(ManyKeys):
+    """A Dict each of whose round trips takes at most `timeout` seconds, or a lease if that is None."""
+
+    def __init__(self, name: str, timeout: float | None) -> None:
+        super().__init__(name=name)
+        self._timeout = timeout
+
+    def _answer_s(self) -> float | None:
+        may_be_starting = not self._proxy_target.known and runtime.client().settings.embedded
+        return None if may_be_starting else self._timeout
+
+    def _proxy_step(self, step: Step) -> Any:
+        seconds = self._answer_s()
+        if step.policy.parks:  # a wait for a turn, which only saves attempts, and would last as long as an outage
+            with suppress(GroupUnreachable):
+                return self._step_within(step, seconds or runtime.client().answer_s())
+            return None
+        if seconds is None:
+            return super()._proxy_step(step)
+        return self._step_within(step, seconds)
+
+    def _step_within(self, step: Step, seconds: float) -> Any:
+        if not self._proxy_resolved:
+            self._proxy_resolve()
+        request = fencing.prepare(Request(self._proxy_target, step.operation, step.arguments, step.policy))
+        return runtime.client().call_ordered(request, seconds, waiter="a caller with that timeout").value
+
+
+@functools.cache
+def _proxy(name: str, timeout: float | None) -> _TimedDict:
+    """Returns a proxy that is reused, since Django makes a backend for each thread and async request."""
+    return _TimedDict(name, timeout)
+
+
+class FailFastDict:
+    """The Dict with this name. `timeout` is the user's option, which is text if it comes from the environment."""
+
+    def __init__(self, name: str, timeout: Duration | str | None) -> None:
+        self._name = name
+        self._timeout = None
+        if timeout is not None:
+            self._timeout = float(timeout if isinstance(timeout, str) else in_seconds(timeout))
+            if not 0 < self._timeout <= TIMEOUT_MAX:
+                raise ValueError(f"the option 'timeout' must be a positive number of seconds or None, not {timeout!r}")
+
+    def call(self, method: str, *arguments: object) -> Any:
+        """Calls the Dict's method of that name. If an operator has deleted the Dict, retries with a new one."""
+        entries = _proxy(self._name, self._timeout)
+        with failing_fast(entries._proxy_target):  # noqa: SLF001 - internal to this package
+            try:
+                return getattr(entries, method)(*arguments)
+            except ObjectGone:
+                _proxy.cache_clear()
+                return getattr(_proxy(self._name, self._timeout), method)(*arguments)
