@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The storage for `limits` agrees with that package's own, which counts in memory."""
+
+import asyncio
+import importlib
+import random
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+import dthreading
+from dthreading._client.containers import fail_fast
+
+limits = pytest.importorskip("limits")
+backend = importlib.import_module("dthreading.limits")
+
+DAY_S = 86_400
+LIMIT = limits.parse("10/day")
+each_strategy = pytest.mark.parametrize("name", ["fixed-window", "moving-window", "sliding-window-counter"])
+
+
+@pytest.fixture(autouse=True)
+def advance(group, monkeypatch):
+    """Stops the clients' clock, and returns a function that advances it together with the group's."""
+    clock = mock.Mock(return_value=DAY_S * 20_000 + 0.25)
+    for module in backend, limits.storage.memory, limits.strategies, limits.aio.strategies:
+        monkeypatch.setattr(module, "time", SimpleNamespace(time=clock))
+    monkeypatch.setattr(limits.storage.memory, "threading", mock.MagicMock())  # its timer would race with the clock
+
+    def advance(seconds):
+        clock.return_value += seconds
+        group.clock.advance(seconds)
+
+    yield advance
+    fail_fast._proxy.cache_clear()
+
+
+def strategy(name, uri="dthreading://", **options):
+    return limits.strategies.STRATEGIES[name](limits.storage.storage_from_string(uri, **options))
+
+
+@each_strategy
+@pytest.mark.parametrize("timeout", [None, 600])
+def test_random_calls_match_the_memory_storage(name, timeout, advance):
+    rng, ours, oracle = random.Random(0), strategy(name, timeout=timeout), strategy(name, "memory://")
+    for _ in range(150):
+        user, cost = rng.choice("ab"), rng.choice((1, 1, 2, 4, 11))
+        assert ours.test(LIMIT, user, cost=cost) == oracle.test(LIMIT, user, cost=cost)
+        assert ours.hit(LIMIT, user, cost=cost) == oracle.hit(LIMIT, user, cost=cost)
+        found, expected = ours.get_window_stats(LIMIT, user), oracle.get_window_stats(LIMIT, user)
+        assert found.remaining == expected.remaining
+        if expected.remaining < LIMIT.amount:
+            assert found.reset_time == pytest.approx(expected.reset_time, abs=0.01)
+        if rng.random() < 0.2:
+            advance(0.3 * DAY_S)
+        if rng.random() < 0.03:
+            ours.clear(LIMIT, user)
+            oracle.clear(LIMIT, user)
+
+
+@each_strategy
+def test_racing_threads_get_exactly_the_limit(name):
+    limiter = strategy(name)
+    with ThreadPoolExecutor(8) as pool:
+        assert sum(pool.map(lambda _: limiter.hit(LIMIT), range(40))) == 10
+
+
+@each_strategy
+def test_idle_keys_are_removed(name, advance):
+    strategy(name).hit(LIMIT)
+    assert dthreading.Dict(name="limits")
+    advance(2 * DAY_S + 1)
+    assert not dthreading.Dict(name="limits")
+
+
+@each_strategy
+@pytest.mark.parametrize("user", ["x" * 100_000, "\udc80"], ids=["long", "surrogate"])
+def test_unusual_key_is_limited(name, user):
+    limiter = strategy(name)
+    assert [limiter.hit(LIMIT, key, cost=10) for key in (user, user, f"{user}y")] == [True, False, True]
+
+
+@each_strategy
+def test_coroutines_share_the_counts_of_threads(name):
+    async def main():
+        limiter = limits.aio.strategies.STRATEGIES[name](limits.storage.storage_from_string("async+dthreading://"))
+        assert await limiter.storage.check()
+        assert sum(await asyncio.gather(*(limiter.hit(LIMIT) for _ in range(10)))) == 6
+        assert await limiter.get_window_stats(LIMIT) == strategy(name).get_window_stats(LIMIT)
+        await limiter.clear(LIMIT)
+        assert await limiter.hit(LIMIT, cost=10)
+        await limiter.storage.reset()
+        assert await limiter.test(LIMIT, cost=10)
+
+    strategy(name).hit(LIMIT, cost=4)
+    asyncio.run(main())
+
+
+def test_large_moving_window_stays_small_and_keeps_the_limit(advance):
+    limiter, limit = strategy("moving-window"), limits.parse("400/day")
+    for _ in range(400):
+        assert limiter.hit(limit)
+        advance(DAY_S / 1000)
+    assert not limiter.hit(limit)
+    (stored,) = dthreading.Dict(name="limits").values()
+    assert len(backend.unpack(stored)) <= 131
+    advance(0.8045 * DAY_S)  # 205 hits are older than a day, and 10 of those by less than 1 %
+    assert 195 <= limiter.get_window_stats(limit).remaining <= 205
+
+
+def test_uri_names_the_dict():
+    strategy("fixed-window", "dthreading://shop/api?timeout=600").hit(LIMIT)
+    assert dthreading.Dict(name="shop/api")
+    assert not dthreading.Dict(name="limits")
+
+
+def test_address_in_uri_is_refused():
+    with pytest.raises(limits.errors.ConfigurationError, match="DTHREADING_SERVERS"):
+        backend.Storage("dthreading://127.0.0.1:7400")
+
+
+@pytest.mark.parametrize("timeout", [0, -1, "nan", "inf"])
+def test_invalid_timeout_is_refused(timeout):
+    with pytest.raises(ValueError, match="positive number"):
+        backend.Storage(f"dthreading://?timeout={timeout}")
