@@ -18,13 +18,22 @@ def make_awaited(cls, name, *arguments):
     return awaited(make(cls, name, *arguments))
 
 
-def rows(cls, state, uses, *arguments, threads=(), tasks=(), exempt=None):
+def rows(cls, state, uses, *arguments, threads=(), tasks=(), exempt=None, label=""):
     """The two rows of a class. `threads` and `tasks` are the uses that only one of them has."""
     common = {"arguments": arguments, "exempt": exempt or {}}
-    label = f"awaited.{cls.__name__}"
+    label = label or cls.__name__
     return [
-        Row(cls.__name__, cls, state, [*uses, *threads], make=make, **common),
-        Row(label, cls, state, [*uses, *tasks], make=make_awaited, is_async=True, stopped=Stopped.UNDONE, **common),
+        Row(label, cls, state, [*uses, *threads], make=make, **common),
+        Row(
+            f"awaited.{label}",
+            cls,
+            state,
+            [*uses, *tasks],
+            make=make_awaited,
+            is_async=True,
+            stopped=Stopped.UNDONE,
+            **common,
+        ),
     ]
 
 
@@ -65,6 +74,11 @@ SHELF_OF_THREADS = [
     Use(reset_object, given=add_tea, leaves=([], 0)),
     Use(block, returns=0, partly=[([], 1)]),  # as for a plain class, an interrupt may part `__enter__` from `__exit__`
 ]
+SHELF_OF_TASKS = [
+    Use(async_block, returns=0),
+    Use(lambda x: within(BRIEF_S, x.take), raises=TimeoutError),
+    Use(lambda x: within(LONG_S, x.take), given=add_tea, returns="tea", leaves=([], 0)),
+]
 COUNTER = [
     Use(lambda x: x.add(2), returns=2, leaves=2),
     Use(lambda x: x.value(), returns=0),
@@ -102,6 +116,12 @@ JOBS = [
     Use(lambda x: x.take_failed(), returns=[]),
 ]
 LIMITER = [Use(lambda x: x.take()), Use(lambda x: x.resize(5), returns=(5, LONG_S))]
+BUDGET = [
+    Use(lambda x: x.spend(100), returns=ANY, leaves=True),
+    Use(lambda x: x.try_spend(), given=lambda x: x.spend(100)),
+    Use(lambda x: x.settle(1.0, 5), returns=False),
+    Use(lambda x: x.retry_after(), returns=0),
+]
 CLAIM = [
     Use(lambda x: x.take(LONG_S), returns=ANY, leaves=True),
     Use(lambda x: x.extend("no token", LONG_S), returns=False),
@@ -124,7 +144,7 @@ def of_owner(state):
 
 
 ROWS = [
-    *rows(Shelf, lambda x: x.state(), SHELF, threads=SHELF_OF_THREADS, tasks=[Use(async_block, returns=0)]),
+    *rows(Shelf, lambda x: x.state(), SHELF, threads=SHELF_OF_THREADS, tasks=SHELF_OF_TASKS),
     *rows(ready.Counter, lambda x: x.value(), COUNTER),
     *rows(ready.Stack, of_owner(len), STACK, threads=[Use(lambda x: len(x) + 1, returns=1)]),
     *rows(ready.Log, of_owner(lambda x: len(x.read(-1))), LOG),
@@ -133,6 +153,15 @@ ROWS = [
     *rows(ready.Config, lambda x: x.get("a"), CONFIG),
     *rows(ready.JobManager, lambda x: x.failed(), JOBS, LONG_S),
     *rows(ready.RateLimiter, lambda _: None, LIMITER, 100, LONG_S),
+    *rows(
+        ready.RateLimiter,
+        of_owner(lambda x: x.retry_after() > 0),
+        BUDGET,
+        100,
+        LONG_S,
+        label="RateLimiter.spend",
+        exempt={"subclass": "a subclass inherits only take and resize"},
+    ),
     *rows(ready.Claim, of_owner(lambda x: operator.truth(x.remaining())), CLAIM),
     *rows(ready.Bank, lambda x: x.balance("a"), BANK),
     *rows(ready.BinaryTree, of_owner(len), TREE, threads=TREE_OF_THREADS),
