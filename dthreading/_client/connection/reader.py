@@ -12,9 +12,8 @@ The service thread takes the role back when a caller leaves while others expect 
 caller has waited for long, and when no caller has read for `LINGER_S`. It checks every `LINGER_S`, so a missed wake-up
 costs only that delay.
 
-An exception (Ctrl-C) may be raised in a caller at any step, and a call may be nested in any step of another (a signal
-handler, `__del__`). If that happens between receiving bytes and handling them, the connection is dropped, as it is with
-writes, and unanswered calls are resent on the next one.
+If an interrupt or a nested call comes between receiving bytes and handling them, the connection is dropped, as it is
+with writes, and unanswered calls are resent on the next one.
 
 Three fields of a call track this:
 

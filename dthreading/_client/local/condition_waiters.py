@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The progress of one thread's wait for a private Condition.
 
-An *interrupt*, an exception that a signal handler raises, may come between any two lines of a wait, and the lock must
-be held again when it is raised. So each step is recorded atomically with its effect, and the wait resumes from there.
+An interrupt may come between any two lines of a wait, and the lock must be held again when it is raised. So each step
+is recorded atomically with its effect, and the wait resumes from there.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Condition while local: a line of waiters beside a private lock.
 
-A private object is *local* until another process needs it, and then *moves* to the group of replicas. A lock moves with
-all its conditions, and that move begins each pending wait in the group (see `lock_groups`). The waiting thread then
-takes over that call.
+A lock moves with all its conditions, and that move begins each pending wait in the group (see `lock_groups`). The
+waiting thread then takes over that call.
 
-A notification is never spent on a thread that has stopped waiting. An *interrupt*, an exception that a signal handler
-raises, is passed on once the lock is held again.
+A notification is never spent on a thread that has stopped waiting. An interrupt is passed on once the lock is held
+again.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users

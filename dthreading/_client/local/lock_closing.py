@@ -1,9 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Closes a local lock that other threads may be using, so that only its counterpart in the group is valid afterwards.
 
-A private lock is *local* until another process needs it. A *move* (see `local.locks`) then gives its state to a new
-lock in the group, its *counterpart*.
-
 One rule makes this safe with and without the GIL: a thread *first* acquires or releases the local lock, and *then*
 calls `is_local`. A move does the reverse: it sets up a `Closing`, reads the holder, and completes the closing. So
 either the move sees what the thread did, or the thread sees the closing.

@@ -1,9 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Moves a private lock to the group of replicas together with all its conditions and their waiters.
 
-A private object is *local* until another process needs it. A *move* then gives its state to a new object in the group,
-its *counterpart*, and changes the proxy's class to the shared one. `proxies.local` describes the `_local_` methods.
-
 Before the lock moves, each waiter is queued in the group, in order and under its own token: the counterpart lock is
 acquired for it, and a `wait` there releases it again. Nobody else knows the counterpart yet, so this never blocks. The
 waiting threads then take over these calls, with the time that they have left. Meanwhile no local wait begins or ends

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A condition that can be closed, which evicts its waiters.
 
-A private object is *local* until another process needs it, and then *moves* to the group (see `monitored`). A local
-object keeps its state under one lock, and a `Monitor` is a condition over that lock. Once a move has closed it, every
-caller and waiter gets `Moved`, and continues in the group with the time that is left.
+A local object keeps its state under one lock, and a `Monitor` is a condition over that lock. Once a move has closed it,
+every caller and waiter gets `Moved`, and continues in the group with the time that is left.
 """
 
 # ruff: noqa: B007 - `for taken in ...: break` is atomic (see `interpreter`)

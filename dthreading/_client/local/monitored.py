@@ -1,9 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The base of local objects other than locks, and how such an object moves to the group.
 
-A private object is *local* until another process needs it. A *move* then gives its state to a new object in the group,
-its *counterpart*, and changes the proxy's class to the shared one. `proxies.local` describes the `_local_` methods.
-
 A move closes the object's monitors. Each call that is under way then gets `Moved`, and retries on `moved_to(self)`.
 
 A thread that waits for an event or at a barrier must not miss a brief `set` or a reset during the move. So the

@@ -1,9 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """ReadWriteLock while local: its holders and waiters, in a `Monitor`. After a move the waiters queue again.
 
-A private object is *local* until another process needs it. A *move* then gives its state to a new object in the group,
-its *counterpart*, and changes the proxy's class to the shared one. `proxies.local` describes the `_local_` methods.
-
 A *level* is one acquire of the reader or the writer that its thread has not released yet.
 """
 

@@ -1,14 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the primitives rely on in CPython beyond its documentation. Each has a test that runs on every interpreter.
 
-Python runs a signal handler when a function begins, at a loop's backward jump, and after a call, but never inside C
-code that does not wait. So an *interrupt*, an exception from a handler such as KeyboardInterrupt, cannot come:
-
-- between the call of an `Exit` and the release of its lock;
-- between the grant and the assignment in `for taken in map(lock.acquire, ...)`, as it can in `taken = lock.acquire()`;
-- between the steps of `run_uninterrupted` or `exhaust`.
-
-Other modules also rely on the following:
+The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE.md. The client also relies on these:
 
 - The methods of `_thread.RLock` that `threading` uses: `_is_owned`, `_release_save` and `_at_fork_reinit`.
 - The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.

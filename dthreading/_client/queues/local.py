@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue, LifoQueue and PriorityQueue while they are *local*: private, and not yet shared with another process.
+"""Queue, LifoQueue and PriorityQueue while they are local.
 
-A local queue keeps its items in a `LocalContents`. When it is shared, it *moves* to the group and its class changes
-(see `proxies.local`). That may happen during any call. The contents then raise `Moved`, and the method repeats the call
-on `moved_to(self)`. It does so outside the `except` clause, so that `Moved` is not chained to the call's errors.
+A local queue keeps its items in a `LocalContents`. It may move to the group during any call. The contents then raise
+`Moved`, and the method repeats the call on `moved_to(self)`. It does so outside the `except` clause, so that `Moved` is
+not chained to the call's errors.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users

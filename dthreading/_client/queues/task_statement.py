@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The context managers that a queue's `task()` and `tasks()` return.
 
-Each one begins a `Block` (see `tasks`), and ends it however the `with` statement is left. That includes an *interrupt*:
-an exception from a signal handler, such as KeyboardInterrupt, which may come before the exit method has begun.
+Each one begins a `Block` (see `tasks`), and ends it however the `with` statement is left. That includes an interrupt,
+which may come before the exit method has begun.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
