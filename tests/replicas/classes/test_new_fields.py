@@ -58,6 +58,14 @@ def test_record_without_dict_gains_plain_default(head: str, tmp_path: Path) -> N
     assert edited(head, "tags: tuple = (1,)", tmp_path).call("tags") == [[1], [1]]
 
 
+def test_new_first_field_does_not_take_value_of_another(tmp_path: Path) -> None:
+    text = TEXT.format(head="@dataclass(frozen=True, slots=True, kw_only=True)\nclass Job:", field="", upgrade="")
+    replica = Replica(module_of(text, tmp_path).It, 2)
+    replica.say(replica.handle, ".jobs")
+    replica.bring(module_of(text.replace("number: int", "tags: tuple = (7,); number: int"), tmp_path).It)
+    assert replica.call("tags") == [[7], [7]]
+
+
 @pytest.mark.parametrize("upgrade", ["", "def upgrade(self, old): pass"])
 def test_defaults_in_large_dict_are_stored(upgrade: str, tmp_path: Path) -> None:
     replica = edited(*RECORDS["dataclass"], tmp_path, count=1000, upgrade=upgrade)

@@ -140,6 +140,16 @@ def test_failed_class_upgrade_keeps_state(project: Project) -> None:
     assert project.run(f"{SECOND.replace('version=2', 'version=3')}print(box.all())") == "{'a': 1}"
 
 
+def test_old_programs_go_on_after_failed_upgrade(project: Project) -> None:
+    older = project.start(f"{FIRST}box.put('a')\nprint(flush=True)\ninput()\nbox.put('b')\nprint(box.all())")
+    assert older.stdout is not None
+    assert older.stdout.readline() == "\n"
+    broken = SECOND.replace("{item: old for", "{item: old / 0 for")
+    assert project.run(f"{broken}print(box.all())").endswith("(box, line 9)")
+    assert older.communicate("\n", timeout=PATIENCE_S)[0] == "['a', 'b']\n"
+    assert project.run(f"{SECOND}print(box.all())") == "{'a': 1, 'b': 1}"
+
+
 def test_concurrent_first_calls_use_same_object(project: Project) -> None:
     """Both find that the group does not know the class yet, and both then use the same object."""
     classes = "".join(
