@@ -103,6 +103,8 @@ class AttachingProxy(Proxy):
 
     def _shared_raise_replaced(self, former: Target, mismatch: ClassMismatch) -> NoReturn:
         """Gives up a call whose class the group refuses although it has just been registered."""
+        if mismatch.outdated:  # the message is complete, and a later call attaches again
+            raise mismatch
         self._shared_reattach(former)  # for later calls
         why = f"{registration.constants_hint(self._shared_known, former.namespace)}{mismatch}"
         raise ClassMismatch(f"{why}: another program has replaced the class since; restart this program") from None
@@ -114,6 +116,12 @@ class AttachingProxy(Proxy):
         The proxy then re-attaches with that digest, and raises only if it has tried that already.
         """
         info = self._shared_known
+        if mismatch.outdated:  # the group may go back to this version, or have done so since
+            if former.known and former.lifetime == Lifetime.PRIVATE:
+                raise mismatch  # a new attachment would make a new object
+            registration.offer_again(info, former.namespace)
+            self._shared_reattach(former)
+            return True
         refused = _AttachArguments._make(former.arguments)
         try:
             registration.define(info, former.namespace, mismatch)

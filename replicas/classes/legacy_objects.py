@@ -14,6 +14,7 @@ from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
 from replicas.classes.instance import Instance
 from replicas.classes.library import Clock
+from replicas.classes.methods import Methods
 from replicas.classes.worker_messages import CallOutcome, Key, Step, Stored, Tag, WorkerCall
 
 __all__ = ["Past", "replay"]
@@ -56,7 +57,7 @@ class _Replay:
     """An object while its journal is replayed. The instance is made when an event needs it."""
 
     def __init__(self, stored: Stored, make_image: _MakeImage, report_progress: Callable[[], None]) -> None:
-        self._stored = stored._replace(journal=())
+        self._stored = stored._replace(journal=(), writer=b"")
         """The state from which the next instance is made. `_unload` updates it."""
         self._make_image = make_image
         self._report_progress = report_progress
@@ -127,7 +128,7 @@ class _Replay:
                 raise
             except Exception:  # noqa: BLE001 - it failed originally too, and changed nothing
                 return None
-            self._instance = Instance(image, self._clock, lambda _: self._report_progress())
+            self._instance = Instance(image, Methods(loaded.cls), self._clock, lambda _: self._report_progress())
             for key, call in self._waiting.items():
                 self._instance.restore_waiter(key, call.method, call.arguments)
             self._serve(self._instance)

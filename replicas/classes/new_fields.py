@@ -19,7 +19,7 @@ from typing import Any, TypeAlias
 from dthreading.wire.classes.instance_parts import ATOMS, state_of
 from replicas.classes.tables import Table
 
-__all__ = ["add_new_fields", "completing_keys"]
+__all__ = ["add_new_fields", "completing_keys", "reachable"]
 
 Default: TypeAlias = Callable[[object], object]
 """Makes a field's default for a record."""
@@ -28,13 +28,19 @@ Default: TypeAlias = Callable[[object], object]
 def add_new_fields(state: object) -> None:
     """Completes all records that are reachable from `state`."""
     defaults_of: Callable[[type], dict[str, Default]] = cache(_defaults)
+    for value in reachable(state):
+        _complete(value, defaults_of(type(value)))
+        if isinstance(value, Table):
+            value.tracker.touch_all()  # so that changed entries are stored again
+
+
+def reachable(state: object) -> Iterator[object]:
+    """Yields `state` and the objects that it refers to, apart from atoms and code."""
     seen = {id(state): state}  # it keeps the objects alive, so that no id is reused
     pending = [state]
     while pending:
         value = pending.pop()
-        _complete(value, defaults_of(type(value)))
-        if isinstance(value, Table):
-            value.tracker.touch_all()  # so that changed entries are stored again
+        yield value
         for part in _referents(value):
             is_leaf = type(part) in ATOMS or isinstance(part, type | ModuleType | FunctionType)
             if not is_leaf and id(part) not in seen:

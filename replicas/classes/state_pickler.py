@@ -135,7 +135,10 @@ class StatePickler(pickled.Pickler):
         code = function.__code__
         index = self._loaded.modules.codes[module, code.co_qualname].index(code)
         attributes = {name: getattr(function, name) for name in _FUNCTION_ATTRIBUTES}
-        arguments = module, code.co_qualname, index, function.__closure__
+        name = code.co_qualname
+        if self._loaded.options.renamed:  # the loader joins the two parts again
+            module, _, name = self._loaded.options.first_name(f"{module}.{name}").partition(".")
+        arguments = module, name, index, function.__closure__
         return self._builders.function, arguments, attributes, None, None, self._builders.set_state
 
     def _reduce_special(self, value: Any) -> object:

@@ -3,54 +3,105 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
+from dthreading.errors import ProtocolError
 from dthreading.wire import messages
-from replicas.machine import attachments, log_commands
+from dthreading.wire.classes.options import NO_OPTIONS, OPTIONS_TOO_NEW
+from dthreading.wire.classes.program import PROGRAM_BYTES_MAX
+from dthreading.wire.versions import FORMER_CLASSES_SINCE
+from replicas.machine import attachments
+from replicas.machine.former_classes import ClassChange
+from replicas.machine.log_commands import Define, Forget
 from replicas.machine.state import MachineState
 from replicas.objects.base import Refused
-from replicas.objects.class_catalogue import Definition
+from replicas.objects.class_catalogue import Definition, is_reserved
 from replicas.objects.class_versions import refusal_after
 from replicas.objects.kinds.user_object import UserObject
 
-__all__ = ["change_classes"]
-
-_Definitions: TypeAlias = dict[tuple[str, str], Definition]
-"""Classes by namespace and name."""
+__all__ = ["change_classes", "why_refused"]
 
 
-def change_classes(state: MachineState, command: log_commands.Define | log_commands.Forget) -> None:
-    """Updates the catalogue, and then the attachments and objects of each class that has changed."""
-    namespace = command.namespace
-    before = dict(state.classes.definitions)
-    if isinstance(command, log_commands.Forget):
-        state.classes.definitions.pop((namespace, command.name), None)
-    else:
-        state.classes.define(namespace, command.version, command.program, replaces=command.replaces)
-    _update_attachments(state, before)
-    _update_objects(state, before)
+def change_classes(state: MachineState, command: Define | Forget) -> None:
+    """Updates the catalogue, and then the attachments and objects of the class if that has changed."""
+    if isinstance(command, Forget):
+        _forget(state, command)
+    elif reason := _define(state, command):
+        state.classes.note_refusal(command.namespace, command.version, command.program, reason)
 
 
-def _update_attachments(state: MachineState, before: _Definitions) -> None:
-    """Detaches the clients of each class whose new definition does not admit them.
-
-    If the version is the same, only constants have changed, and private objects stay attached.
-    """
-    for key, old in before.items():
-        new = state.classes.definitions.get(key)
-        if new is None or new is old:
-            continue
-        refusal = refusal_after(old, new, state.limits.machine_version)
-        if refusal is not None:
-            _detach_outdated(state, old, refusal, spares_private=new.version == old.version)
+def why_refused(state: MachineState, new: Definition, change: ClassChange, *, replaces: bool) -> str | None:
+    """Returns why the group cannot take `new`, if so. The number of former classes is not considered."""
+    is_recent = state.limits.machine_version >= FORMER_CLASSES_SINCE
+    if new.options != NO_OPTIONS and not is_recent:
+        return OPTIONS_TOO_NEW
+    if not new.options.serves_only_below(new.version):
+        return f"version {new.version} of {new.name} can serve only earlier versions"
+    if is_recent and change.undoes_failed_upgrade:
+        return None
+    return state.classes.why_refused(new, replaces=replaces)
 
 
-def _update_objects(state: MachineState, before: _Definitions) -> None:
-    """Notifies the objects of each class that was added, replaced or removed."""
-    for obj in state.registry.objects.values():
-        if isinstance(obj, UserObject) and before.get(obj.class_key) is not state.classes.find(*obj.class_key):
+def _define(state: MachineState, command: Define) -> str | None:
+    """Adds or replaces the class. Returns the reason for a refusal, or None on success."""
+    if len(command.program) > PROGRAM_BYTES_MAX:
+        return f"a class of {len(command.program)} bytes; PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX} are the most"
+    # The leader has checked the depth of the trees, through which the digest recurses.
+    try:
+        new = Definition(command.namespace, command.version, command.program)
+    except ProtocolError as error:
+        return str(error)
+    old = state.classes.find(*new.key)
+    if old is not None and old.identity == new.identity:
+        return None  # the group has this class already
+    change = ClassChange(state, new.key, new)
+    if reason := why_refused(state, new, change, replaces=command.replaces):
+        return reason
+    if _keeps_former(state, command):
+        if change.keeps_too_many:
+            return change.why_too_many()
+        _keep_former(state, change)
+    if change.undoes_failed_upgrade:
+        for obj in change.newer_objects():  # they are in their initial state, which the earlier class makes anew
             state.touch(obj)
-            obj.invalidate_worker()
+            obj.discard_state()
+    state.classes.add(new)
+    if old is not None and (refusal := refusal_after(old, new, state.limits.machine_version)):
+        _detach_outdated(state, old, refusal, spares_private=new.version == old.version)
+    _update_objects(state, change)
+    return None
+
+
+def _forget(state: MachineState, command: Forget) -> None:
+    key = command.namespace, command.name
+    if state.classes.find(*key) is None:
+        return
+    change = ClassChange(state, key, None)
+    if _keeps_former(state, command):
+        _keep_former(state, change)
+    state.classes.remove(*key)
+    _update_objects(state, change)
+
+
+def _keeps_former(state: MachineState, command: Define | Forget) -> bool:
+    """Whether the command itself updates the former classes. In an older group, the leader logs commands for that."""
+    return state.limits.machine_version >= FORMER_CLASSES_SINCE and not is_reserved(command.namespace)
+
+
+def _keep_former(state: MachineState, change: ClassChange) -> None:
+    for command in change.commands():
+        if isinstance(command, Forget):
+            state.classes.remove(command.namespace, command.name)
+        else:
+            former = Definition(command.namespace, command.version, command.program)
+            state.classes.remove(*former.key)  # so that it becomes the last
+            state.classes.add(former)
+
+
+def _update_objects(state: MachineState, change: ClassChange) -> None:
+    """Notifies the objects of a class that was added, replaced or removed."""
+    for obj in change.objects:
+        if obj.number in state.registry.numbers:  # otherwise it was dropped with its last attachment
+            state.touch(obj)
+            obj.class_changed()
 
 
 def _detach_outdated(state: MachineState, old: Definition, refusal: Refused, *, spares_private: bool) -> None:

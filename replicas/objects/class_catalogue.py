@@ -3,17 +3,30 @@
 
 A class arrives as a `Program`, which holds its code and constants. The *ready-made* classes, such as `RateLimiter`,
 come with the library, so their programs have only a name.
+
+A *former* class has been replaced, and is kept for the programs or the state that it has left behind. It is stored as
+an ordinary class of a reserved namespace, so that the logs and snapshots of any machine version can hold it.
 """
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
-from typing import Final
+from typing import Final, TypeAlias
 
-from dthreading.errors import ProtocolError
-from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, READY, Program
+from dthreading.wire.classes.program import READY, Program
 
-__all__ = ["CLASSES_MAX", "Catalogue", "Definition", "other_constants"]
+__all__ = [
+    "CLASSES_MAX",
+    "Catalogue",
+    "ClassKey",
+    "Definition",
+    "Former",
+    "Writer",
+    "former_namespace",
+    "is_reserved",
+    "other_constants",
+]
 
 CLASSES_MAX: Final = 10_000
 """The most classes of one group. Each is some 20 KB in every snapshot."""
@@ -23,6 +36,14 @@ REFUSALS_MAX: Final = 8
 
 _PACKED_AT: Final = b"\xa2at"
 """The name of the decorator `@at`, as msgpack encodes it."""
+
+_FORMER_NAMESPACE: Final = re.compile(r"former:([1-9][0-9]{0,9}):([0-9a-f]{16}):(.*)", re.DOTALL)
+
+ClassKey: TypeAlias = tuple[str, str]
+"""The namespace and the name of a class."""
+
+Writer: TypeAlias = tuple[int, str]
+"""The version and the digest of a class, by which a state names the class that wrote it."""
 
 
 class Definition:
@@ -36,6 +57,9 @@ class Definition:
         self.data = data
         self.digest = program.digest if program.parts else ""
         """Empty for a ready-made class, which matches any digest."""
+        self.key: ClassKey = namespace, program.name
+        self.writer: Writer = version, self.digest
+        self.options = program.options
         self.environment = program.origin.environment
         self.identity = self.digest, version, self.environment
         """Defining a class again with the same identity changes nothing."""
@@ -45,14 +69,20 @@ class Definition:
         """
 
 
+Former: TypeAlias = dict[Writer, Definition]
+"""The former versions of one class, the oldest first. One may stand in for a writer that was not kept."""
+
+
 class Catalogue:
     """The definitions of all namespaces."""
 
     def __init__(self) -> None:
-        self.definitions: dict[tuple[str, str], Definition] = {}
-        """The classes, by namespace and name."""
+        self.definitions: dict[ClassKey, Definition] = {}
+        """The classes, including those of reserved namespaces."""
+        self.former: dict[ClassKey, Former] = {}
+        """An index of the classes in reserved namespaces, by their original keys."""
         self.refusals: dict[tuple[str, int, bytes], str] = {}
-        """Why the latest definitions were refused, by the arguments of `define`. The replica that received a definition
+        """Why the latest definitions were refused, by namespace, version and program. The replica that received one
         pops the reason to answer its client. Not part of the replicated state.
         """
 
@@ -62,41 +92,42 @@ class Catalogue:
             return _ready_made(name)
         return self.definitions.get((namespace, name))
 
-    def define(self, namespace: str, version: int, data: bytes, *, replaces: bool) -> None:
-        """Adds or replaces the class. If it is refused, `refusals` has the reason.
+    def served_by(self, present: Definition) -> dict[int, Definition]:
+        """The former classes whose programs `present` serves, by version. Of several texts, the last one counts."""
+        former = self.former.get(present.key, {})
+        replaced = (old for writer, old in former.items() if writer == old.writer)
+        return {old.version: old for old in replaced if old.version in present.options.serves}
 
-        Args:
-            namespace: the namespace whose clients may use the class.
-            version: the version of the class. It may not be lower than the version that the group has.
-            data: the encoded `Program`.
-            replaces: whether it may replace different code with the same version.
-
-        """
-        reason = self._try_to_define(namespace, version, data, replaces=replaces)
-        if reason is not None:
-            self.refusals[namespace, version, data] = reason
-            if len(self.refusals) > REFUSALS_MAX:
-                del self.refusals[next(iter(self.refusals))]
-
-    def _try_to_define(self, namespace: str, version: int, data: bytes, *, replaces: bool) -> str | None:
-        """Does the work of `define`. Returns the reason for a refusal, or None on success."""
-        if len(data) > PROGRAM_BYTES_MAX:
-            return f"a class of {len(data)} bytes; PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX} are the most"
-        # The leader has checked the depth of the trees, through which the digest recurses.
-        try:
-            new = Definition(namespace, version, data)
-        except ProtocolError as error:
-            return str(error)
-        old = self.find(namespace, new.name)
-        if old is None:
-            if len(self.definitions) >= CLASSES_MAX:
-                return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
-        elif old.identity == new.identity:
-            return None  # the group has this class already
-        elif reason := _refusal_reason(old, new, replaces=replaces):
-            return reason
-        self.definitions[namespace, new.name] = new
+    def why_refused(self, new: Definition, *, replaces: bool) -> str | None:
+        """Returns why `new` may not be added, if so. `replaces` allows different code with the same version."""
+        old = self.definitions.get(new.key)
+        if old is not None:
+            return _refusal_reason(old, new, replaces=replaces)
+        if len(self.definitions) >= CLASSES_MAX:
+            return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
         return None
+
+    def note_refusal(self, namespace: str, version: int, data: bytes, reason: str) -> None:
+        """Adds an entry to `refusals`."""
+        self.refusals[namespace, version, data] = reason
+        if len(self.refusals) > REFUSALS_MAX:
+            del self.refusals[next(iter(self.refusals))]
+
+    def add(self, definition: Definition) -> None:
+        """Adds or replaces a class."""
+        self.definitions[definition.key] = definition
+        if reserved := _FORMER_NAMESPACE.fullmatch(definition.namespace):
+            version, digest, namespace = reserved.groups()
+            self.former.setdefault((namespace, definition.name), {})[int(version), digest] = definition
+
+    def remove(self, namespace: str, name: str) -> None:
+        """Removes a class, if it is there."""
+        removed = self.definitions.pop((namespace, name), None)
+        if removed is not None and (reserved := _FORMER_NAMESPACE.fullmatch(namespace)):
+            version, digest, original = reserved.groups()
+            del self.former[original, name][int(version), digest]
+            if not self.former[original, name]:
+                del self.former[original, name]
 
     def dump(self) -> list[tuple[str, int, bytes]]:
         """The arguments of `load` for each class."""
@@ -104,8 +135,18 @@ class Catalogue:
 
     def load(self, namespace: str, version: int, data: bytes) -> None:
         """Restores a class from an element of `dump`."""
-        definition = Definition(namespace, version, data)
-        self.definitions[namespace, definition.name] = definition
+        self.add(Definition(namespace, version, data))
+
+
+def former_namespace(namespace: str, writer: Writer) -> str:
+    """The reserved namespace in which a former class of `namespace` is stored."""
+    version, digest = writer
+    return f"former:{version}:{digest}:{namespace}"
+
+
+def is_reserved(namespace: str) -> bool:
+    """Whether the namespace is one of `former_namespace`."""
+    return _FORMER_NAMESPACE.fullmatch(namespace) is not None
 
 
 @lru_cache(maxsize=32)  # bounded, since clients choose the names

@@ -5,14 +5,19 @@ from __future__ import annotations
 
 from dthreading.wire.versions import REVISED_SINCE
 from replicas.objects.base import Refused
-from replicas.objects.class_catalogue import Definition, other_constants
+from replicas.objects.class_catalogue import Catalogue, Definition, other_constants
 
-__all__ = ["check_class", "refusal_after"]
+__all__ = ["check_caller", "check_class", "refusal_after"]
 
 
-def check_class(definition: Definition, version: int, digest: str) -> None:
-    """Raises Refused unless a client's class has the version and the code of the group's `definition`."""
+def check_class(classes: Catalogue, definition: Definition, version: int, digest: str) -> None:
+    """Raises Refused unless a client's class is the group's `definition`, or one which that serves."""
     name = definition.name
+    if version in definition.options.serves:
+        served = classes.served_by(definition)
+        if version not in served:
+            return  # the group does not have its code
+        definition = served[version]
     if definition.version > version:
         raise _outdated(name, definition.version, version)
     if definition.version < version:
@@ -25,15 +30,40 @@ def check_class(definition: Definition, version: int, digest: str) -> None:
         )
 
 
+def check_caller(classes: Catalogue, definition: Definition, version: int | None) -> None:
+    """Raises Refused unless an attached program is still served. None is the version of a class without `serves`."""
+    serves = definition.options.serves
+    if version is None:
+        served = classes.served_by(definition)
+        is_served = not serves or any(old not in served or not served[old].options.serves for old in serves)
+    else:
+        is_served = version == definition.version or version in serves
+    if not is_served:
+        is_outdated = True
+        why = f"version {definition.version} of {definition.name} does not serve this program's version"
+        raise Refused("class_mismatch", why, is_outdated)
+
+
 def refusal_after(old: Definition, new: Definition, machine_version: int) -> Refused | None:
     """The error for the programs that use a class when it is replaced; None if they go on with the new one."""
+    if new.version != old.version and _may_share_programs(old, new):
+        return None  # the worker refuses the calls of those that are not served
     if new.version > old.version:
         return _outdated(old.name, new.version, old.version)
+    if new.version < old.version:
+        return Refused("class_mismatch", f"the group has gone back to version {new.version} of {new.name}")
+    if old.options.serves and not new.options.serves:
+        return Refused("class_mismatch", f"version {new.version} of {new.name} no longer serves earlier versions")
     if machine_version < REVISED_SINCE:
         return None
     if names := other_constants(old, new):  # empty if the code differs too
         return Refused("class_mismatch", f"another program has brought {old.name} with another value of {names}")
     return None
+
+
+def _may_share_programs(old: Definition, new: Definition) -> bool:
+    """Whether both admit the programs of some version."""
+    return not {old.version, *old.options.serves}.isdisjoint({new.version, *new.options.serves})
 
 
 def _outdated(name: str, version: int, older: int) -> Refused:

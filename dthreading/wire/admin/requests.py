@@ -24,6 +24,10 @@ class ShownClass(TypedDict):
     version: int
     namespace: str
     objects: int
+    serves: NotRequired[list[int]]
+    """The earlier versions whose programs it serves."""
+    kept: NotRequired[list[int]]
+    """The versions whose replaced code is still needed, for those programs or for the state of an object."""
 
 
 class RequestAnswer(TypedDict, total=False):

@@ -9,8 +9,13 @@ import pytest
 
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, RATE_LIMITER, Part, Program
 from dthreading.wire.classes.syntax_trees import encode_tree
+from dthreading.wire.versions import FORMER_CLASSES_SINCE
+from replicas.machine.class_commands import change_classes
+from replicas.machine.log_commands import Define
 from replicas.objects import class_catalogue
 from replicas.objects.class_catalogue import REFUSALS_MAX, Catalogue, Definition, other_constants
+from replicas.objects.machine_limits import Limits
+from tests.replicas.machine.harness import Bench
 
 
 def program(source: str, name: str = "shop.Cart") -> bytes:
@@ -20,10 +25,18 @@ def program(source: str, name: str = "shop.Cart") -> bytes:
 OLD, NEW = program("class Cart: pass"), program("class Cart: size = 0")
 
 
+def define(catalogue: Catalogue, namespace: str, version: int, data: bytes, *, replaces: bool) -> None:
+    """Applies a `Define` to the catalogue, at a machine version that keeps no former classes."""
+    machine = Bench().machine
+    machine.limits = Limits(machine_version=FORMER_CLASSES_SINCE - 1)
+    machine.classes = catalogue
+    change_classes(machine, Define(namespace, version, data, replaces))
+
+
 @pytest.fixture
 def catalogue() -> Catalogue:
     catalogue = Catalogue()
-    catalogue.define("n", 2, OLD, replaces=False)
+    define(catalogue, "n", 2, OLD, replaces=False)
     return catalogue
 
 
@@ -40,14 +53,14 @@ def test_ready_made_class_is_found_in_any_namespace_on_request(catalogue: Catalo
 
 @pytest.mark.parametrize(("version", "replaces"), [(3, False), (2, True)])
 def test_higher_version_or_replaces_flag_replaces_class(catalogue: Catalogue, version: int, replaces: bool) -> None:
-    catalogue.define("n", version, NEW, replaces=replaces)
+    define(catalogue, "n", version, NEW, replaces=replaces)
     assert catalogue.dump() == [("n", version, NEW)]
     assert not catalogue.refusals
 
 
 def test_same_code_on_other_lines_keeps_definition(catalogue: Catalogue) -> None:
     before = catalogue.find("n", "shop.Cart")
-    catalogue.define("n", 2, program("\n\nclass Cart: pass"), replaces=False)
+    define(catalogue, "n", 2, program("\n\nclass Cart: pass"), replaces=False)
     assert catalogue.find("n", "shop.Cart") is before
     assert not catalogue.refusals
 
@@ -64,22 +77,22 @@ def test_same_code_on_other_lines_keeps_definition(catalogue: Catalogue) -> None
 def test_refused_definition_changes_nothing(
     catalogue: Catalogue, version: int, data: bytes, replaces: bool, reason: str
 ) -> None:
-    catalogue.define("n", version, data, replaces=replaces)
+    define(catalogue, "n", version, data, replaces=replaces)
     assert reason in catalogue.refusals["n", version, data]
     assert catalogue.dump() == [("n", 2, OLD)]
 
 
 def test_full_catalogue_accepts_only_new_versions(catalogue: Catalogue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(class_catalogue, "CLASSES_MAX", 1)
-    catalogue.define("other", 1, OLD, replaces=False)
-    catalogue.define("n", 3, NEW, replaces=False)
+    define(catalogue, "other", 1, OLD, replaces=False)
+    define(catalogue, "n", 3, NEW, replaces=False)
     assert "CLASSES_MAX" in catalogue.refusals["other", 1, OLD]
     assert catalogue.dump() == [("n", 3, NEW)]
 
 
 def test_only_latest_refusals_are_remembered(catalogue: Catalogue) -> None:
     for version in range(REFUSALS_MAX + 1):
-        catalogue.define("n", version, b"\x01", replaces=False)
+        define(catalogue, "n", version, b"\x01", replaces=False)
     assert [version for _, version, _ in catalogue.refusals] == list(range(1, REFUSALS_MAX + 1))
 
 

@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads state by the names that its fields and members had in the class that wrote it.
+
+The stored form stays that of `pickle`, since earlier releases must read it. It is translated once, when an edited class
+first loads it.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from dthreading.wire.classes import pickled
+from dthreading.wire.classes.instance_parts import begun, filled, set_directly
+from replicas.classes.class_loader import LoadedProgram
+from replicas.classes.layouts import Edit, EnumEdit, Form, RecordEdit, edits_between
+from replicas.classes.new_fields import reachable
+
+__all__ = ["FormerReader"]
+
+
+class FormerReader:
+    """Loads one object's pickles, which `writer` has written, for the program `loaded`.
+
+    `upgrades` says that `upgrade()` will run. Up to release 0.5.0 that had to move shifted values itself, so they are
+    then translated only if the class asks for it.
+    """
+
+    def __init__(self, writer: LoadedProgram, loaded: LoadedProgram, *, upgrades: bool) -> None:
+        self._writer = writer
+        self._loaded = loaded
+        self._edits = edits_between(writer, loaded)
+        by_name = loaded.options.by_name
+        self._is_undecided = upgrades and by_name is None
+        self._translated: dict[type, Edit] = {}
+        if by_name is not False and not self._is_undecided:
+            self._translated = {cls: edit for cls, edit in self._edits.items() if edit.needs_translation}
+        self._met: dict[Edit, None] = {}
+        """The edits of the classes that the state has named so far."""
+
+    def loads(self, data: bytes, find: Callable[[str], object]) -> Any:
+        """As `pickled.loads`."""
+
+        def find_and_note(name: str) -> object:
+            found = find(name)
+            if isinstance(found, type) and found in self._edits:
+                self._met[self._edits[found]] = None
+            return found
+
+        if not self._translated:
+            return pickled.loads(data, find_and_note)
+        file = io.BytesIO(data)
+        unpickler = _Unpickler(file, find_and_note, self._translated)
+        value = unpickler.load()
+        while file.tell() < len(data):
+            unpickler.load()
+        return value
+
+    def rename_private_attributes(self, state: object) -> None:
+        """Updates attributes such as `self.__total`, whose stored names contain the former name of their class."""
+        for name, before in self._writer.classes.items():
+            after = self._loaded.classes.get(name, before)
+            is_renamed = self._writer.options.renamed != self._loaded.options.renamed
+            if is_renamed and after.__name__ != before.__name__:
+                old, new = (f"_{cls.__name__.lstrip('_')}__" for cls in (before, after))
+                for value in reachable(state):
+                    if after in type(value).__mro__ and type(value).__dictoffset__:
+                        _replace_prefix(vars(value), old, new)
+
+    def log_notes(self) -> None:
+        """Logs how each doubtful edit was read, unless this worker has done so for another object."""
+        for edit in self._met:
+            note = edit.note
+            if self._is_undecided and edit.is_misread:
+                note = (
+                    f"warning: the stored values of {edit.name} have moved, and upgrade() has got them in their old"
+                    " places: pass by_name=True to @replicated, or by_name=False if upgrade() moves them itself"
+                )
+            if note and not edit.is_logged:
+                edit.is_logged = True
+                sys.stderr.write(f"{note}\n")
+
+    def hint(self) -> str:
+        """An ending for the message of a failure that `by_name=True` might prevent; else an empty string."""
+        for edit in self._met:
+            if self._is_undecided and edit.needs_translation:
+                return f"; to read the stored {edit.name} by name, pass by_name=True to @replicated"
+        return ""
+
+
+def _replace_prefix(attributes: dict[str, object], old: str, new: str) -> None:
+    for name in [name for name in attributes if name.startswith(old)]:
+        attributes[new + name.removeprefix(old)] = attributes.pop(name)
+
+
+class _Unpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C has no hooks for these steps
+    """Translates the instances of edited classes.
+
+    Patching the classes instead would also affect the instances that users' pickling hooks make.
+    """
+
+    stack: list[Any]
+
+    def __init__(self, file: io.BytesIO, find: Callable[[str], object], edits: dict[type, Edit]) -> None:
+        super().__init__(file)
+        self._find = find
+        self._edits = edits
+
+    def find_class(self, module: str, name: str) -> object:
+        found = super().find_class(module, name)
+        return self._find if found is pickled.known else found
+
+    def _run_standard(self, opcode: bytes) -> None:
+        super().dispatch[ord(opcode)](self)  # type: ignore[arg-type]
+
+    def _reduce(self) -> None:
+        """Calls a function: an enum, or one of those that restore a decomposed instance."""
+        function, arguments = self.stack[-2:]
+        if isinstance(function, type) and isinstance(edit := self._edits.get(function), EnumEdit):
+            self.stack[-2:] = [function(edit.present_value(*arguments))]
+        elif function is begun and isinstance(edit := self._edits.get(arguments[0]), RecordEdit):
+            _, _, early = arguments
+            self.stack[-2:] = [_make_record(edit, early)]
+        elif function is filled and isinstance(edit := self._edits.get(type(arguments[0])), RecordEdit):
+            record, (attributes, _) = arguments
+            fields = attributes | attributes.get("__dict__", {})
+            fields.pop("__dict__", None)
+            _set_fields(edit, record, fields)
+            self.stack[-2:] = [None]
+        else:
+            self._run_standard(pickle.REDUCE)
+
+    def _new(self) -> None:
+        """Makes an instance, which is empty unless it was stored as a named tuple."""
+        cls, arguments = self.stack[-2:]
+        edit = self._edits.get(cls)
+        if not isinstance(edit, RecordEdit) or edit.old_form is not Form.TUPLE:
+            self._run_standard(pickle.NEWOBJ)
+        elif edit.is_misread:
+            self.stack[-2:] = [_make_record(edit, edit.name_values(arguments))]
+        else:  # the last fields may have been removed
+            self.stack[-2:] = [cls.__new__(cls, *arguments[: len(cls._fields)])]
+
+    def _build(self) -> None:
+        """Gives an instance its state."""
+        record, state = self.stack[-2:]
+        edit = self._edits.get(type(record))
+        if not isinstance(edit, RecordEdit) or edit.old_form is Form.TUPLE:
+            self._run_standard(pickle.BUILD)
+        else:
+            _set_fields(edit, record, _fields_in(edit, state))
+            self.stack.pop()
+
+    dispatch: Any = pickle._Unpickler.dispatch | {  # noqa: SLF001
+        ord(pickle.REDUCE): _reduce,
+        ord(pickle.NEWOBJ): _new,
+        ord(pickle.BUILD): _build,
+    }
+
+
+def _fields_in(edit: RecordEdit, state: Any) -> dict[str, object]:
+    """The fields in what the former class's `__getstate__` has returned."""
+    if edit.old_form is Form.PYDANTIC:
+        extra = state.get("__pydantic_extra__") or {}
+        private = state.get("__pydantic_private__") or {}
+        return {**state["__dict__"], **extra, **private}
+    if isinstance(state, dict):
+        return state
+    if edit.old_form is Form.SLOTS:
+        attributes, slots = state
+        return {**(attributes or {}), **slots}
+    return edit.name_values(state)
+
+
+def _make_record(edit: RecordEdit, fields: dict[str, object]) -> object:
+    if edit.new_form is Form.TUPLE:
+        return edit.after.__new__(edit.after, **fields)
+    record = object.__new__(edit.after)
+    _set_fields(edit, record, fields)
+    return record
+
+
+def _set_fields(edit: RecordEdit, record: Any, fields: dict[str, object]) -> None:
+    cls = edit.after
+    if edit.new_form is Form.TUPLE:
+        raise ValueError(f"the stored {edit.name} cannot become a named tuple: convert it to a new class in upgrade()")
+    if edit.new_form is Form.ATTRS:
+        record.__setstate__(fields)
+        return
+    if edit.new_form is Form.PYDANTIC:
+        record.__setstate__(cls.model_construct(**fields).__getstate__())
+        return
+    for name, value in fields.items():
+        if name in edit.gone and not cls.__dictoffset__:
+            edit.check_removal()
+        else:
+            set_directly(record, name, value)

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides which former classes a group keeps, and whether it may go back to one.
+
+A former class is needed while its programs are served, or while an object has state that it wrote. The others are
+dropped at the next change of the class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from replicas.machine.log_commands import Define, Forget
+from replicas.machine.state import MachineState
+from replicas.objects.class_catalogue import ClassKey, Definition, Former, Writer, former_namespace
+from replicas.objects.kinds.user_object import UserObject
+
+__all__ = ["FORMER_CLASSES_MAX", "ClassChange"]
+
+FORMER_CLASSES_MAX: Final = 32
+"""The most former versions of one class. Each is in every snapshot, and a worker may have to load them all."""
+
+
+class ClassChange:
+    """What it would mean to replace the class `key` with `new`, or to remove it if that is None. Changes nothing."""
+
+    def __init__(self, state: MachineState, key: ClassKey, new: Definition | None) -> None:
+        self._classes = state.classes
+        self._key = key
+        self._old = state.classes.find(*key)
+        self._new = new
+        self._former = state.classes.former.get(key, {})
+        everything = [obj for obj in state.registry.objects.values() if isinstance(obj, UserObject)]
+        self._keys_in_use = {obj.class_key for obj in everything}
+        self.objects = [obj for obj in everything if obj.class_key == key]
+        self._by_writer: dict[Writer, list[UserObject]] = {}
+        for obj in self.objects:
+            if obj.pickled.image:
+                self._by_writer.setdefault(obj.written_by, []).append(obj)
+        self._served = {old.writer for old in state.classes.served_by(new).values()} if new else set()
+        self._is_known = new is not None and (new.writer in self._former or new.writer in self._by_writer)
+        """Whether the group has had the new class before."""
+        self._kept = self._choose_kept()
+
+    def _choose_kept(self) -> Former:
+        """The former classes after the change."""
+        needed = self._by_writer.keys() | self._served
+        kept = {writer: former for writer, former in self._former.items() if writer in needed}
+        old = self._old
+        if old is None or not old.digest:
+            return kept
+        for writer, objects in self._by_writer.items():
+            # An earlier release has discarded the writer. Its state has been read as that of `old` so far.
+            if writer not in kept and not any(obj.has_failed_to_load for obj in objects):
+                kept[writer] = old
+        if self._new is not None or old.writer in needed:  # it may write a state before the change is applied
+            kept[old.writer] = old
+        return kept
+
+    @property
+    def undoes_failed_upgrade(self) -> bool:
+        """Whether the new class is an earlier one, an object has failed to load, and none has a later state."""
+        new = self._new
+        if new is None or self._old is None or new.version >= self._old.version:
+            return False
+        if not self._is_known or not all(obj.is_fresh for obj in self.newer_objects()):
+            return False
+        return any(obj.has_failed_to_load for obj in self.objects)
+
+    def newer_objects(self) -> Iterator[UserObject]:
+        """Yields the objects whose state is of a higher version than the new class."""
+        for (version, _), objects in self._by_writer.items():
+            if self._new is not None and version > self._new.version:
+                yield from objects
+
+    @property
+    def keeps_too_many(self) -> bool:
+        """Whether the change would exceed FORMER_CLASSES_MAX. Returning to a former class adds none."""
+        return len(self._kept) > FORMER_CLASSES_MAX and not self._is_known
+
+    def why_too_many(self) -> str:
+        """The message that refuses a change which `keeps_too_many`."""
+        _, name = self._key
+        oldest, *_ = self._by_writer[min(self._by_writer)]
+        return (
+            f"objects have the state of more than FORMER_CLASSES_MAX = {FORMER_CLASSES_MAX} former versions of {name}:"
+            f" call or delete those of the oldest, such as {oldest.name!r}"
+        )
+
+    def objects_to_upgrade(self) -> list[UserObject]:
+        """The fewest objects whose upgrade to the present class would make a former class unnecessary."""
+        if self._old is None:
+            return []
+        spare = [writer for writer in self._kept if writer != self._old.writer and writer not in self._served]
+        groups = [self._by_writer[writer] for writer in spare]
+        loadable = [group for group in groups if not any(obj.has_failed_to_load or obj.fault for obj in group)]
+        return min(loadable, key=len, default=[])
+
+    def commands(self) -> list[Define | Forget]:
+        """The commands that update the reserved namespaces, also those of removed classes whose objects are gone."""
+        commands: list[Define | Forget] = []
+        for key, former in self._classes.former.items():
+            if key == self._key:
+                commands += [Forget(*old.key) for writer, old in former.items() if writer not in self._kept]
+            elif key not in self._classes.definitions and key not in self._keys_in_use:
+                commands += [Forget(*old.key) for old in former.values()]
+        namespace, _ = self._key
+        for writer, old in self._kept.items():
+            if old is self._old:
+                commands.append(Define(former_namespace(namespace, writer), old.version, old.data, replaces=True))
+        return commands
