@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import itertools
-from typing import Any
+from typing import Any, ClassVar
 
 from dthreading.errors import from_wire
 from dthreading.wire import messages as wire
@@ -28,9 +28,14 @@ PARKED = Parked()
 class Bench:
     """One machine, its log, and the messages for each session. Without `machine`, it starts with an empty one."""
 
+    recorded_logs: ClassVar[list[list[Entry]] | None] = None
+    """Collects the log of each instance, for `replay_plugin`."""
+
     def __init__(self, machine: Machine | None = None) -> None:
         self.machine = machine or Machine()
         self.log: list[Entry] = []
+        if self.recorded_logs is not None:
+            self.recorded_logs.append(self.log)
         self.heard: dict[int, list[Any]] = {}
         self.last = Effects()
 

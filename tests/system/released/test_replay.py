@@ -17,7 +17,7 @@ from replicas.machine.log_commands import Define
 from tests.replicas.machine.harness import Bench, bench_of
 from tests.replicas.machine.test_lifetimes import Process, died, finish, took_a_task
 from tests.system.programs import Programs
-from tests.system.released import revisions
+from tests.system.released import replay_plugin, revisions
 
 REPLAY = """
     import pickle
@@ -50,7 +50,7 @@ def repeat_method_call(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("write_log", [end_runs, repeat_method_call])
-@pytest.mark.parametrize(("release", "version"), [("fourth", 4), ("fifth", 5)])
+@pytest.mark.parametrize(("release", "version"), [("fourth", 4), ("fifth", 5), ("sixth", 6)])
 def test_log_of_released_version_leads_to_the_same_state(
     unpacked, release: str, version: int, write_log, tmp_path: Path
 ) -> None:
@@ -60,3 +60,18 @@ def test_log_of_released_version_leads_to_the_same_state(
     (tmp_path / "log").write_bytes(pickle.dumps((start, bench.log[first:])))
     with Programs(revisions.environment(unpacked(revisions.RELEASES[release])), tmp_path) as programs:
         programs(REPLAY).ends(says=(bench.machine.dump().hex(),))
+
+
+def test_replay_notices_a_changed_reply(previous_release: Path, tmp_path: Path) -> None:
+    edited = revisions.unpack(revisions.PREVIOUS, tmp_path)
+    source = edited / "replicas/machine/operations.py"
+    source.write_text(source.read_text().replace("has no operation", "lacks the operation"))
+    bench = Bench()
+    lock = bench.open().attach("Lock", "orders")
+    with replay_plugin.start_replayer(previous_release) as before, replay_plugin.start_replayer(edited) as after:
+        replay_plugin.compare(bench.log, before, after)
+        with pytest.raises(TypeError):
+            lock.unknown()
+        assert replay_plugin.is_replayable(bench.log)
+        with pytest.raises(AssertionError, match=r"unknown.* differs from the previous release"):
+            replay_plugin.compare(bench.log, before, after)

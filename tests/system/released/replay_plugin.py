@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A pytest plugin that replays the log of each test's `Bench` in the previous release, and in today's code.
+
+At that release's machine version, both must give the same replies and the same state, or an audit would stop a replica
+during an upgrade. Each runs in a process of its own, which the test's patches do not reach.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+import subprocess
+import sys
+import tempfile
+from collections.abc import Generator
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from dthreading.wire.versions import EMBEDDED_VERSION
+from replicas.paxos.values import Entry
+from tests.replicas.machine.harness import Bench
+from tests.system.released import revisions
+
+# Larger logs come from tests of limits and costs. They take long, and repeat the same few operations.
+LOG_ENTRIES_MAX: Final = 1000
+LOG_BYTES_MAX: Final = 300_000
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(Replay(), "replay")
+
+
+class Replay:
+    """Collects the logs of the running test, and compares their results when it has passed."""
+
+    def __init__(self) -> None:
+        self.resources = contextlib.ExitStack()
+        self.logs: list[list[Entry]] = []
+
+    @cached_property
+    def replayers(self) -> list[subprocess.Popen[bytes]]:
+        """The processes of both versions; none in a copy without the history, where `test_replay` is skipped."""
+        folder = Path(self.resources.enter_context(tempfile.TemporaryDirectory()))
+        try:
+            trees = revisions.unpack(revisions.PREVIOUS, folder), revisions.ROOT
+        except revisions.NoSuchRevisionError:
+            return []
+        return [self.resources.enter_context(start_replayer(tree)) for tree in trees]
+
+    def pytest_runtest_logstart(self) -> None:
+        self.logs = Bench.recorded_logs = []
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_teardown(self) -> Generator[None]:
+        yield
+        for log in filter(is_replayable, self.logs):
+            if self.replayers:
+                compare(log, *self.replayers)
+
+    def pytest_unconfigure(self) -> None:
+        self.resources.close()
+
+
+@contextlib.contextmanager
+def start_replayer(tree: Path) -> Generator[subprocess.Popen[bytes]]:
+    command, pipe = [sys.executable, Path(__file__).with_name("replayer.py"), str(EMBEDDED_VERSION)], subprocess.PIPE
+    with subprocess.Popen(command, env=revisions.environment(tree), stdin=pipe, stdout=pipe) as process:
+        try:
+            yield process
+        finally:
+            process.kill()  # a child that a test has forked may still hold its pipe
+
+
+def is_replayable(log: list[Entry]) -> bool:
+    """Whether the log is short, and has all entries of its machine."""
+    if not 0 < len(log) <= LOG_ENTRIES_MAX or log[-1].slot != len(log):
+        return False
+    return sum(len(entry.value) for entry in log) <= LOG_BYTES_MAX
+
+
+def compare(log: list[Entry], released: subprocess.Popen[bytes], current: subprocess.Popen[bytes]) -> None:
+    """Fail at the first result that differs."""
+    for process in released, current:
+        pickle.dump(log, process.stdin)
+        process.stdin.flush()
+    steps = [*log, "the final state"]
+    for step, before, now in zip(steps, pickle.load(released.stdout), pickle.load(current.stdout), strict=False):
+        assert now == before, f"{step} differs from the previous release: put the change behind a new machine version"
