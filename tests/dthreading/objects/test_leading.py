@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`Election.leading` is a hold like a lock's."""
+
+import asyncio
+import contextlib
+from datetime import timedelta
+
+import pytest
+
+import dthreading
+from dthreading.errors import Busy, LockLost
+from dthreading.objects import awaited, named, replicated, within
+from dthreading.objects.ready import Election
+from tests.dthreading.objects.test_ready import group
+from tests.dthreading.objects.test_session_losses import until_waiting, wait_through_loss, waiting
+from tests.replicas.classes.harness import module_of
+
+__all__ = ["group"]
+
+
+@pytest.fixture
+def election(group):
+    return named("leader", Election)
+
+
+def in_thread(election, body, **options):
+    with election.leading("me", **options) as fence:
+        return fence, body()
+
+
+def in_task(election, body, **options):
+    async def main():
+        async with awaited(election).leading("me", **options) as fence:
+            return fence, body()
+
+    return asyncio.run(main())
+
+
+both = pytest.mark.parametrize("lead", [in_thread, in_task])
+rivals = pytest.mark.parametrize("has_block", [True, False])
+
+
+@contextlib.contextmanager
+def rival(election, client, has_block):
+    block = election.leading("rival")
+    with client:
+        block.__enter__() if has_block else election.lead("rival")
+    yield
+    with client:
+        block.__exit__(None, None, None) if has_block else election.resign()
+
+
+@both
+def test_block_leads_and_resigns(group, election, lead):
+    assert lead(election, election.leader) == (1, ("me", 1))
+    with pytest.raises(ZeroDivisionError):
+        lead(election, lambda: 1 / 0)
+    assert election.leader() is None
+    assert wait_through_loss(group) == 1
+
+
+@both
+def test_change_of_a_deposed_leader_is_refused(group, election, lead):
+    plan = dthreading.Dict(name="plan", by="new")
+
+    def body():
+        group.lose(group.own)
+        with pytest.raises(LockLost):
+            plan["by"] = "old"
+
+    with pytest.raises(LockLost):
+        lead(election, body)
+    assert plan["by"] == "new"
+    assert lead(election, lambda: plan.pop("by")) == (2, "new")
+
+
+def test_deposed_task_is_cancelled(group, election):
+    async def main():
+        async with election.leading():
+            group.lose(group.own)
+            await asyncio.Event().wait()
+
+    with pytest.raises(LockLost):
+        asyncio.run(main())
+
+
+def test_end_of_a_lost_block_leaves_the_next_thread_leading(group, election):
+    done = dthreading.Event(name="done")
+    with contextlib.suppress(LockLost), election.leading("old"):
+        group.lose(group.own)
+        successor = waiting(group, lambda: in_thread(election, done.wait))
+    assert election.leader() == ("me", 2)
+    done.set()
+    assert successor.result() == (2, True)
+
+
+@both
+@rivals
+def test_standby_outlasts_lost_sessions(group, election, lead, has_block):
+    with rival(election, group.client(), has_block):
+        standby = waiting(group, lambda: lead(election, election.leader))
+        for _ in range(2):
+            group.lose(group.own)
+            until_waiting(group, standby)
+    assert standby.result() == (2, ("me", 2))
+
+
+@both
+@rivals
+@pytest.mark.parametrize("timeout", [0, timedelta(milliseconds=10)])
+@pytest.mark.parametrize("is_same_process", [True, False])
+def test_timeout_raises_busy_and_changes_nothing(group, election, lead, has_block, timeout, is_same_process):
+    with rival(election, contextlib.nullcontext() if is_same_process else group.client(), has_block):
+        with pytest.raises(Busy, match="leadership of 'leader'"):
+            lead(election, pytest.fail, timeout=timeout)
+        assert election.leader() == ("rival", 1)
+    assert lead(election, election.leader, timeout=60) == (2, ("me", 2))
+
+
+def test_misuse_is_refused(election):
+    with pytest.raises(ValueError, match="timeout"):
+        election.leading(timeout=-1)
+    with pytest.raises(TypeError, match="takes a timeout itself"):
+        within(1, election.leading)
+    with pytest.raises(TypeError, match="`with` statement"):
+        bool(election.leading())
+
+
+@replicated
+class Counted(Election):
+    resignations = 0
+
+    def resign(self, count=1):
+        self.resignations += count
+        super().resign()
+
+
+@both
+def test_block_calls_the_override_of_a_subclass(group, lead):
+    election = named("leader", Counted)
+    lead(election, election.leader)
+    assert election.resignations == 1
+
+
+@pytest.mark.parametrize(
+    ("bases", "body", "use"),
+    [
+        ("Election", "def leading(self): return 7", "x.leading()"),
+        ("Election", "leading = 7", "x.leading"),
+        ("Election", "def __init__(self): self.leading = 7", "x.leading"),
+        ("Election", "def __init__(self): setattr(self, 'lead' + 'ing', 7)", "x.leading"),
+        ("Election, Mixin", "pass", "x.leading()"),
+    ],
+)
+def test_subclass_keeps_its_own_leading(group, bases, body, use, tmp_path):
+    text = "from dthreading.objects.ready import Election\nclass Mixin:\n def leading(self): return 7\n"
+    module = module_of(f"{text}class Mine({bases}):\n {body}\ndef use(x): return {use}", tmp_path)
+    assert module.use(named("mine", replicated(module.Mine))) == 7
