@@ -13,12 +13,12 @@ import contextlib
 import os
 import warnings
 from hashlib import blake2b
-from typing import Any, ClassVar, Final, NamedTuple, NoReturn
+from typing import ClassVar, Final, NamedTuple, NoReturn
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming.names import PrivateNameWarning
 from dthreading._client.proxies.proxy import Proxy
-from dthreading._client.session.calls import READ, CallPolicy, Target
+from dthreading._client.session.calls import ANY_SESSION, READ, Answer, CallPolicy, Target
 from dthreading._client.settings import config
 from dthreading.errors import ClassMismatch, ObjectMismatch
 from dthreading.objects import registration
@@ -69,8 +69,13 @@ class AttachingProxy(Proxy):
         return config.current().embedded and not hasattr(runtime.client(), "define")
 
     def _shared_ask(
-        self, operation: str, arguments: tuple[object, ...], policy: CallPolicy, seconds: float | None = None
-    ) -> Any:
+        self,
+        operation: str,
+        arguments: tuple[object, ...],
+        policy: CallPolicy,
+        seconds: float | None = None,
+        within: int = ANY_SESSION,
+    ) -> Answer:
         """Calls an operation. Upgrades the embedded group and registers the class, if that is necessary.
 
         After a mismatch, each handler either re-attaches for another attempt, or raises if its remedy was tried before.
@@ -84,7 +89,7 @@ class AttachingProxy(Proxy):
             # The reference to the pin keeps this attachment alive, even if another thread re-attaches the proxy.
             pin = self._proxy_pin
             try:
-                return self._proxy_call(operation, arguments, policy, seconds).value
+                return self._proxy_call(operation, arguments, policy, seconds, within=within)
             except ObjectMismatch as mismatch:
                 self._shared_on_other_arguments(pin.target, mismatch)
             except ClassMismatch as mismatch:
@@ -153,7 +158,7 @@ class AttachingProxy(Proxy):
             self._shared_reattach(former, digest=TAKES_OVER)
             return
         why = f"{mismatch}, so this process shares its object only with processes that pass the same arguments"
-        warnings.warn(why, PrivateNameWarning, stacklevel=5)  # above `_shared_ask`, `_shared_call` and the stub
+        warnings.warn(why, PrivateNameWarning, stacklevel=6)  # above `_shared_call` and the stub
         self._shared_reattach(former, name=former.name + suffix)
 
     def _shared_reattach(self, former: Target, *, digest: str | None = None, name: str | None = None) -> None:

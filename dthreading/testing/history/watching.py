@@ -74,13 +74,13 @@ def _declare_condition(watcher: Watcher, condition: Any, name: str) -> None:
 def _record_methods(watcher: Watcher, proxy: Shared, name: str) -> Shared:
     """Makes an object of a user's class record its calls, and returns the same object.
 
-    All its calls go through `_shared_call`. The object is moved to a subclass that overrides this method, so its
+    All its calls go through `_shared_call_once`. The object is moved to a subclass that overrides this method, so its
     special methods keep working, and other instances are not affected.
     """
     cls = type(proxy)
 
     def shared_call(self: Shared, method: Method, values: list[object], seconds: float | None = None) -> object:
-        perform = functools.partial(cls._shared_call, self, method, values, seconds)
+        perform = functools.partial(cls._shared_call_once, self, method, values, seconds)
         if method.name in UNRECORDED:
             return perform()
         call, answer = watcher.run(name, method.name, tuple(values), perform)
@@ -88,7 +88,7 @@ def _record_methods(watcher: Watcher, proxy: Shared, name: str) -> Shared:
         watcher.returned(call, value)
         return answer
 
-    proxy.__class__ = type(cls.__name__, (cls,), {"__slots__": (), "_shared_call": shared_call})
+    proxy.__class__ = type(cls.__name__, (cls,), {"__slots__": (), "_shared_call_once": shared_call})
     return proxy
 
 

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Generic, TypeVar, assert_type
 
 from dthreading.objects import at, caller, left, named, reads, replicated, reset, then, when, within
-from dthreading.objects.ready import Counter
+from dthreading.objects.ready import Counter, Election
 
 T = TypeVar("T")
 
@@ -101,9 +101,20 @@ class Service:
 
 Service(jobs, box).jobs.put(Job(3))
 
+election = named("leader", Election)
+with election.leading("a", timeout=5) as fence:
+    assert_type(fence, int)
+
+
+async def lead() -> int:
+    async with election.leading() as fence:
+        return fence
+
+
 # These lines must be errors.
 jobs.put(3)  # type: ignore[arg-type]
 named("jobs", Jobs, minutes=3)  # type: ignore[call-arg]
 named("jobs", Jobs, "a")  # type: ignore[arg-type]
 within(5, jobs.put, 3)  # type: ignore[arg-type]
 named(Jobs)  # type: ignore[call-arg, arg-type]
+election.leading(timeout="5")  # type: ignore[arg-type]

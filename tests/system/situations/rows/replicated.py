@@ -45,6 +45,16 @@ def reset_object(shelf):
     reset(shelf)
 
 
+def lead_briefly(election):
+    with election.leading("a") as fence:
+        return fence
+
+
+async def lead_briefly_in_task(election):
+    async with election.leading("a", timeout=LONG_S) as fence:
+        return fence
+
+
 def push(stack):
     return stack.push(1)
 
@@ -149,7 +159,13 @@ ROWS = [
     *rows(ready.Stack, of_owner(len), STACK, threads=[Use(lambda x: len(x) + 1, returns=1)]),
     *rows(ready.Log, of_owner(lambda x: len(x.read(-1))), LOG),
     *rows(ready.Members, lambda x: x.here(), MEMBERS),
-    *rows(ready.Election, lambda x: x.leader(), ELECTION),
+    *rows(
+        ready.Election,
+        lambda x: x.leader(),
+        ELECTION,
+        threads=[Use(lead_briefly, returns=1)],
+        tasks=[Use(lead_briefly_in_task, returns=1)],
+    ),
     *rows(ready.Config, lambda x: x.get("a"), CONFIG),
     *rows(ready.JobManager, lambda x: x.failed(), JOBS, LONG_S),
     *rows(ready.RateLimiter, lambda _: None, LIMITER, 100, LONG_S),

@@ -1,0 +1,249 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`Election.leading`: a leadership that is held like a lock.
+
+A block acquires a real lock, and calls `lead` and `resign` in the session of that hold. So the hold and the leadership
+end together, and the lock supplies the fencing, `LockLost` and the cancellation of a task. This is not in the source of
+`Election`, since that is part of the digests of users' subclasses.
+"""
+
+# ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
+
+from __future__ import annotations
+
+from contextlib import suppress
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from dthreading._client.calls import runtime
+from dthreading._client.naming.names import Name
+from dthreading._client.primitives.durations import Duration, in_seconds
+from dthreading._client.primitives.locks import Lock
+from dthreading._client.primitives.with_statement import busy, within_seconds
+from dthreading._client.session.calls import NO_SESSION, READ
+from dthreading._system.modules.lazy_import import loading
+from dthreading._system.os_calls import monotonic
+from dthreading.errors import Busy, GroupUnreachable, LockLost, OutcomeUnknown
+from dthreading.objects import session_losses
+from dthreading.objects.class_proxy import Method, Shared
+from dthreading.wire.kinds.elections import LEADING_SUFFIX
+from dthreading.wire.limits import NAME_BYTES_MAX
+from dthreading.wire.messages import Lifetime
+
+if TYPE_CHECKING:
+    from types import TracebackType
+
+__all__ = ["HasLeading", "Leading"]
+
+_LOSSES: Final = (LockLost, OutcomeUnknown, GroupUnreachable)
+"""What a call raises when its session ends."""
+
+
+class HasLeading:
+    """Has the method that `proxy_classes` adds to `Election`. Type checkers take it for a base of that class."""
+
+    def leading(self, name: object = None, timeout: Duration | None = None) -> Leading:
+        """Waits until this process leads, for one block: `with election.leading(name) as fence:`, or `async with`.
+
+        The block is like that of a lock: once its session has ended, its changes to the group's objects are refused.
+
+        Args:
+            name: what `leader` tells the others.
+            timeout: the most seconds to wait. 0 only tries, and None waits without limit, also through an outage.
+
+        Raises:
+            Busy: on entry, if another process or thread has led for all that time.
+            LockLost: the session has ended during the block, and another process may lead.
+
+        """
+        if not isinstance(self, Shared):
+            raise TypeError("leading() takes a timeout itself, and works with `async with`: call it directly")
+        try:
+            seconds = within_seconds(None if timeout is None else in_seconds(timeout))
+        except (TypeError, ValueError) as error:
+            raise type(error)(f"timeout must be None or a non-negative number of seconds, not {timeout!r}") from error
+        return Leading(self, name, seconds)
+
+
+class _Term:
+    """One attempt to lead, and the block that may follow. It takes the place of `self` in the election's stubs."""
+
+    def __init__(self, election: Any, lock: Any) -> None:
+        self.election = election
+        self.lock = lock
+        self.has_lock = False
+        self.session = NO_SESSION
+        """The session of the lock's hold, for as long as that session may lead."""
+
+    def _shared_call(self, method: Method, values: list[object]) -> tuple[Method, list[object]]:
+        """Returns the call, tied to the hold. In a later session, `resign` could depose another thread."""
+        return method._replace(within=self.session, ready_name=f"Leading.{method.name}"), values
+
+    def call_of(self, method: str, *arguments: object) -> tuple[Method, list[object]]:
+        """Binds the arguments of a method, which a subclass may have overridden."""
+        return getattr(type(self.election), method)(self, *arguments)  # type: ignore[no-any-return]
+
+    def is_lost(self) -> bool:
+        return self.session != NO_SESSION and not runtime.client().holds_are_valid(self.session)
+
+    def must_resign(self) -> bool:
+        """Whether this term may have the leadership. An interrupted `lead` may have happened."""
+        if self.session == NO_SESSION or self.is_lost():
+            return False
+        return not session_losses.leads_without_lock(self.election._proxy_target, self.session)
+
+    def resign(self) -> None:
+        if self.must_resign():
+            with suppress(*_LOSSES):  # the release of the lock reports a loss
+                self.election._shared_call(*self.call_of("resign"))
+        self.session = NO_SESSION  # once the lock is free, another thread of the same session may lead
+
+    def abandon(self) -> None:
+        """Gives up what a thread still has after an error or an interrupt, which is to reach its caller."""
+        try:
+            with suppress(Exception):
+                self.resign()
+        finally:
+            hold = self.lock._proxy_holds.of(runtime.thread_token())
+            if self.has_lock and hold is not None and not hold.left:
+                with suppress(*_LOSSES):
+                    self.lock.release()
+
+    def send_resignation(self) -> Any:
+        """As `resign` for a task, which may be cancelled. Returns the `SentCall`, if there is one."""
+        if not self.must_resign():
+            return None
+        from dthreading.objects.async_proxy import ExitCaller  # noqa: PLC0415 - importing asyncio is slow
+
+        method, values = self.call_of("resign")
+        session_losses.note_call(self.election._proxy_target, method.ready_name, values, None, self.session)
+        return ExitCaller(self.election)._shared_call(method, values)
+
+
+class Leading:
+    """The context manager that `Election.leading` returns. It serves one block at a time."""
+
+    def __init__(self, election: Shared, name: object, seconds: float | None) -> None:
+        self._election = election
+        self._name = name
+        self._seconds = seconds
+        self._term: _Term | None = None
+        """The term of the open block."""
+
+    def _seconds_left(self, began: float) -> float | None:
+        if self._seconds is None:
+            return None
+        return max(0.0, began + self._seconds - monotonic())
+
+    def _busy(self) -> Busy:
+        return busy(f"the leadership of {self._election._proxy_target.name!r}", self._seconds)
+
+    def _raise_unless_repeated(self, error: BaseException, began: float, *, is_lost: bool) -> None:
+        """Handles the error of an attempt. It returns if only the attempt's session has ended, and time is left."""
+        if is_lost and isinstance(error, _LOSSES):
+            if self._seconds_left(began) == 0:
+                raise self._busy() from error
+        elif type(error) is TimeoutError and self._seconds is not None:
+            raise self._busy() from error
+        else:
+            raise error
+
+    def __enter__(self) -> int:
+        began = monotonic()
+        while True:
+            term = _Term(self._election, _lock_of(self._election))
+            seconds = self._seconds_left(began)
+            try:
+                term.has_lock = term.lock.acquire(True, -1 if seconds is None else seconds)
+                if not term.has_lock:
+                    break
+                term.session = term.lock._proxy_holds.of(runtime.thread_token()).session
+                fence: int = term.election._shared_call(*term.call_of("lead", self._name), self._seconds_left(began))
+                self._begin(term)
+                return fence  # inside the `try`, so that an interrupt here still resigns
+            except BaseException as error:  # noqa: BLE001 - it is raised below
+                is_lost = term.is_lost()
+                if self._term is term:
+                    self._term = None
+                term.abandon()
+                self._raise_unless_repeated(error, began, is_lost=is_lost)
+        raise self._busy()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        term, self._term = self._term, None
+        assert term is not None
+        try:
+            term.resign()
+            term.lock.__exit__(kind, error, traceback)
+        except BaseException:
+            term.abandon()
+            raise
+
+    async def __aenter__(self) -> int:
+        with loading():  # importing asyncio is slow
+            from dthreading.asyncio import async_proxies, classes, task_holds  # noqa: PLC0415
+            from dthreading.objects.async_proxy import AsyncCaller  # noqa: PLC0415
+
+        began = monotonic()
+        while True:
+            term = _Term(self._election, async_proxies._revive(classes.Lock, _lock_of(self._election)))
+            if not await term.lock.acquire(timeout=self._seconds_left(began)):
+                raise self._busy()
+            try:
+                term.session = term.lock._proxy_record.session_of(task_holds.task_token())
+                caller: Any = AsyncCaller(self._election, self._seconds_left(began))
+                fence: int = await caller._shared_call(*term.call_of("lead", self._name))
+                self._begin(term)
+            except BaseException as error:  # noqa: BLE001 - it is raised below
+                is_lost = term.is_lost()
+                with suppress(*_LOSSES):
+                    try:
+                        term.send_resignation()
+                    finally:
+                        term.lock.release()
+                self._raise_unless_repeated(error, began, is_lost=is_lost)
+            else:
+                term.lock._proxy_entered()
+                return fence
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        from dthreading._client.calls.event_loops import wait_at_exit  # noqa: PLC0415 - as above
+
+        term, self._term = self._term, None
+        assert term is not None
+        try:
+            resignation = term.send_resignation()
+        finally:
+            await term.lock._proxy_exit(kind, error, traceback)
+        with suppress(*_LOSSES):  # the hold has lasted until its release
+            if resignation is not None and await wait_at_exit(resignation, kind):
+                self._election._shared_result(resignation.answer.value)  # raises the error of a subclass's `resign`
+
+    def _begin(self, term: _Term) -> None:
+        if self._term is not None:
+            raise RuntimeError("a block that has lost its session still uses this object: call leading() again")
+        self._term = term
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("leading() does nothing by itself: use it in a `with` statement, or ask leader() who leads")
+
+
+def _lock_of(election: Shared) -> Lock:
+    """A proxy of the election's lock. The group drops a named lock when it is unused, so that suits any lifetime."""
+    if not election._proxy_resolved:
+        election._proxy_resolve()
+    if election._proxy_named.attribute and not election._proxy_target.known and any(election._shared_given):
+        election._proxy_exist(READ, None)  # the name of an unnamed object may depend on its arguments
+    target = election._proxy_target
+    name = target.name + LEADING_SUFFIX
+    if len(name.encode()) > NAME_BYTES_MAX:
+        name = blake2b(name.encode(), digest_size=16).hexdigest() + LEADING_SUFFIX
+    lock = Lock._proxy_with_name(Name(name, Lifetime.NAMED))
+    lock._proxy_target.namespace = target.namespace
+    lock._proxy_find_record()
+    lock._proxy_resolved = True
+    lock._proxy_holds.reset_use_count()  # prevents keeping, since a term needs a hold in the group
+    return lock

@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Records what a process loses in replicated objects when its session ends, such as a leadership or a membership.
+
+A ready-made method that only waits is called again after a lost session, unless the process may have lost something
+with it. The error may then be the program's only sign of that loss.
+"""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any, Final, NamedTuple
+
+from dthreading._client.calls import runtime
+from dthreading._client.process.logger import logger
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.process_records import all_records, is_own
+from dthreading._client.session.calls import CALL, Target
+from dthreading._client.session.retry_policy import lost_session_of
+from dthreading.errors import LockLost, OutcomeUnknown
+
+__all__ = ["WAITS", "leads_without_lock", "may_repeat", "note_call"]
+
+WAITS: Final = frozenset(
+    {"Config.watch", "Counter.reached", "Election.lead", "JobManager.join", "Log.read", "Members.changed"}
+)
+"""The methods whose effect, if they have one, ends with their session."""
+
+RECORDED_MAX: Final = 1000
+"""The most entries for a session, since those of jobs that other processes finish are never removed. A session with
+more counts as having something to lose for as long as it lasts.
+"""
+
+LOGGED_MAX: Final = 8
+"""The most losses that a warning names."""
+
+
+class _Entry(NamedTuple):
+    """Something that an object keeps for a session."""
+
+    namespace: str
+    name: str
+    what: str
+
+
+_UNKNOWN: Final = _Entry("", "", "")
+"""Stands for whatever a user's `@left` method cleans up, and for the entries beyond `RECORDED_MAX`."""
+
+_LEADERSHIP: Final = "the leadership"
+_LEADING_BLOCK: Final = "a leading() block"
+
+_entries: Final = weakref.WeakKeyDictionary[object, dict[int, set[_Entry]]]()
+"""By client and session. It has no lock, since a signal handler may make a call, so loops run over copies."""
+
+
+def note_call(target: Target, ready_name: str, values: list[Any], result: Any, session: int) -> None:
+    """Notes a call that has returned from an object with a `@left` method. A user's method has no `ready_name`."""
+    sessions = _entries.setdefault(runtime.client(), {})
+    is_new = session not in sessions
+    entries = sessions.setdefault(session, set())
+    if not ready_name or len(entries) >= RECORDED_MAX:
+        entries.add(_UNKNOWN)
+    what, is_gained = _effect(ready_name, values, result)
+    entry = _Entry(target.namespace, target.name, what)
+    if not is_gained:
+        entries.discard(entry)
+    elif len(entries) < RECORDED_MAX or what == _LEADERSHIP:  # `leads_without_lock` must be exact
+        entries.add(entry)
+    if is_new:
+        _report_previous(sessions, session, known=entry)
+
+
+def _effect(ready_name: str, values: list[Any], result: Any) -> tuple[str, bool]:
+    """What the call is about, if anything, and whether the session has that afterwards."""
+    match ready_name, values:
+        case "Election.lead" | "Election.resign", _:
+            return _LEADERSHIP, ready_name == "Election.lead"
+        case "Leading.lead" | "Leading.resign", _:
+            return _LEADING_BLOCK, ready_name == "Leading.lead"
+        case "Members.join" | "Members.leave", _:
+            return "the membership", ready_name == "Members.join"
+        case "Config.set", [name, *_, is_ephemeral]:
+            return f"the ephemeral value {name!r}", bool(is_ephemeral)
+        case "Config.remove", [name]:
+            return f"the ephemeral value {name!r}", False
+        case "JobManager.take", _:
+            number, _job = result
+            return f"job {number}", True
+        case "JobManager.finish", [number]:
+            return f"job {number}", False
+    return "", False
+
+
+def _report_previous(sessions: dict[int, set[_Entry]], present: int, known: _Entry) -> None:
+    """Warns of what the previous session had, and forgets those before it.
+
+    `known` is left out, since the program has just taken it again or given it up.
+    """
+    ended = [(session, had) for session, had in sessions.copy().items() if session < present and is_own(session)]
+    if not ended:
+        return
+    *older, (previous, had) = ended  # a wait in the previous one may have yet to call `may_repeat`
+    for session, _ in older:
+        sessions.pop(session, None)
+    # A block raises LockLost instead.
+    lost = [f"{entry.what} of {entry.name!r}" for entry in had - {_UNKNOWN, known} if entry.what != _LEADING_BLOCK]
+    if lost:
+        logger.warning("session %d has ended, and with it: %s", previous, ", ".join(sorted(lost)[:LOGGED_MAX]))
+
+
+def _entries_of(session: int) -> set[_Entry]:
+    return _entries.get(runtime.client(), {}).get(session, set())
+
+
+def leads_without_lock(election: Target, session: int) -> bool:
+    """Whether the session leads by a plain `lead()`."""
+    return _Entry(election.namespace, election.name, _LEADERSHIP) in _entries_of(session)
+
+
+def may_repeat(target: Target, error: OutcomeUnknown) -> bool:
+    """Whether one of the `WAITS` that has raised `error` is to be made again."""
+    session = lost_session_of(error)
+    if not session or runtime.client().closed:
+        return False
+    if _entries_of(session) or any(record.has(session) for record in all_records()):
+        return False
+    try:
+        fencing.session_for(target, "call", CALL)  # this also finds a kept lock, which has no hold on record
+    except LockLost:
+        return False
+    return True
