@@ -17,12 +17,15 @@ from typing import ClassVar, Final, NamedTuple, NoReturn
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming.names import PrivateNameWarning
+from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import ANY_SESSION, READ, Answer, CallPolicy, Target
 from dthreading._client.settings import config
-from dthreading.errors import ClassMismatch, ObjectMismatch
+from dthreading.errors import ClassMismatch, ObjectGone, ObjectMismatch
 from dthreading.objects import registration
 from dthreading.objects.class_info import ClassInfo
+from dthreading.wire.classes.equal_arguments import are_equal
+from dthreading.wire.classes.marks import signature_of
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
 from dthreading.wire.messages import Lifetime
 
@@ -46,6 +49,20 @@ class _AttachArguments(NamedTuple):
         """An ending for the object's name, which is the same in the processes that pass the same arguments."""
         text = repr((self.class_name, self.constructor_arguments))
         return f"({blake2b(text.encode(), digest_size=4).hexdigest()})"
+
+
+def _stored_arguments(refused: Target, suffix: str = "") -> bytes | None:
+    """Reads the encoded constructor arguments of the object whose name is that of `refused`, followed by `suffix`.
+
+    Returns None if the object has another class, or the group is too old. Raises ObjectGone if there is no such object.
+    """
+    arguments = _AttachArguments._make(refused.arguments).class_name, None
+    pin = Pin(Target(refused.namespace, refused.name + suffix, refused.kind, arguments, refused.lifetime, create=False))
+    try:
+        encoded: bytes = runtime.client().call(pin.target, "made_of", (), READ, None).value
+    except ObjectMismatch:
+        return None
+    return encoded
 
 
 class AttachingProxy(Proxy):
@@ -91,7 +108,8 @@ class AttachingProxy(Proxy):
             try:
                 return self._proxy_call(operation, arguments, policy, seconds, within=within)
             except ObjectMismatch as mismatch:
-                self._shared_on_other_arguments(pin.target, mismatch)
+                if not self._shared_adopt_equal_arguments(pin.target):
+                    self._shared_on_other_arguments(pin.target, mismatch)
             except ClassMismatch as mismatch:
                 if has_registered:
                     self._shared_raise_replaced(pin.target, mismatch)
@@ -141,6 +159,25 @@ class AttachingProxy(Proxy):
         self._shared_reattach(former, digest=info.digest)
         return True
 
+    def _shared_adopt_equal_arguments(self, former: Target) -> bool:
+        """Re-attaches with the object's own encoding of the arguments, if they are equal. Returns whether to retry."""
+        refused = _AttachArguments._make(former.arguments)
+        if refused.class_name == RATE_LIMITER:  # the replicas compare its limits
+            return False
+        try:
+            stored = _stored_arguments(former)
+        except ObjectGone:  # it was dropped meanwhile
+            self._shared_reattach(former)
+            return True
+        if stored is None or not are_equal(signature_of(self._shared_known.cls), stored, refused.constructor_arguments):
+            return False
+        if self._proxy_named.attribute:
+            with contextlib.suppress(ObjectGone):
+                if _stored_arguments(former, refused.name_suffix()):
+                    return False  # an earlier release has moved the object there, and its state must not be left behind
+        self._shared_reattach(former, encoded=stored)
+        return True
+
     def _shared_on_other_arguments(self, former: Target, mismatch: ObjectMismatch) -> None:
         """Prepares another attempt after finding that the object exists with other arguments, or raises.
 
@@ -161,8 +198,10 @@ class AttachingProxy(Proxy):
         warnings.warn(why, PrivateNameWarning, stacklevel=6)  # above `_shared_call` and the stub
         self._shared_reattach(former, name=former.name + suffix)
 
-    def _shared_reattach(self, former: Target, *, digest: str | None = None, name: str | None = None) -> None:
-        """Replaces the attachment `former`, with another digest or another name if those are given.
+    def _shared_reattach(
+        self, former: Target, *, digest: str | None = None, name: str | None = None, encoded: bytes | None = None
+    ) -> None:
+        """Replaces the attachment `former`, with another digest, name or encoding of the arguments, if given.
 
         It does nothing if another thread has replaced `former` already, since that thread may be using the new one.
         """
@@ -172,4 +211,6 @@ class AttachingProxy(Proxy):
                 arguments = former.arguments
                 if digest is not None:
                     arguments = tuple(_AttachArguments._make(arguments)._replace(digest=digest))
+                if encoded is not None:
+                    arguments = tuple(_AttachArguments._make(arguments)._replace(constructor_arguments=encoded))
                 self._proxy_point_to(Target(former.namespace, name, former.kind, arguments, former.lifetime))

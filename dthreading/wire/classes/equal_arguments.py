@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Compares the encoded arguments of a constructor, without running any of the user's code.
+
+Equal arguments have many encodings: each process orders a set differently, and a value may be passed by position or by
+keyword. Values of different types, such as 1 and 1.0, count as different.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
+
+if TYPE_CHECKING:
+    from inspect import Signature
+
+__all__ = ["are_equal", "have_same_values"]
+
+# The extension types of `data` that contain an encoded list.
+_TUPLE: Final = 2
+_TAGGED: Final = 3
+
+_INVALID: Final = (TypeError, ValueError, RecursionError)
+"""What bytes cause that are no arguments, or do not fit the signature."""
+
+
+def are_equal(signature: Signature, one: bytes, other: bytes) -> bool:
+    """Whether both give the same values to the same parameters.
+
+    Defaults are not filled in, since they may have been edited after the object was made.
+    """
+    try:
+        return _by_parameter(signature, one) == _by_parameter(signature, other)
+    except _INVALID:
+        return False
+
+
+def have_same_values(one: bytes, other: bytes) -> bool:
+    """Whether `are_equal` may hold, as far as can be told without the signature."""
+    try:
+        return _values(one) == _values(other)
+    except _INVALID:
+        return False
+
+
+def _by_parameter(signature: Signature, encoded: bytes) -> object:
+    arguments, named = _unpack(encoded)
+    return _comparable(signature.bind(*arguments, **named).arguments)
+
+
+def _values(encoded: bytes) -> object:
+    arguments, named = _unpack(encoded)
+    return _unordered([*arguments, *dict(named).values()])
+
+
+def _unpack(encoded: bytes) -> Any:
+    return msgpack.unpackb(encoded, strict_map_key=False)
+
+
+def _unordered(values: list[object]) -> object:
+    return frozenset(Counter(map(_comparable, values)).items())
+
+
+def _comparable(value: object) -> object:
+    """A hashable form of a value, without the order of its sets and dicts."""
+    match value:
+        case msgpack.ExtType(code=code, data=data):
+            if code == _TAGGED:
+                return code, _comparable_tagged(_unpack(data))
+            if code == _TUPLE:
+                return code, _comparable(_unpack(data))
+        case dict():
+            return _unordered([*value.items()])
+        case list() | tuple():
+            return tuple(map(_comparable, value))
+    return msgpack.packb(value)
+
+
+def _comparable_tagged(parts: object) -> object:
+    match parts:
+        case ["set" | "frozenset" as tag, *members]:
+            return tag, _unordered(members)
+        case ["OrderedDict" as tag, dict(entries)]:
+            return tag, _comparable([*entries.items()])
+    return _comparable(parts)
