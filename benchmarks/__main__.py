@@ -46,6 +46,7 @@ MODULES = (
     "latency.replicated_objects",
     "cost.shared_data",
     "load.containers",
+    "load.rate_limits",
     "cost.traffic",
     "load.idle_objects",
     "load.long_queue",
