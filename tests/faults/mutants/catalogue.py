@@ -40,6 +40,7 @@ SIMULATIONS: Final = {
     "queue_endings": ("queue-endings",),
     "read_write": ("read-write",),
     "containers": ("containers",),
+    "transactions": ("transactions",),
     "deadlocks": ("deadlocks",),
     "database": ("database",),
     "changed_limits": ("limits",),

@@ -157,6 +157,12 @@ def _partitions() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.PARTITIONS)
 
 
+def _transactions() -> Callable[[int], Any]:
+    """Return a runner for the simulations of transactions."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.TRANSACTIONS)
+
+
 def _limits() -> Callable[[int], Any]:
     """Return a runner for the simulations in which the limits of semaphores and queues change."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.changed_limits")
@@ -201,6 +207,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "queue-endings": _queue_endings,
     "read-write": _read_write,
     "containers": _containers,
+    "transactions": _transactions,
     "deadlocks": _deadlocks,
     "keeping": _keeping,
     "limits": _limits,

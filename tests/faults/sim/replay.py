@@ -53,6 +53,7 @@ def _parser() -> argparse.ArgumentParser:
             "database",
             "keeping",
             "partitions",
+            "transactions",
             "consensus",
         ),
     )
@@ -114,6 +115,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulati
         database=options.what == "database",
         keeping=options.what == "keeping",
         partitions=options.what == "partitions",
+        transactions=options.what == "transactions",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

@@ -18,6 +18,7 @@ from tests.faults.sim.scenarios import database as database_scenario
 from tests.faults.sim.scenarios import deadlocks as deadlocks_scenario
 from tests.faults.sim.scenarios import kept_locks, queue_blocks, read_write_lock
 from tests.faults.sim.scenarios import partitions as partitions_scenario
+from tests.faults.sim.scenarios import transactions as transactions_scenario
 from tests.faults.sim.scenarios.authentication import GuardedSimulation
 from tests.faults.sim.scenarios.membership import MembershipSimulation
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
@@ -66,9 +67,13 @@ class Options(NamedTuple):
     """Select the Dict and List scenario."""
     partitions: bool = False
     """Select the scenario of lasting partitions."""
+    transactions: bool = False
+    """Select the scenario of transactions."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of a seed."""
+        if self.transactions:
+            return transactions_scenario.plan_of(seed).without(self.without)
         if self.partitions:
             return partitions_scenario.plan_of(seed).without(self.without)
         if self.database:
@@ -123,10 +128,13 @@ CONTAINERS = Options(containers=True)
 DEADLOCKS = Options(deadlocks=True)
 KEEPING = Options(keeping=True)
 PARTITIONS = Options(partitions=True)
+TRANSACTIONS = Options(transactions=True)
 
 
 def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Simulation:
     """Create the right kind of simulation for a plan."""
+    if plan.transactions:
+        return transactions_scenario.TransactionsSimulation(plan, story)
     if plan.partitions:
         return partitions_scenario.PartitionsSimulation(plan, story)
     if plan.database:

@@ -225,7 +225,7 @@ def check_no_lost_wake_up(machine: Machine) -> None:
                 free = summary["set"]
             case "Barrier":
                 free = summary["phase"] == "broken" or waiting[0] >= summary["parties"] > 0
-            case "Condition" | "Object" | "Dict" | "List" | "Value":
+            case "Condition" | "Object" | "Dict" | "List" | "Set" | "Value":
                 free = False
             case _:
                 getters, putters = waiting[0], waiting[1]

@@ -114,6 +114,8 @@ class Plan(NamedTuple):
     """Whether a database keeps the log (see scenarios/database.py)."""
     partitions: bool = False
     """Whether its faults are lasting partitions (see scenarios/partitions.py)."""
+    transactions: bool = False
+    """Whether its programs commit transactions (see scenarios/transactions.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
         """Return the plan without the named parts."""

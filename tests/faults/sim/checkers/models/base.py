@@ -141,6 +141,17 @@ class Model:
         """Complete a waiting call with an error."""
         self.reference.settle(waiting, 1, code)
 
+    def replay(self, deferred: list[Waiting]) -> None:
+        """Run deferred calls as if they had just arrived."""
+        for waiting in deferred:
+            try:
+                answer = self.call(waiting.caller, waiting.data)
+            except Raises as error:
+                self.refused(waiting, error.code)
+            else:
+                if answer is not WAITS:
+                    self.told(waiting, answer)
+
     # --- timeouts and ended sessions
 
     def starts_timeout(self, waiting: Waiting) -> bool:
@@ -296,17 +307,6 @@ class Keepable(Model):
         for waiting in deferred:
             waiting.leave()
         return deferred
-
-    def replay(self, deferred: list[Waiting]) -> None:
-        """Run deferred calls as if they had just arrived."""
-        for waiting in deferred:
-            try:
-                answer = self.call(waiting.caller, waiting.data)
-            except Raises as error:
-                self.refused(waiting, error.code)
-            else:
-                if answer is not WAITS:
-                    self.told(waiting, answer)
 
     def timed_out(self, waiting: Waiting) -> None:
         if not self.is_local:

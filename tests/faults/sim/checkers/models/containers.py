@@ -3,16 +3,19 @@
 
 from __future__ import annotations
 
+import copy
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any
 
+from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_strings
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.messages import Status
 from dthreading.wire.values import decode_item, encode_item
 from replicas.objects.kinds.containers.pages import PAGE_BYTES_MAX
-from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
+from tests.faults.sim.checkers.models.base import WAITS, Caller, Raises, Waiting
+from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
 TICK_US = 250_000
 READS = {"size", "entry", "values_at", "rows", "changed", "key_turn", "end_turn"}
@@ -32,7 +35,7 @@ class Entry:
         return self.key, self.value if with_value else b"", self.assigned, self.version
 
 
-class Dict(Model):
+class Dict(Transactional):
     """Entries in the order of insertion. Each change of an entry takes the next version."""
 
     kind = "Dict"
@@ -142,6 +145,49 @@ class Dict(Model):
         entry.ttl_us = entry.ttl_us if found else ttl_us
         return total
 
+    # --- transactions
+
+    def is_busy(self) -> bool:
+        return bool(self.rewriter)
+
+    def stored(self, key: bytes) -> bytes | None:
+        found = self._find(key)
+        return found and found.value
+
+    def check(self, session: int, steps: Steps) -> None:
+        self._copy_after(steps)
+
+    def _copy_after(self, steps: Steps) -> Dict:
+        """Return a copy without waiters, on which each write was made as an ordinary call."""
+        after = copy.copy(self)
+        after.entries = [copy.copy(entry) for entry in self.entries]
+        after.waiting, after.turns = [], {}
+        nobody: Any = None
+        for step in steps:
+            match step:
+                case verbs.SET, key, None, _:
+                    after.do_remove(nobody, key, False, None)
+                case verbs.SET, key, value, ttl_us:
+                    after.do_store_for(nobody, key, ttl_us, value, None)
+                case verbs.INCREMENT, key, amount, ttl_us:
+                    if after.do_increment(nobody, key, amount, ttl_us) is None:
+                        self.saw("a value was no number")
+                        raise Raises("type")
+        return after
+
+    def commit(self, caller: Caller, steps: Steps) -> None:
+        """Give each key, in a single write, what ordinary calls would have left there."""
+        if self.is_sequence:
+            self._splice(slice(len(self.entries), None), [value for _, value in steps])
+            return
+        after, version_before = self._copy_after(steps), self.version
+        for key in dict.fromkeys(key for _, key, *_ in steps):
+            if (final := after._find(key)) is None:
+                self.do_remove(caller, key, False, None)
+            else:
+                entry = self._set(key, final.value, is_assignment=final.assigned > version_before)
+                entry.ttl_us, entry.due_us = final.ttl_us, final.due_us
+
     # --- expiry
 
     def do_store_for(self, caller: Caller, key: bytes, ttl_us: int, value: bytes, expected: int | None) -> Any:
@@ -175,7 +221,7 @@ class Dict(Model):
         for waiting in [*self.deferred]:
             if not self._defers(waiting.caller, waiting.data):
                 waiting.leave()
-                self.told(waiting, self.call(waiting.caller, waiting.data))
+                self.replay([waiting])
 
     # --- turns
 

@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from dthreading.wire.kinds.deliveries import retry_delay_us
-from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, Caller, Model, Raises, Waiting, all_arguments
+from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, Caller, Raises, Waiting, all_arguments
+from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
 
 @dataclass(eq=False, slots=True)
@@ -44,7 +46,7 @@ class Replacement:
     at_us: int | None = None
 
 
-class SimpleQueue(Model):
+class SimpleQueue(Transactional):
     """A FIFO queue. An item whose delivery is unconfirmed is requeued when its getter's session ends."""
 
     kind = "SimpleQueue"
@@ -322,6 +324,31 @@ class SimpleQueue(Model):
         self.maxsize = limit
         self._let_in()
 
+    # --- transactions
+
+    def check(self, session: int, steps: Steps) -> None:
+        blocks = [handed.block for handed in self.handed if handed.session == session]
+        for step in steps:
+            match step:
+                case verbs.PUT, *_ if self.over:
+                    raise Raises("shutdown")
+                case verbs.FINISH, block if block not in blocks:
+                    self.saw("its block was lost")
+                    raise Raises("lock_lost")
+
+    def line_for(self, steps: Steps) -> list[Waiting] | None:
+        puts = any(verb == verbs.PUT for verb, *_ in steps)
+        return self.putters if puts and self._is_full() else None
+
+    def commit(self, caller: Caller, steps: Steps) -> None:
+        puts = [operands for verb, *operands in steps if verb == verbs.PUT]
+        delays = [delay_us for *_, delay_us in puts]
+        for item, priority, delay_us in sorted(puts, key=lambda put: delays.index(put[-1])):  # a batch for each delay
+            self._store(priority, item, delay_us)
+        self._serve()
+        for _, block in [step for step in steps if step[0] == verbs.FINISH]:
+            self.do_end_block(caller, block, 0, True)
+
     # --- in and out
 
     def _is_full(self) -> bool:
@@ -382,6 +409,11 @@ class SimpleQueue(Model):
     def _let_in(self) -> None:
         while not self._is_full() and self.putters:
             waiting = self.putters[0]
+            if waiting.caller.operation == verbs.TRANSACT:
+                self.saw("it has waited for room")
+                waiting.leave()
+                self.replay([waiting])
+                continue
             if not waiting.caller.operation.startswith("put_many"):
                 waiting.leave()
                 self._in(*waiting.data)
@@ -399,6 +431,9 @@ class SimpleQueue(Model):
         if waiting.caller.operation.startswith("put_many"):
             count, left = waiting.data
             self.told(waiting, (count - len(left), code))
+        elif waiting.caller.operation == verbs.TRANSACT and code == "full":
+            self.saw("it has timed out")
+            self.told(waiting, False)
         else:
             self.refused(waiting, code)
 
