@@ -16,7 +16,12 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from dthreading.wire.messages import Alive, Call, Close, Ended, Keepalive, Lifetime, Reply, Status
+from dthreading._client.containers.keys import encode_key
+from dthreading.wire.codec import pack_call
+from dthreading.wire.handles import TEMPORARY, next_handle
+from dthreading.wire.kinds import transactions as verbs
+from dthreading.wire.messages import Alive, Attach, Call, Close, Ended, Keepalive, Lifetime, Reply, Status
+from dthreading.wire.values import encode_item
 from replicas.daemon.disk import logwriter, snapshot_thread
 from replicas.daemon.disk.unclean_end import skip_reserved_fences
 from replicas.daemon.embedded import deferred_sync
@@ -90,6 +95,13 @@ class Embedded:
         self._calls[number] = "lock", None
         handle = self.client.attach("Lock", f"lock {number}")
         self.client.write(Call(self.client.session, number, 1, handle, "acquire", (True, 1), False))
+        self.loop.run_ready()
+
+    def call(self, handle: int, operation: str, *arguments: Any) -> None:
+        """Makes any other call. Its answer is named after the operation."""
+        number = next(self._numbers)
+        self._calls[number] = operation, None
+        self.client.write(Call(self.client.session, number, 1, handle, operation, arguments, False))
         self.loop.run_ready()
 
     def tick(self) -> None:
@@ -266,9 +278,7 @@ def run_workload(embedded: Embedded, rng: random.Random) -> None:
         step()
 
 
-def check_recovery(files: Files, answers: list[Answer]) -> RecordingDisk:
-    """Checks that a start finds each of these items once, and goes on above each of these fences."""
-    disk = RecordingDisk(files)
+def recover(disk: RecordingDisk) -> Machine:
     storage = open_as_at_start(disk)
     assert storage.identity.journal is None
     machine = Machine(Admission.of(storage.identity.formation, INCARNATION).genesis)
@@ -276,6 +286,13 @@ def check_recovery(files: Files, answers: list[Answer]) -> RecordingDisk:
         machine = Machine.restore(storage.whole_snapshot())
     for entry in storage.recovered.durable.entries:
         machine.apply(entry)
+    return machine
+
+
+def check_recovery(files: Files, answers: list[Answer]) -> RecordingDisk:
+    """Checks that a start finds each of these items once, and goes on above each of these fences."""
+    disk = RecordingDisk(files)
+    machine = recover(disk)
     state = machine.dump()
     for answer in answers:
         if answer.name == "lock":
@@ -319,6 +336,65 @@ def test_power_cut_at_any_point_keeps_named_items_and_repeats_no_fence(embedded:
             for _, again in crash_points(recovery):
                 for state in states.untorn(again, rng, states.FEW):
                     check_recovery(state.files, answers)
+
+
+JOBS = 4
+JOB_OBJECTS = {"results": ("Queue", (1, False)), "totals": ("Dict", ()), "jobs": ("Queue", (0, False))}
+
+
+def prepare_jobs(embedded: Embedded, permanent: str) -> list[int]:
+    """Makes `JOB_OBJECTS`, all temporary but one, and takes each job in a block. Returns the handles, after a sync."""
+    client, handles = embedded.client, []
+    for name, (kind, arguments) in JOB_OBJECTS.items():
+        handles.append(next_handle(max(handles, default=100), 0 if name == permanent else TEMPORARY))
+        client.write(Attach(client.session, handles[-1], "test", name, kind, arguments, int(Lifetime.NAMED), True))
+    for block in range(1, JOBS + 1):
+        embedded.call(handles[-1], "put", True, b"job")
+        embedded.call(handles[-1], "get_many", True, 1, 1, block)
+    embedded.put("named")
+    return handles
+
+
+def finish_jobs(embedded: Embedded, handles: list[int]) -> None:
+    """Commits a transaction for each job. All but the first wait for room, and so happen in the entry of a `get`."""
+    results = handles[0]
+    for block in range(1, JOBS + 1):
+        put = 0, verbs.PUT, b"x" * 700, None, 0  # longer than a sector, so that its entry can be torn
+        count = 1, verbs.INCREMENT, encode_key(block), encode_item(1), None
+        steps = pack_call([put, count, (2, verbs.FINISH, block)])
+        embedded.call(results, verbs.TRANSACT, verbs.pack_numbers(handles), steps, b"", True, 1)
+        if block == 3:
+            embedded.take_snapshot()
+        if block > 1:
+            embedded.call(results, "get", True)
+
+
+def jobs_done(files: Files) -> int:
+    """Checks that all three objects agree on how many jobs are done, and returns that."""
+    machine = recover(RecordingDisk(files))
+    results, totals, jobs = (machine.find("test", name).summary() for name in JOB_OBJECTS)
+    assert results["unfinished"] == totals["entries"] == JOBS - jobs["unfinished"]
+    return totals["entries"]
+
+
+@pytest.mark.parametrize("permanent", [*JOB_OBJECTS, "nothing"])
+def test_transaction_is_whole_in_each_crash_state(embedded: Embedded, permanent: str) -> None:
+    """Once it is answered, it survives a kill. It also survives a power cut if any of its objects is permanent."""
+    rng = random.Random(0)
+    handles = prepare_jobs(embedded, permanent)
+    prepared = len(embedded.disk.ops)
+    finish_jobs(embedded, handles)
+    commits = [answer for answer in embedded.answers if answer.name == verbs.TRANSACT]
+    assert [commit.value for commit in commits] == [True] * JOBS
+    is_ever_undone = False
+    for operations, unsynced in itertools.islice(crash_points(embedded.disk), prepared, None):
+        answered = sum(commit.operations <= operations for commit in commits)
+        assert jobs_done(unsynced.after(tuple(atom.all for atom in unsynced.atoms))) >= answered
+        is_ever_undone |= jobs_done(unsynced.after((0,) * len(unsynced.atoms))) < answered
+        possible = list(states.untorn(unsynced, rng, states.FEW))
+        for state in rng.sample(possible, min(len(possible), 10 * SCALE)):
+            is_ever_undone |= jobs_done(state.files) < answered
+    assert is_ever_undone == (permanent == "nothing")
 
 
 def test_sync_of_named_data_is_timed_for_the_metrics(embedded: Embedded) -> None:
