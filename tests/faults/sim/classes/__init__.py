@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.objects.bundling.bundler import pack
 from dthreading.wire.classes.data import DataCodec
-from tests.faults.sim.classes import version1, version2
+from tests.faults.sim.classes import office, version1, version2
 
-__all__ = ["CREWS", "DATA", "DEPOT", "SIGHT", "VERSIONS", "Version", "made_of"]
+__all__ = ["ALL_VERSIONS", "CREWS", "DATA", "DEPOT", "OFFICE", "SIGHT", "VERSIONS", "Version", "made_of"]
 
 DATA: Final = DataCodec({})
 """The codec for their arguments and results, which are plain data only."""
@@ -38,7 +38,10 @@ def _version(cls: type[Any], number: int, *, of: str = "") -> Version:
 
 DEPOT: Final = _version(version1.Depot, 1)
 CREWS: Final = (_version(version1.Crew, 1), _version(version2.Crew, 2, of=version1.__name__))
+OFFICE: Final = _version(office.Office, 1)
 VERSIONS: Final = (DEPOT, *CREWS)
+"""Those that random plans install."""
+ALL_VERSIONS: Final = (*VERSIONS, OFFICE)
 
 
 def made_of(version: Version, *arguments: Any) -> tuple[Any, ...]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
-from tests.faults.sim.classes import VERSIONS, Version
+from tests.faults.sim.classes import ALL_VERSIONS, Version
 from tests.faults.sim.group.class_workers import ClassWorkers
 from tests.faults.sim.group.join_requests import Queries
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
@@ -67,7 +67,7 @@ class ClassesSimulation(Simulation):
         super().run()
 
     def _installer(self, node: int, bring: ClassInstall) -> ClassInstaller:
-        installer = ClassInstaller(self, node, VERSIONS[bring.number], bring.seed)
+        installer = ClassInstaller(self, node, ALL_VERSIONS[bring.number], bring.seed)
         self.kernel.at(bring.at_us, installer.ask)
         return installer
 

@@ -18,9 +18,9 @@ def make_awaited(cls, name, *arguments):
     return awaited(make(cls, name, *arguments))
 
 
-def rows(cls, state, uses, *arguments, threads=(), tasks=(), exempt=None, label=""):
+def rows(cls, state, uses, *arguments, threads=(), tasks=(), exempt=None, label="", hold=None):
     """The two rows of a class. `threads` and `tasks` are the uses that only one of them has."""
-    common = {"arguments": arguments, "exempt": exempt or {}}
+    common = {"arguments": arguments, "exempt": exempt or {}, "hold": hold}
     label = label or cls.__name__
     return [
         Row(label, cls, state, [*uses, *threads], make=make, **common),
@@ -165,6 +165,7 @@ ROWS = [
         ELECTION,
         threads=[Use(lead_briefly, returns=1)],
         tasks=[Use(lead_briefly_in_task, returns=1)],
+        hold=lambda x: x.leading(),
     ),
     *rows(ready.Config, lambda x: x.get("a"), CONFIG),
     *rows(ready.JobManager, lambda x: x.failed(), JOBS, LONG_S),

@@ -23,7 +23,7 @@ from replicas.classes.library import Clock
 from replicas.classes.worker_messages import AT, LEFT, CallOutcome
 from replicas.machine import log_commands
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
-from tests.faults.sim.classes import DATA, SIGHT, VERSIONS, Version
+from tests.faults.sim.classes import ALL_VERSIONS, DATA, SIGHT, Version
 
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.models.reference import Reference
@@ -229,7 +229,7 @@ class Object(Model):
 
 @cache
 def _loaded(name: str, number: int) -> LoadedProgram:
-    version = next(version for version in VERSIONS if (version.name, version.number) == (name, number))
+    version = next(version for version in ALL_VERSIONS if (version.name, version.number) == (name, number))
     return LoadedProgram(version.program, Clock(lambda: 0.0), dates=False)
 
 
@@ -248,7 +248,7 @@ def ran(reference: Reference, entry: log_commands.Ran) -> None:
 
 def defined(reference: Reference, coming: log_commands.Define) -> None:
     """Apply the definition of a new class, or of a new version of one."""
-    version = next(version for version in VERSIONS if version.program == coming.program)
+    version = next(version for version in ALL_VERSIONS if version.program == coming.program)
     known = reference.classes.get((coming.namespace, version.name))
     if known is not None and known.number >= version.number:
         return

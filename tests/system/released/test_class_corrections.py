@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects that release 0.5.0 has stored in the embedded group, and then ran wrongly or refused."""
+
+import pytest
+
+from tests.system.released import revisions
+from tests.system.released.test_embedded_upgrade import home, programs
+
+__all__ = ["home", "programs"]
+pytestmark = pytest.mark.deep
+
+STORE = """
+    import json, marshal
+    from dthreading._client.discovery.admin_client import ask_any
+    from dthreading._client.settings import config
+    from dthreading.objects import named, replicated
+
+    FORMATS = {"marshal": marshal.dumps, "json": json.dumps}
+
+    @replicated
+    class Store:
+        def __init__(self, first):
+            self.rows, self.default = [first], FORMATS["json"]
+        def add(self, row):
+            self.rows.append(row)
+            return self.default(self.rows)
+        def kinds(self):
+            return [type(dumps(1)).__name__ for dumps in FORMATS.values()]
+
+    while line := told():
+        try:
+            said = eval(line)
+        except threading.ObjectMismatch:
+            said = "refused"
+        say(said, ask_any(config.current(), "status", ())["group_machine_version"] > 6)
+"""
+
+
+def answers(programs, tree, *expressions):
+    """Returns the value of each expression, followed by whether the group has left the version of 0.5.0."""
+    program = programs(STORE, script="store", **revisions.environment(tree))
+    said = []
+    for expression in expressions:
+        program.tell(expression)
+        said.append(program.hears())
+    program.kill()
+    return said
+
+
+def test_state_of_a_corrected_class_opens_and_only_equal_arguments_upgrade(programs, unpacked):
+    store = "named('store', Store, 1)"
+    old = answers(programs, unpacked(revisions.RELEASES["sixth"]), f"{store}.add(2)", f"{store}.kinds()")
+    assert old == ["[1, 2] False", "['str', 'str'] False"]
+    other, equal = "named('store', Store, 5).add(0)", "named('store', Store, first=1).add(4)"
+    new = answers(programs, revisions.ROOT, f"{store}.add(3)", f"{store}.kinds()", other, equal)
+    assert new == ["[1, 2, 3] False", "['bytes', 'str'] False", "refused False", "[1, 2, 3, 4] True"]
