@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""State is read by name after an edit. tests/system/released/class_edits.py has the table of edits."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ClassMismatch
+from tests.replicas.classes.deploys import REORDERED, method
+
+KEEPS = method("def upgrade(self, old): pass")
+SWAPS = method("def upgrade(self, old): self.items = {k: Item(v.sku, v.price) for k, v in self.items.items()}")
+
+
+@pytest.mark.parametrize(
+    ("options", "upgrade", "warnings"),
+    [("", SWAPS, 1), ("by_name=False", SWAPS, 0), ("by_name=True", KEEPS, 0)],
+    ids=["unsaid", "by place", "by name"],
+)
+def test_upgrade_gets_values_in_old_places_unless_it_asks(shop, capsys, options, upgrade, warnings):
+    shop("").add("tea", 250)
+    assert shop(f"version=2, {options}", REORDERED, upgrade).price("tea") == 250
+    assert capsys.readouterr().err.count("the stored values of Item have moved") == warnings
+
+
+def test_failed_upgrade_suggests_by_name(shop):
+    shop("").add("tea", 250)
+    adds = method("def upgrade(self, old): self.total = sum(item.price for item in self.items.values())")
+    with pytest.raises(ClassMismatch, match="pass by_name=True"):
+        shop("version=2", REORDERED, adds).price("tea")
+    assert shop("version=2, by_name=True", REORDERED, adds).total == 250
+
+
+def test_renamed_field_is_logged_once_for_all_objects(shop, capsys):
+    for name in "ab":
+        shop("", called=name).add("tea", 250)
+    assert [shop("", ("price", "cost"), called=name).cost("tea") for name in "ab"] == [250, 250]
+    assert capsys.readouterr().err == "in Item, the stored price is read as cost\n"
+
+
+def test_object_that_has_skipped_versions_is_read_as_its_writer_stored_it(shop):
+    shop("", called="a").add("tea", 250)
+    shop("version=2", REORDERED, called="b").add("tea", 250)
+    third = ("    sku: str", "    tax: int = 0; sku: str")
+    assert [shop("version=3", third, called=name).price("tea") for name in "ab"] == [250, 250]
+
+
+def test_keys_and_values_of_large_dict_are_translated_once(shop):
+    edits = [
+        method("def fill(self): self.items = {Item(price=n): {Item(price=-n)} for n in range(500)}"),
+        method("def is_right(self): return all(Item(price=-n) in self.items[Item(price=n)] for n in range(500))"),
+    ]
+    shop("", *edits).fill()
+    assert shop("version=2", REORDERED, *edits).is_right()
+    assert shop("version=3", REORDERED, *edits).is_right()
+
+
+def test_renamed_classes_keep_records_lambdas_and_private_attributes(shop):
+    edits = [
+        ("items = {}", "items = {}; self.__calls = defaultdict(lambda: 10)"),
+        method("def count(self): self.__calls[0] += 1; return self.__calls[0]"),
+    ]
+    old = shop("", *edits)
+    old.add("tea", 250)
+    assert old.count() == 11
+    renamed = {"shop": "store", "shop.Shop": "store.Store", "shop.Item": "store.Article"}
+    new = shop(f"version=2, serves=1, {renamed=}", *edits, ("Shop", "Store"), ("Item", "Article"), name="store")
+    assert (new.count(), old.count()) == (12, 13)
+    assert [type(program.items["tea"]).__name__ for program in (old, new)] == ["Item", "Article"]
+    back = shop("version=3", *edits)
+    assert (back.count(), back.price("tea")) == (14, 250)
+
+
+def test_error_for_moved_class_names_the_option(shop):
+    shop("").add("tea", 250)
+    with pytest.raises(ClassMismatch, match=r'pass renamed=\{"shop.Item"'):
+        shop("", ("Item", "Article")).price("tea")

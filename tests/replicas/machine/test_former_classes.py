@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which former classes a group keeps, at this machine version and at the one before."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ClassMismatch
+from dthreading.wire.versions import FORMER_CLASSES_SINCE
+from replicas.machine import former_classes
+from replicas.machine.log_commands import Define
+from replicas.objects.machine_limits import Limits
+from replicas.replica.members.class_requests import ClassRequests
+from tests.replicas.classes.deploys import BROKEN, REORDERED, deploy, method
+from tests.replicas.classes.harness import NOW_S, Led
+
+
+class Operated(Led):
+    """A group whose classes are changed by an operator's requests. One of its members is never upgraded."""
+
+    def __init__(self, version, folder):
+        super().__init__()
+        self.machine.limits = Limits(machine_version=version)
+        self.name, self.folder = "shop.Shop", folder
+
+    def missing(self, *_):
+        return [2]
+
+    def ask(self, verb, *arguments):
+        for _ in range(5):
+            answer = ClassRequests(self.machine, self, self.do, self._workers._executor.load).answer(verb, arguments)
+            if answer["done"] or answer.get("refused"):
+                return answer
+            self.go_on()
+        raise AssertionError(answer)
+
+    def request(self, *arguments):
+        info = deploy(self.folder, *arguments)._shared_known
+        return Define("n", info.version, info.packed.program.encode(), replaces=False)
+
+    def add(self, *arguments):
+        return self.ask("add", *self.request(*arguments))["say"]
+
+    def store(self, name):
+        self.say(self.attach(name=name), "add", "tea", 250)
+
+    def price(self, name):
+        return self.say(self.attach(name=name), "price", "tea")
+
+    def kept(self):
+        (row,) = self.ask("list")["classes"]
+        return row.get("kept", [])
+
+
+@pytest.fixture(params=[FORMER_CLASSES_SINCE - 1, FORMER_CLASSES_SINCE], ids=["older", "recent"])
+def group(request, tmp_path):
+    group = Operated(request.param, tmp_path)
+    group.add("")
+    group.store("a")
+    return group
+
+
+def test_writer_is_kept_in_snapshots_until_no_object_needs_it(group):
+    for version in 2, 3, 4:
+        group.add(f"{version=}", REORDERED)
+    group.again()
+    assert (group.kept(), group.price("a"), group.kept()) == ([1], 250, [])
+    group.add("version=5")
+    assert sorted(version for _, version, _ in group.machine.classes.dump()) == [4, 5]
+
+
+def test_writer_outlasts_removal_of_class(group):
+    group.ask("remove", "n", "shop.Shop")
+    assert group.ask("list")["classes"] == []
+    group.add("", REORDERED)
+    assert group.price("a") == 250
+
+
+def test_objects_are_upgraded_early_at_the_limit(group, monkeypatch):
+    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 2)
+    for version, name in enumerate("bcde", 2):
+        assert group.add(f"{version=}", *[REORDERED] * (version % 2)) == f"the group has version {version} of shop.Shop"
+        group.store(name)
+        assert len(group.machine.classes.definitions) <= 3
+    assert [group.price(name) for name in "abcde"] == [250] * 5
+
+
+def test_class_is_refused_at_the_limit_if_no_object_can_be_upgraded(group, monkeypatch):
+    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 1)
+    group.add("version=2", BROKEN)
+    assert "FORMER_CLASSES_MAX = 1" in group.add("version=3")
+    assert group.kept() == [1]
+
+
+def test_replaced_class_stands_in_for_writer_that_earlier_release_has_discarded(tmp_path):
+    group = Operated(FORMER_CLASSES_SINCE - 1, tmp_path)
+    group.add("")
+    group.store("a")
+    group.do(group.request("version=2", method("def other(self): pass")))
+    assert not group.machine.classes.former
+    group.add("version=3", REORDERED)
+    assert group.price("a") == 250
+
+
+@pytest.mark.parametrize("options", ["version=2", "version=2, serves=1"])
+def test_timer_and_left_method_outlast_failed_upgrade(tmp_path, options):
+    edits = [
+        method(
+            f"@at(lambda self: {NOW_S + 5} if 'tea' in self.items else None)\n    def _due(self): del self.items['tea']"
+        ),
+        method("@left\n    def _left(self, who): self.add('rum', 900)"),
+    ]
+    group = Operated(FORMER_CLASSES_SINCE, tmp_path)
+    group.add("", *edits)
+    handle = group.attach()
+    group.say(handle, "add", "tea", 250)
+    group.say(handle, "add", "gin", 800)
+    group.add(options, *edits, BROKEN)
+    with pytest.raises(ClassMismatch, match="itmes"):
+        group.say(group.attach(), "2:price", "tea")
+    assert group.add("", *edits) == "the group has version 1 of shop.Shop"
+    group.go_on(10)
+    assert b"tea" not in group.object("it").pickled.image
+    handle.client.close()
+    assert group.say(group.attach(), "price", "rum") == 900
+
+
+def test_options_are_refused_while_a_member_is_older(tmp_path):
+    group = Operated(FORMER_CLASSES_SINCE - 1, tmp_path)
+    assert "needs dthreading 0.6.0" in group.add("version=2, serves=1")
+    group.do(group.request("version=2, serves=1"))
+    assert not group.machine.classes.definitions

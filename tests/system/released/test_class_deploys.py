@@ -1,0 +1,163 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A class is changed under running programs, some of them of the previous release."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import Cluster
+from tests.replicas.daemon.database import postgres
+from tests.system.programs import Program, Programs, end_embedded, temporary_home, unconfigured_environment
+from tests.system.released import revisions
+from tests.system.released.revisions import ROOT
+from tests.system.released.test_mixed_versions import group, start, typed
+
+__all__ = ["start"]
+
+pytestmark = pytest.mark.deep
+
+FIRST = """
+    import select
+    from dthreading.objects import named, replicated
+
+    @replicated(version=1)
+    class Visits:
+        def __init__(self):
+            self.total = 0
+        def count(self):
+            self.total += 1
+            return self.total
+
+    if __name__ == "__main__":
+        calls = 0
+        line = told()
+        visits = named(line, Visits)
+        while line != "end":
+            say(visits.count())
+            calls += 1
+            while not select.select([sys.stdin], [], [], 0.05)[0]:
+                visits.count()
+                calls += 1
+            line = told()
+        say(calls)
+"""
+SECOND = (
+    FIRST.replace("version=1", "version=2, serves=1")
+    .replace(
+        "def count(self)", "def upgrade(self, old):\n            self.total += 1_000_000\n        def count(self, by=1)"
+    )
+    .replace("total += 1\n", "total += by\n")
+)
+ROLLED_BACK = FIRST.replace("version=1", "version=3, serves=(1, 2)")
+UPGRADE = 1_000_000
+
+NEEDS_POSTGRES = pytest.mark.skipif(postgres.programs() is None, reason="PostgreSQL is not installed")
+
+
+@pytest.fixture(params=["replicas", pytest.param("database", marks=NEEDS_POSTGRES)])
+def servers(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    if request.param == "replicas":
+        with Cluster(3) as cluster:
+            yield cluster
+    else:
+        with postgres.Postgres() as database, postgres.Servers(database.url) as cluster:
+            yield cluster
+
+
+def asked(program: Program, line: str = "visits") -> int:
+    program.tell(line)
+    return int(program.hears())
+
+
+def test_programs_run_through_deploy_failover_and_rollback(
+    servers: Cluster, previous_release: Path, start: Callable[[Cluster, Path], Programs], tmp_path: Path
+) -> None:
+    """They call all the time, and each call counts once. A backup from the middle serves both versions."""
+
+    def deployed(text: str, tree: Path) -> Program:
+        programs = start(servers, tree)
+        program = programs(text, script="visits")
+        typed(servers, tree, "objects", "add", f"{programs.folder / 'visits.py'}:Visits")
+        return program
+
+    old = deployed(FIRST, previous_release)
+    assert asked(old) == 1
+    idle = start(servers, ROOT)(FIRST, script="visits")
+    assert asked(idle, "idle") == 1
+    idle_calls = asked(idle, "end")
+    new = deployed(SECOND, ROOT)
+    assert UPGRADE < asked(new) < (saved := asked(old))
+    typed(servers, ROOT, "backup", str(tmp_path / "backup"))
+    servers.kill(servers.leader())
+    assert saved < asked(new) < asked(old)
+    back = deployed(ROLLED_BACK, ROOT)
+    assert asked(new) < asked(old)
+    calls = asked(old, "end") + asked(new, "end")
+    assert asked(back) == UPGRADE + calls + 1
+    assert typed(servers, ROOT, "objects", "list").split()[-2:] == ["1,2", "1,2"]
+    back.kill()
+
+    with Cluster(1) as restored:
+        restored.stop()
+        (node,) = restored.nodes
+        node.data = tmp_path / "restored"
+        options = ["--restore", tmp_path / "backup", "--data-dir", node.data, "--listen", node.address]
+        subprocess.run([sys.executable, "-m", "replicas.cli", *options], cwd=ROOT, capture_output=True, check=True)
+        restored.start()
+        assert typed(restored, ROOT, "objects", "list").split()[-2:] == ["1", "1"]
+        assert saved < asked(start(restored, ROOT)(SECOND, script="visits")) <= UPGRADE + calls
+        assert asked(start(restored, ROOT)(FIRST, script="visits"), "idle") == UPGRADE + idle_calls + 1
+
+
+def test_release_0_5_0_refuses_options_clearly(
+    unpacked: Callable[[str], Path], start: Callable[[Cluster, Path], Programs]
+) -> None:
+    with group(unpacked(revisions.RELEASES["sixth"]), memory=True) as cluster:
+        programs = start(cluster, ROOT)
+        programs(SECOND, script="visits")
+        with pytest.raises(AssertionError, match=r"by_name= needs dthreading 0\.6\.0"):
+            typed(cluster, ROOT, "objects", "add", f"{programs.folder / 'visits.py'}:Visits")
+
+
+SHOP = """
+    from collections import namedtuple
+    from dthreading.objects import named, replicated
+
+    Item = namedtuple("Item", "{fields}")
+
+    @replicated(version={version})
+    class Shop:
+        def __init__(self):
+            self.items = []
+        def add(self):
+            self.items.append(Item(sku="tea", price=250))
+            return sum(item.price for item in self.items)
+
+    say(*(named(name, Shop).add() for name in sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize("writer", ["fifth", "sixth"])
+def test_previous_release_starts_embedded_group_after_edit(
+    writer: str, unpacked: Callable[[str], Path], previous_release: Path, tmp_path: Path
+) -> None:
+    """It also keeps the former class, which an object that was not called meanwhile still needs."""
+    first, second = SHOP.format(fields="sku price", version=1), SHOP.format(fields="price sku", version=2)
+    steps = [
+        (unpacked(revisions.RELEASES[writer]), first, "ab", "250 250"),
+        (ROOT, second, "a", "500"),
+        (previous_release, "say(threading.Lock(name='other').locked())", "", "False"),
+        (ROOT, second, "ab", "750 500"),
+    ]
+    with (
+        temporary_home() as home,
+        Programs(unconfigured_environment(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs,
+    ):
+        for tree, text, names, result in steps:
+            programs(text, *names, script="shop", **revisions.environment(tree)).ends(says=(result,), complains=None)
+            end_embedded(home)
