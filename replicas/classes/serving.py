@@ -67,10 +67,11 @@ def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadPro
         callers[version_prefix(earlier)] = served
         if served is None or not served.options.serves:
             callers.setdefault("", served)
-    callers[version_prefix(version) if loaded.options.serves else ""] = loaded
+    own_prefix = version_prefix(version) if loaded.options.serves else ""
+    callers[own_prefix] = loaded
     image = make_image(loaded, version, stored, _load_former(stored.writer, load))
     refusal = trouble or f"version {version} of {loaded.cls.__name__} does not serve this program's version"
-    return Serving(image, version, _VersionedMethods(loaded, callers, refusal), trouble)
+    return Serving(image, version, _VersionedMethods(loaded, callers, own_prefix, refusal), trouble)
 
 
 def _load_former(program: bytes, load: _LoadProgram) -> LoadedProgram | None:
@@ -115,13 +116,16 @@ class _VersionedMethods(Methods):
 
     Args:
         callers: by that prefix, the class of each version that may call; None if it is not known.
+        own_prefix: that of the version of `loaded`.
         refusal: the message for any other version.
 
     """
 
-    def __init__(self, loaded: LoadedProgram, callers: dict[str, LoadedProgram | None], refusal: str) -> None:
+    def __init__(
+        self, loaded: LoadedProgram, callers: dict[str, LoadedProgram | None], own_prefix: str, refusal: str
+    ) -> None:
         super().__init__(loaded.cls)
-        self._loaded = loaded
+        self.own_prefix = own_prefix
         self._callers = callers
         self._refusal = refusal
         self._found: dict[tuple[str, bool], GuardedMethod] = {}
@@ -135,9 +139,8 @@ class _VersionedMethods(Methods):
         if prefix not in self._callers and not private:
             raise class_mismatch(self._refusal, outdated=True)
         method = super().find(bare, private=private)
-        caller = self._callers.get(prefix)
-        if caller is not self._loaded:
-            method = _ServedMethod(method, caller)
+        if prefix != self.own_prefix:
+            method = _ServedMethod(method, self._callers.get(prefix))
         if not bare.startswith(ATTRIBUTE):  # callers choose the names of attributes
             self._found[name, private] = method
         return method
