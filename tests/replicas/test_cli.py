@@ -70,6 +70,7 @@ def test_port_in_use_is_refused(tmp_path: Path) -> None:
     refused(result, 2, f"cannot listen on {address}: another process listens there already")
 
 
+@pytest.mark.deep
 def test_locked_and_corrupt_data_dirs_have_distinct_exit_codes(tmp_path: Path) -> None:
     with Cluster(1, directory=tmp_path / "c") as cluster:
         (node,) = cluster.nodes
@@ -239,6 +240,7 @@ def embedded(directory: Path, idle_s: str) -> subprocess.Popen[str]:
     )
 
 
+@pytest.mark.deep
 def test_embedded_daemon_is_exclusive_and_exits_when_idle(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     (tmp_path / "log").write_text("what its starter keeps beside it\n")

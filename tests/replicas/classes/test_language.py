@@ -26,6 +26,7 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> type:
     return cls
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("what", METHODS)
 def test_method_matches_plain_python(what: str, own: type) -> None:
     """The result has the same value and types, and the object can be restored from its image."""

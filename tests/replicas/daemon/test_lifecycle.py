@@ -39,6 +39,7 @@ def test_error_during_hand_over_is_reported() -> None:
     assert reported == [error]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_single_replica_cleanly(one: Cluster, number: int) -> None:
     (node,) = one.nodes

@@ -50,6 +50,7 @@ def server(*arguments: str, told: str = "") -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.deep
 def test_check_reports_intact_directory_without_changing_it(three: Cluster, tmp_path: Path) -> None:
     node = three.nodes[0]
     before = {path.name: path.read_bytes() for path in node.data.iterdir() if path.name.startswith("log-")}
@@ -80,6 +81,7 @@ def test_check_detects_corrupt_log_segment(three: Cluster) -> None:
     assert "no damage" not in result.stdout
 
 
+@pytest.mark.deep
 def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path: Path) -> None:
     """Items and holds are there, fences are far beyond the old ones, and the old group's members are refused."""
     old, survivor, _ = three.nodes
@@ -140,6 +142,7 @@ def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path
         assert "start it on an empty data directory with --join" in said
 
 
+@pytest.mark.deep
 def test_recover_unsafe_refused_while_majority_is_possible(three: Cluster, tmp_path: Path) -> None:
     """If one other member runs, restarting this one is enough, and recovering it would make two groups."""
     first, second, third = three.nodes
@@ -174,6 +177,7 @@ def test_recover_unsafe_treats_unresolvable_members_as_lost(
     assert f"{new} holds a new group of one" in capsys.readouterr().out
 
 
+@pytest.mark.deep
 def test_live_group_keeps_serving_after_its_copy_is_recovered(three: Cluster, tmp_path: Path) -> None:
     """A copy of a directory was recovered while no member was reachable. The old group's members log that, and keep
     serving.
@@ -194,6 +198,7 @@ def test_live_group_keeps_serving_after_its_copy_is_recovered(three: Cluster, tm
         assert client.call(client.attach("Lock", "held"), "locked") is True
 
 
+@pytest.mark.deep
 def test_recover_unsafe_warns_about_corruption_mark(three: Cluster, tmp_path: Path) -> None:
     """The marked directory may be the only one left, so it is recovered with a warning."""
     node = three.nodes[0]

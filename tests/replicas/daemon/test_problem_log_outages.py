@@ -12,6 +12,7 @@ from tests.cluster import Cluster, Node
 from tests.command_runner import run
 
 
+@pytest.mark.deep
 def test_outage_is_logged_by_every_replica() -> None:
     """One process is stopped, which keeps its connections; then a majority is gone, and comes back."""
     with Cluster(3, memory=False) as cluster:
@@ -52,6 +53,7 @@ def grown(cluster: Cluster) -> list[Node]:
     return cluster.nodes
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("whom_it_joined", ["runs", "is gone"])
 def test_data_loss_of_joined_member_is_reported_with_working_fix(whom_it_joined: str, nobody: str) -> None:
     """The advice is logged once and shown by `status`. Following it repairs the group, also a second time."""
@@ -72,6 +74,7 @@ def test_data_loss_of_joined_member_is_reported_with_working_fix(whom_it_joined:
             cluster.until(lambda: not status(cluster))
 
 
+@pytest.mark.deep
 def test_second_data_loss_of_founding_member_names_current_id() -> None:
     """Its `--cluster` list implies its original id, which is no longer in the group."""
     with Cluster(3) as cluster:
@@ -85,6 +88,7 @@ def test_second_data_loss_of_founding_member_names_current_id() -> None:
         assert victim.log_text().rstrip().endswith("--replace 4.")
 
 
+@pytest.mark.deep
 def test_data_loss_of_sole_founder_advises_join_and_replace() -> None:
     """It founds a second group at the same address."""
     with Cluster(1) as cluster:

@@ -217,6 +217,7 @@ def fill(cluster: Cluster, client: Raw, queue: int, megabytes: int) -> None:
         client.call(queue, "get", True)
 
 
+@pytest.mark.deep
 def test_state_survives_log_truncation_by_snapshots(three: Cluster) -> None:
     """A replica that was away receives a snapshot, and one that restarts loads its own."""
     leader = three.leader()

@@ -160,6 +160,7 @@ def test_oversized_frame_disconnects_authenticated_client(cluster: Cluster, heal
     assert is_served(healthy)
 
 
+@pytest.mark.deep
 def test_partial_frames_time_out_at_handshake_deadline(cluster: Cluster, healthy: Raw) -> None:
     """They cost a descriptor until the handshake's deadline, and then nothing."""
     with contextlib.ExitStack() as stack:

@@ -95,6 +95,7 @@ def test_sliced_snapshot_holds_state_at_its_start(seed: int) -> None:
     assert taken > 5
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 def test_restored_machine_behaves_like_original(seed: int) -> None:
     """It gives the same replies to all later entries, and the same final snapshot."""

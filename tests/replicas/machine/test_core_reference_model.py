@@ -317,6 +317,7 @@ def test_machine_matches_reference(seed: int) -> None:
         check(users.machine)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(LOGS))
 def test_machine_matches_reference_with_many_callers(seed: int) -> None:
     """Some cases need many unusual events on one object."""
@@ -325,6 +326,7 @@ def test_machine_matches_reference_with_many_callers(seed: int) -> None:
         check(users.machine)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(LOGS))
 def test_machine_matches_reference_with_deletions(seed: int) -> None:
     users = Deleted(seed)

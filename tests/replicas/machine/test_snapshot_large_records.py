@@ -17,6 +17,7 @@ from replicas.objects.kinds.condition import Condition
 from tests.replicas.machine.harness import Bench, Client
 
 
+@pytest.mark.deep
 def test_snapshot_restores_priority_of_maximum_size(bench: Bench, ann: Client) -> None:
     """A snapshot record wraps the priority in more structure than the call did, and must still be readable."""
     queue = ann.attach("PriorityQueue", "q", 0, False)

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
 from replicas.paxos.messages import Promise
@@ -122,6 +124,7 @@ class Group:
             self.doubt(replica, rng.randint(1, 3))
 
 
+@pytest.mark.deep
 def test_later_candidates_find_every_value_accepted_by_quorum() -> None:
     for seed in range(HISTORIES):
         rng = random.Random(seed)

@@ -16,6 +16,7 @@ STATES_MAX = 3_000
 """Each mutant is detected in far fewer states, so needing more means that a search has become weaker."""
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("mutant", MUTANTS, ids=[mutant.name for mutant in MUTANTS])
 def test_searches_detect_mutant(mutant: Mutant) -> None:
     """Other tests show that the unmodified package passes the same searches."""

@@ -46,6 +46,7 @@ def check(simulation: SimulatedDisk, run: Run) -> View:
     return view
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(6))
 def test_power_cut_at_any_operation_keeps_acknowledged_records(seed: int) -> None:
     """The step in progress survives completely or not at all. Each crash is tried with several random outcomes for the

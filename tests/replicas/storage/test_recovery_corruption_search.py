@@ -26,6 +26,7 @@ from tests.scale import SCALE
 DIRECTORIES = 2 * SCALE
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("number", range(DIRECTORIES))
 def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: int) -> None:
     """Bits are flipped in each byte, each sector is zeroed or replaced, and each file is removed, truncated or
@@ -42,6 +43,7 @@ def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: i
     assert search.count > sum(map(len, files.values()))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("number", range(4 * DIRECTORIES))
 def test_sector_and_file_corruption_is_detected_in_more_directories(number: int) -> None:
     workload, files = corruption.synced_directory(load("small"), 77 * number)

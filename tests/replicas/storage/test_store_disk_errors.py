@@ -20,6 +20,7 @@ from tests.replicas.storage.crashes.package_copy import load
 from tests.replicas.storage.harness import formatted, take_snapshot
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(3))
 def test_disk_error_at_any_operation_is_fatal_and_loses_nothing(seed: int) -> None:
     """Storage raises StorageFailed and does no more I/O, and all acknowledged records survive any later crash."""

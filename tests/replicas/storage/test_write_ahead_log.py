@@ -290,6 +290,7 @@ def test_interrupted_segment_drop_resumes_after_restart() -> None:
     assert len(segments(disk)) <= 2
 
 
+@pytest.mark.deep
 def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
     """Snapshots are taken periodically."""
     disk = SimulatedDisk(random.Random(0))

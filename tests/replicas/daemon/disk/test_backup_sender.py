@@ -168,6 +168,7 @@ def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tup
     return answers
 
 
+@pytest.mark.deep
 def test_clients_and_pickles_work_with_restored_group(three: Cluster, tmp_path: Path) -> None:
     """This covers holders, waiters, idle programs, and proxies in pickles and items. Former members exit."""
     holds = """

@@ -319,6 +319,7 @@ def test_kill_at_any_point_loses_nothing(embedded: Embedded, seed: int) -> None:
             check_recovery(unsynced.after(tuple(atom.all for atom in unsynced.atoms)), answers)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(2 * SCALE))
 def test_power_cut_at_any_point_keeps_named_items_and_repeats_no_fence(embedded: Embedded, seed: int) -> None:
     rng = random.Random(seed)

@@ -10,6 +10,7 @@ from replicas.replica.audits.schedule import AUDIT_ENTRIES, AUDIT_MS
 from tests.replicas.replica.backlog import Backlog
 
 
+@pytest.mark.deep
 def test_pause_after_audit_grows_with_its_weight(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(schedule, "WEIGHT_PER_MS", 10)
     group = Backlog()
