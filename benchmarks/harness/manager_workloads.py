@@ -19,6 +19,8 @@ import dthreading
 CONTENDERS: Final = 4
 """The processes that compete for a lock."""
 
+LOOP_KEYS: Final = 2000
+
 _fork: Final = multiprocessing.get_context("fork")
 
 
@@ -45,6 +47,16 @@ class Workloads:
     def read(self) -> float:
         data = self._source.dict(key=0)
         return _rate(data.copy, partial(self._repeat, lambda: data["key"]))
+
+    def loop_over_keys(self) -> float:
+        data = self._source.dict(dict.fromkeys(range(LOOP_KEYS), 0))
+
+        def loop() -> None:
+            data[0] = 1  # so that no answer of the last loop is reused
+            for key in list(data.keys()):
+                data[key]
+
+        return LOOP_KEYS * _rate(data.copy, partial(self._repeat, loop))
 
     def lock(self) -> float:
         lock = self._source.Lock()

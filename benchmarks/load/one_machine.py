@@ -39,6 +39,7 @@ ROWS: Final = (
     Row("flag", "`is_set()` of an unchanged event", 20),
     Row("flag_beside_writes", "the same while another object is written", 20, needs_manager=True),
     Row("read", "reads of an unchanged `Dict`", 4, needs_manager=True),
+    Row("loop_over_keys", "lookups in a loop over the keys of a changed `Dict`", None, needs_manager=True),
     Row("lock", "pairs of a lock, four processes", 0.42, 0.9),
     Row("queue", "single queue items", 0.30, 0.9),
     Row("write", "writes", 0.25, 0.9, needs_manager=True),
