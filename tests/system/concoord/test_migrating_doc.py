@@ -14,7 +14,13 @@ from tests.system.concoord.terminals import Desk
 
 PAGE = (Path(__file__).resolve().parents[3] / "docs" / "migrating.md").read_text(encoding="utf-8")
 PROGRAMS = dict(re.findall(r"^## (\S+)\n.*?^```diff\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
-SAID = {"kazoo": "printing", "redis-py": "writing the report", "multiprocessing": "resize", "ConCoord": "1"}
+SAID = {
+    "kazoo": "printing",
+    "redis-py": "writing the report",
+    "filelock": "filling the cache",
+    "multiprocessing": "resize",
+    "ConCoord": "1",
+}
 JARS = [Path("/usr/share/java", name) for name in ("slf4j-simple.jar", "zookeeper.jar")]
 
 
