@@ -8,14 +8,19 @@ import pytest
 from dthreading.futures import WorkerDied
 from dthreading.futures._calls import BATCH_BYTES_MAX, CallFuture, SubmittedCall, UnfinishedCalls
 from dthreading.futures._messages import DIED, NOT_STARTED, RETURNED, BatchReport
-from dthreading.wire.values import encode_item
+from dthreading.wire.values import decode_item, encode_item
 
 
-def submitted(contents):
-    calls = UnfinishedCalls()
-    for content in contents:
-        calls.add(SubmittedCall(CallFuture(), content, "function"))
-    return calls, [call.future for call in calls]
+def submitted(contents, **options):
+    calls = UnfinishedCalls(**options)
+    return calls, submit_to(calls, contents)
+
+
+def submit_to(calls, contents):
+    new = [SubmittedCall(CallFuture(), content, "function") for content in contents]
+    for call in new:
+        calls.add(call)
+    return [call.future for call in new]
 
 
 def answer_next(calls, kind=RETURNED, seconds_per_call=0.0):
@@ -122,3 +127,43 @@ def test_fail_all_ends_futures_in_every_state():
     calls.fail_all(KeyboardInterrupt())
     assert not wait(futures, 0).not_done
     assert {type(sent.exception()), type(pending.exception())} == {BrokenExecutor}
+
+
+def sizes_of_round(calls, count, seconds_per_call):
+    submit_to(calls, range(count))
+    sizes = []
+    while calls:
+        sizes.append(answer_next(calls, RETURNED, seconds_per_call))
+    return sizes
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_batch_takes_one_workers_share_of_waiting_calls(is_named):
+    calls = UnfinishedCalls(own_workers=4, is_named=is_named)
+    sizes_of_round(calls, 100, 0.02)
+    for future in submit_to(calls, range(100)):
+        future.cancel()
+    assert sizes_of_round(calls, 8, 0.02) == [2, 2, 1, 1, 1, 1]
+
+
+def test_share_of_named_pool_allows_for_one_more_worker_than_was_seen():
+    calls = UnfinishedCalls(is_named=True)
+    sizes_of_round(calls, 100, 0.02)
+    assert sizes_of_round(calls, 8, 0.02) == [4, 2, 1, 1]
+
+
+def test_calls_quicker_than_round_trip_to_group_are_not_divided():
+    calls = UnfinishedCalls(own_workers=4, is_named=True)
+    sizes_of_round(calls, 100, 0.0001)
+    assert sizes_of_round(calls, 8, 0.0001) == [8]
+
+
+def test_only_worker_gets_repeated_and_handed_back_calls_in_order():
+    calls, _ = submitted(range(8), own_workers=1)
+    answer_next(calls)
+    ((number, _),) = calls.take_batches()
+    calls.receive(BatchReport(number, [(index, NOT_STARTED, b"") for index in (1, 2, 3)]))
+    assert not list(calls.take_batches())
+    calls.receive(BatchReport(number, [(0, DIED, b"")]))
+    ((_, bodies),) = calls.take_batches()
+    assert list(map(decode_item, bodies)) == [1, 2, 3, 4]
