@@ -206,3 +206,36 @@ def test_interrupt_at_any_step_leaves_executor_usable(pool, use):
         assert KeyboardInterrupt in interrupt.raised + interrupt.unraisable
         assert pool.submit(abs, -step).result() == step
     assert step > 5
+
+
+@pytest.mark.parametrize("end", [Executor.terminate_workers, Executor.kill_workers])
+def test_ending_workers_breaks_running_future_and_cancels_pending_ones(tmp_path, end):
+    with Executor(1) as pool:
+        pid = pool.submit(os.getpid).result()
+        running, *pending = (pool.submit(functions.hold_folder, tmp_path / "held") for _ in range(5))
+        until((tmp_path / "held").exists)
+        end(pool)
+        assert not state_of(pid)
+        with pytest.raises(RuntimeError):
+            pool.submit(int)
+    assert isinstance(running.exception(0), BrokenExecutor)
+    assert all(future.cancelled() for future in pending)
+    assert not concurrent.futures.wait(pending, 0).not_done
+
+
+def test_kill_workers_shuts_down_executor_that_has_not_started():
+    pool = Executor(1)
+    pool.kill_workers()
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        pool.submit(int)
+
+
+def test_max_workers_is_none_without_own_workers():
+    assert [Executor(count, name="x")._max_workers for count in (0, 3)] == [None, 3]
+
+
+@pytest.mark.parametrize(("argument", "error"), [(threading.Lock(), TypeError), (LoadedBy(int, "x"), BrokenExecutor)])
+def test_error_of_initargs_that_cannot_be_sent_names_mp_context(argument, error):
+    with pytest.raises(error) as caught, Executor(1, initializer=id, initargs=[argument]) as pool:
+        pool.submit(int).result()
+    assert "mp_context=" in str(caught.value)

@@ -19,6 +19,8 @@ def run_calls(pool):
         results = list(pool.map(abs, [-1, -2, -3], buffersize=2))
         future = pool.submit(pow, 2, 8)
         pool.shutdown(wait=False)
+    pool.terminate_workers()
+    pool.kill_workers()
     return results, future.result(0)
 
 
