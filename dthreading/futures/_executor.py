@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from datetime import timedelta
 from multiprocessing.context import BaseContext
-from typing import Any, ParamSpec, Self, TypeVar
+from typing import Any, Final, ParamSpec, Self, TypeVar
 
 from dthreading.futures._batch_sizes import name_of
 from dthreading.futures._calls import CallFuture, SubmittedCall
@@ -25,6 +25,11 @@ from dthreading.futures._submitter import Submitter
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_INITARGS_ADVICE: Final = (
+    ". If `initializer` or `initargs` cannot be sent to a spawned process, pass the context that has made their locks and"
+    ' queues, or one that forks, as in mp_context=multiprocessing.get_context("fork")'
+)
 
 
 class Executor(concurrent.futures.Executor):
@@ -66,9 +71,11 @@ class Executor(concurrent.futures.Executor):
                 raise TypeError("initializer must be a callable")
             initializer = functools.partial(initializer, *initargs)
         options = RunnerOptions(mp_context, initializer, max_tasks_per_child)
+        if initializer is not None:
+            options = options._replace(start_advice=_INITARGS_ADVICE)
         if name is not None:
             _check_named(name, options)
-        self._max_workers = max_workers  # as in the standard executors, where Dask and others read it
+        self._max_workers = max_workers or None  # as in the standard executors, where Dask and others read it
         self._make_submitter = functools.partial(Submitter, name, max_workers, time_limit_s, options)
         self._submitter: Submitter | None = None
         self._is_shut_down = False
@@ -123,6 +130,20 @@ class Executor(concurrent.futures.Executor):
             self._submitter.close(cancel_futures=cancel_futures)
             if wait:
                 self._submitter.join()
+
+    def kill_workers(self) -> None:
+        """Kill this executor's own workers with their subprocesses, and shut it down without waiting.
+
+        Pending futures are cancelled, and running ones raise `BrokenExecutor`. Other workers finish what they began.
+        """
+        with self._start_lock:
+            self._is_shut_down = True
+        if self._submitter is not None:
+            self._submitter.kill()
+
+    def terminate_workers(self) -> None:
+        """Do the same as `kill_workers`, since the processes that run calls ignore SIGTERM."""
+        Executor.kill_workers(self)  # a subclass may have a method of that name with another purpose
 
     def __enter__(self) -> Self:
         self._start()
