@@ -86,3 +86,20 @@ class LoadedBy:
 
     def __reduce__(self):
         return self.reduced
+
+
+class Table:
+    """A large object that counts how often it is pickled, and how often each copy is called."""
+
+    pickled = 0
+
+    def __init__(self, size=300_000):
+        self.padding, self.rows, self.calls = bytes(size), [[], []], 0
+
+    def __getstate__(self):
+        Table.pickled += 1
+        return vars(self)
+
+    def __call__(self, row):
+        self.calls += 1
+        return row is self.rows[1], self.calls
