@@ -24,7 +24,17 @@ from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
 
-__all__ = ["Priority", "Serializer", "decode_item", "decode_items", "encode_item", "encode_items", "priority_of"]
+__all__ = [
+    "ItemStart",
+    "Priority",
+    "Serializer",
+    "decode_item",
+    "decode_items",
+    "encode_item",
+    "encode_items",
+    "priority_of",
+    "script_needed_by",
+]
 
 _global_named = pickles.global_named
 """The pickles of sentinels, in every release, look the function up under this module and name."""
@@ -71,11 +81,36 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
     else:
         body = PICKLED + pickles.dump(item)
     if len(body) > LARGE_ITEM_BYTES_MAX:
-        raise LimitExceeded(
-            f"an item of {len(body)} bytes; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be queued. Put it"
-            " into a file or a database, and its key into the queue"
-        )
+        raise _too_large(len(body))
     return body
+
+
+def _too_large(size: int) -> LimitExceeded:
+    return LimitExceeded(
+        f"an item of {size} bytes; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be queued. Put it"
+        " into a file or a database, and its key into the queue"
+    )
+
+
+class ItemStart:
+    """Encodes a value once for several items that contain it. `decode_item` takes `body + rest_of(item)`."""
+
+    def __init__(self, value: object) -> None:
+        self._pickle = pickles.PickleStart(value)
+        self.body = PICKLED + self._pickle.body
+
+    def rest_of(self, item: object) -> bytes:
+        """The bytes that follow `body` for this item. Raises LimitExceeded, or pickle's own errors."""
+        rest = self._pickle.rest_of(item)
+        size = len(self.body) + len(rest)
+        if size > LARGE_ITEM_BYTES_MAX:
+            raise _too_large(size)
+        return rest
+
+
+def script_needed_by(body: bytes) -> str | None:
+    """The name under which another program must import the sender's before it decodes the item; None if it need not."""
+    return pickles.script_needed_by(body[1:]) if body.startswith(PICKLED) else None
 
 
 def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:

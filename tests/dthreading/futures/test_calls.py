@@ -6,7 +6,8 @@ from concurrent.futures import BrokenExecutor, CancelledError, wait
 import pytest
 
 from dthreading.futures import WorkerDied
-from dthreading.futures._calls import BATCH_BYTES_MAX, CallFuture, SubmittedCall, UnfinishedCalls
+from dthreading.futures._call_encoder import BATCH_BYTES_MAX
+from dthreading.futures._calls import CallFuture, SubmittedCall, UnfinishedCalls
 from dthreading.futures._messages import DIED, NOT_STARTED, RETURNED, BatchReport
 from dthreading.wire.values import decode_item, encode_item
 
@@ -17,16 +18,22 @@ def submitted(contents, **options):
 
 
 def submit_to(calls, contents):
-    new = [SubmittedCall(CallFuture(), content, "function") for content in contents]
+    new = [SubmittedCall(CallFuture(), (id, (content,), {}), "function") for content in contents]
     for call in new:
         calls.add(call)
     return [call.future for call in new]
 
 
+def argument_of(body):
+    _, (argument,), _ = decode_item(body)
+    return argument
+
+
 def answer_next(calls, kind=RETURNED, seconds_per_call=0.0):
-    """Report one kind of outcome for the whole next batch, and return its size. A call returns its content."""
+    """Report one kind of outcome for the whole next batch, and return its size. A call returns its argument."""
     ((number, bodies),) = calls.take_batches()
-    calls.receive(BatchReport(number, [(index, kind, body) for index, body in enumerate(bodies)], seconds_per_call))
+    outcomes = [(index, kind, encode_item(argument_of(body))) for index, body in enumerate(bodies)]
+    calls.receive(BatchReport(number, outcomes, seconds_per_call))
     return len(bodies)
 
 
@@ -45,7 +52,7 @@ def test_batches_grow_gradually_and_shrink_at_once():
 def test_batch_size_of_one_function_does_not_apply_to_another():
     calls = UnfinishedCalls()
     for name in ["quick"] * 30 + ["slow"] * 25 + ["quick"] * 100:
-        calls.add(SubmittedCall(CallFuture(), None, name))
+        calls.add(SubmittedCall(CallFuture(), (id, (0,), {}), name))
     assert [answer_next(calls) for _ in range(4)] == [1, 4, 16, 9]
     assert [answer_next(calls, RETURNED, 0.02) for _ in range(4)] == [1, 4, 10, 10]
     assert answer_next(calls) == 100
@@ -54,7 +61,7 @@ def test_batch_size_of_one_function_does_not_apply_to_another():
 def test_batches_of_alternating_functions_grow():
     calls = UnfinishedCalls()
     for name in ["first", "second"] * 1000:
-        calls.add(SubmittedCall(CallFuture(), None, name))
+        calls.add(SubmittedCall(CallFuture(), (id, (0,), {}), name))
     assert [answer_next(calls) for _ in range(7)] == [1, 1, 4, 16, 64, 256, 1000]
 
 
@@ -166,4 +173,4 @@ def test_only_worker_gets_repeated_and_handed_back_calls_in_order():
     assert not list(calls.take_batches())
     calls.receive(BatchReport(number, [(0, DIED, b"")]))
     ((_, bodies),) = calls.take_batches()
-    assert list(map(decode_item, bodies)) == [1, 2, 3, 4]
+    assert list(map(argument_of, bodies)) == [1, 2, 3, 4]

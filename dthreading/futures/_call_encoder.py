@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Encodes the calls of a batch within its limits in bytes. Consecutive calls share the pickle of a large callable.
+
+Each call is still one whole pickle for its worker. So it gets a fresh copy of the callable, fails alone, and keeps the
+identity of an argument that is part of the callable.
+"""
+
+from contextlib import suppress
+from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType, ModuleType, NoneType
+from typing import Final
+
+from dthreading.futures._messages import PICKLED_CONNECTION, CallContent, EncodedCall, SplitCall, encode
+from dthreading.wire.values import ItemStart
+
+BATCH_BYTES_MAX: Final = 256 * 1024
+"""A larger call travels alone, so that no other call fails with it if the group refuses it. A callable that all calls
+of the batch share does not count.
+"""
+
+UNPACKED_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Limits a batch whose calls share a callable, since its worker holds the callable's bytes once for each call."""
+
+SHARED_BYTES_MIN: Final = 4096
+"""A smaller callable is pickled with each call, since sharing it would save little."""
+
+_BOUND_METHODS: Final = (MethodType, BuiltinMethodType, MethodWrapperType)
+_WITHOUT_DATA: Final = (ModuleType, FunctionType, type, NoneType)
+
+
+class CallEncoder:
+    """Serves one batch. It must not be kept, since the program may change a callable before it submits more calls."""
+
+    def __init__(self) -> None:
+        self._holder: object = None
+        """The object with the data of the latest callable: a method's instance, or else the callable itself."""
+        self._start: ItemStart | None = None
+        """The encoded `_holder`, if it is shared."""
+        self._common_start = b""
+        """The start of all calls that were counted; empty if they differ."""
+        self._calls = 0
+        self._unpacked_bytes = 0
+
+    def encode(self, content: CallContent) -> EncodedCall:
+        """Returns the encoded call, or raises the error that its future is to get."""
+        function = content[0]
+        holder = function.__self__ if type(function) in _BOUND_METHODS else function
+        if holder is not self._holder or self._start is not None:
+            with suppress(Exception):  # `encode` raises the proper error
+                if body := self._encode_in_parts(holder, content):
+                    return body
+        return encode(content, "The function or one of its arguments")
+
+    def count(self, body: EncodedCall) -> bool:
+        """Counts a call towards the batch's size, and returns whether that is still within the limits."""
+        if isinstance(body, bytes):
+            self._common_start = b""
+        elif not self._calls:
+            self._common_start = body.start
+        elif body.start == self._common_start:
+            body.start = self._common_start  # it may be another batch's copy, and pickle shares only identical objects
+        else:
+            self._common_start = b""
+        self._calls += 1
+        self._unpacked_bytes += len(body)
+        unshared_bytes = self._unpacked_bytes - self._calls * len(self._common_start)
+        return unshared_bytes <= BATCH_BYTES_MAX and self._unpacked_bytes <= UNPACKED_BYTES_MAX
+
+    def _encode_in_parts(self, holder: object, content: CallContent) -> EncodedCall | None:
+        """Returns None if the call is to be encoded in one piece."""
+        if holder is not self._holder:
+            self._holder = holder
+            self._start = _start_of(holder)
+        start = self._start
+        if start is None:
+            return None
+        body = SplitCall(start.body, start.rest_of(content))
+        if PICKLED_CONNECTION.search(body.rest):
+            return None
+        if SHARED_BYTES_MIN <= len(start.body) <= UNPACKED_BYTES_MAX // 2:
+            return body
+        self._start = None
+        return bytes(body)
+
+
+def _start_of(holder: object) -> ItemStart | None:
+    """Returns the encoded object; None if it has no data, or cannot be sent."""
+    if not issubclass(type(holder), _WITHOUT_DATA):
+        with suppress(Exception):
+            start = ItemStart(holder)
+            if not PICKLED_CONNECTION.search(start.body):
+                return start
+    return None
