@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import shlex
 import signal
+import socket
 import textwrap
 from pathlib import Path
 
@@ -304,3 +306,40 @@ def test_lost_batch_fails_when_quota_refuses_its_report(tmp_path: Path) -> None:
         program.hears("full")
         serving.kill()
         program.ends(says=("LimitExceeded",), complains=None)
+
+
+def test_command_in_warning_serves_function_of_script(start: Programs) -> None:
+    lines = """
+    from dthreading.futures import _submitter
+    _submitter.WARN_S = 0
+    def answer():
+        return 42
+    if __name__ == "__main__":
+        with Executor(0, name="pool") as pool:
+            say(pool.submit(answer).result())
+    """
+    program = submitter(start, lines)
+    until(lambda: "folder" in program.complaints())
+    start.run(["-m", *shlex.split(program.complaints().split("`")[1])], PYTHONPATH=ROOT)
+    program.ends(says=("42",), complains="--import program")
+
+
+def test_worker_with_older_source_causes_one_warning(start: Programs) -> None:
+    lines = """
+    import importlib, prices
+    with Executor(0, name="pool") as pool:
+        for _ in range(2):
+            say(sum(pool.map(prices.price, range(50))))
+            told()
+            importlib.reload(prices)
+    """
+    source = start.folder / "prices.py"
+    source.write_text("def price(n): return 1")
+    worker(start)
+    program = submitter(start, lines)
+    program.hears("50")
+    assert "another version" not in program.complaints()
+    source.write_text("def price(n): return 20")
+    program.tell("go\ngo")
+    program.ends(says=("50",), complains=None)
+    assert program.complaints().count(f"on {socket.gethostname()} has another version of the module 'prices'") == 1
