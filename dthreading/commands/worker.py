@@ -100,8 +100,11 @@ def _wait_for(stops: SimpleQueue[BaseException | None], interval_s: float) -> Ba
 
 def _import_all(modules: list[str]) -> None:
     """Imports the modules of --import. Runs in each process that executes calls."""
+    from dthreading.futures._code_versions import read_imported  # noqa: PLC0415 - as in `_run`
+
     for module in modules:
         try:
             importlib.import_module(module)
         except ModuleNotFoundError as error:
             sys.exit(f"dthreading: --import {module}: {error}. Install it, or start the worker in its folder")
+    read_imported()
