@@ -103,3 +103,17 @@ class Table:
     def __call__(self, row):
         self.calls += 1
         return row is self.rows[1], self.calls
+
+
+def who(*_):
+    """Return the label of the program or command whose worker this is."""
+    return os.environ["WHO"]
+
+
+def logged(path, label, outcome):
+    """Append the label to the file, and return the outcome, or raise it."""
+    with path.open("a") as file:
+        print(label, file=file)
+    if isinstance(outcome, BaseException):
+        raise outcome
+    return outcome

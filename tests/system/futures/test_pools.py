@@ -15,7 +15,8 @@ from tests.cluster import ROOT, Cluster
 from tests.system.programs import Group, Program, Programs, state_of, temporary_home, unconfigured_environment, until
 
 QUEUE = "futures.pool"
-IMPORTS = "from dthreading.futures import Executor\nfrom tests.dthreading.futures.functions import hang, held\n"
+INVITATIONS = "futures-help.pool"
+IMPORTS = "from dthreading.futures import Executor\nfrom tests.dthreading.futures.functions import hang, held, who\n"
 ONE_CALL = """
 with Executor(0, name="pool") as pool:
     say(pool.submit(held, "a").result())
@@ -96,6 +97,8 @@ def test_worker_and_futures_outlast_outage(start: Programs, group: Group) -> Non
     leaving.ends(complains=None)
     group.cluster.mend()
     program.ends(says=("a",), complains=None)
+    serving.signal(signal.SIGTERM)
+    serving.ends(complains=None)  # without a second "started a": it has kept the result
 
 
 @pytest.mark.parametrize("remove", [f"queue.Queue(name={QUEUE!r}).clear()", f"threading.delete({QUEUE!r})"])
@@ -308,6 +311,7 @@ def test_lost_batch_fails_when_quota_refuses_its_report(tmp_path: Path) -> None:
         program.ends(says=("LimitExceeded",), complains=None)
 
 
+@pytest.mark.deep
 def test_command_in_warning_serves_function_of_script(start: Programs) -> None:
     lines = """
     from dthreading.futures import _submitter
@@ -324,6 +328,7 @@ def test_command_in_warning_serves_function_of_script(start: Programs) -> None:
     program.ends(says=("42",), complains="--import program")
 
 
+@pytest.mark.deep
 def test_worker_with_older_source_causes_one_warning(start: Programs) -> None:
     lines = """
     import importlib, prices
@@ -343,3 +348,66 @@ def test_worker_with_older_source_causes_one_warning(start: Programs) -> None:
     program.tell("go\ngo")
     program.ends(says=("50",), complains=None)
     assert program.complaints().count(f"on {socket.gethostname()} has another version of the module 'prices'") == 1
+
+
+def labelled(start: Programs, label: str, own_workers: int = 1) -> Program:
+    """Start a submitter that prints the value of each expression that it is told."""
+    lines = f"""
+    from functools import partial
+    def workers():
+        return sorted(set(pool.map(partial(who, bytes(9000)), range(30))))
+    if __name__ == "__main__":
+        with Executor({own_workers}, name="pool") as pool:
+            while line := told():
+                if (value := eval(line)) is not None:
+                    say(value)
+    """
+    source = IMPORTS + textwrap.dedent(lines)
+    return start(source, script=label, WHO=label, PYTHONPATH=ROOT, DTHREADING_LEASE=LONG_LEASE_S)
+
+
+def expect_workers(program: Program, *labels: str) -> None:
+    program.tell("workers()")
+    program.hears(str(list(labels)))
+
+
+def refused_submitter(start: Programs, group: Group) -> tuple[Program, Program]:
+    """Return two submitters with own workers. The first has moved to its private queue."""
+    other = labelled(start, "other")
+    group.until_waiting(QUEUE, 1)
+    program = labelled(start, "own")
+    expect_workers(program, "own")
+    return program, other
+
+
+@pytest.mark.deep
+def test_own_workers_serve_only_their_executor_and_those_without_workers(start: Programs, group: Group) -> None:
+    program, other = refused_submitter(start, group)
+    expect_workers(other, "other")
+    other.tell("")
+    other.ends(complains=None)
+    program.tell("threading.Thread(target=lambda: all(iter(workers, None)), daemon=True).start()")
+    expect_workers(labelled(start, "none", 0), "own")
+
+
+@pytest.mark.deep
+def test_command_helps_refused_executor_despite_lost_invitation_and_lost_worker(start: Programs, group: Group) -> None:
+    program, _ = refused_submitter(start, group)
+    program.tell("list(pool.map(held, 'ab'))")
+    program.hears("started a")
+    start(f"queue.Queue(name={INVITATIONS!r}).clear()").ends()
+    first = worker(start, lease=4)
+    first.hears("started b")
+    first.kill()
+    worker(start).hears("started b")
+    for label in "ab":
+        (start.folder / label).touch()
+    program.hears("['a', 'b']")
+
+
+@pytest.mark.deep
+def test_refused_executor_leaves_no_invitations(start: Programs, group: Group) -> None:
+    program, _ = refused_submitter(start, group)
+    group.until(lambda: group.row(INVITATIONS).get("size"))
+    program.tell("pool.shutdown()")
+    until_queued(group, 0, INVITATIONS)

@@ -48,3 +48,17 @@ def test_call_ends_with_killed_worker_and_runs_again(laptop):
     until(lambda: not any(map(is_running, processes)))
     laptop.command("worker", "pool")
     assert submitter.finish().endswith("second attempt")
+
+
+def test_own_workers_leave_calls_of_other_executor_alone(laptop):
+    program = """
+        from dthreading.futures import Executor
+        if __name__ == "__main__":
+            with Executor(1, name="pool") as one, Executor(1, name="pool") as other:
+                rounds = {tuple(pool.submit(os.getpid).result() for pool in (one, one, other)) for _ in range(5)}
+                ((first, second, third),) = rounds
+                sleeping = one.submit(time.sleep, 600)
+                one.kill_workers()
+            print(first == second != third, sleeping.done())
+    """
+    assert laptop.run(program).split()[-2:] == ["True", "True"]
