@@ -46,7 +46,8 @@ def add_parser(commands: Subcommands, connection_options: argparse.ArgumentParse
 def _run(arguments: argparse.Namespace) -> int:
     # These imports would slow the start of all other commands. They must precede `config.configure`, which checks
     # whether `multiprocessing` is loaded.
-    from dthreading.futures._named_pool import NamedSource  # noqa: PLC0415
+    from dthreading.futures._kept_results import KeptResults  # noqa: PLC0415
+    from dthreading.futures._named_sources import CommandSource  # noqa: PLC0415
     from dthreading.futures._runner import RunnerOptions  # noqa: PLC0415
     from dthreading.futures._workers import SIGNAL_CHECK_S, WorkerThreads  # noqa: PLC0415
 
@@ -58,7 +59,8 @@ def _run(arguments: argparse.Namespace) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stops.put(None))
     options = RunnerOptions(initializer=functools.partial(_import_all, arguments.modules))
-    workers = WorkerThreads(arguments.processes, lambda: NamedSource(arguments.name), options, stops.put)
+    open_source = functools.partial(CommandSource, arguments.name, KeptResults())
+    workers = WorkerThreads(arguments.processes, open_source, options, stops.put)
     try:
         print_error(f"dthreading: serving {arguments.name!r} with --processes {arguments.processes}")
         error = _wait_for(stops, SIGNAL_CHECK_S)

@@ -27,8 +27,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _INITARGS_ADVICE: Final = (
-    ". If `initializer` or `initargs` cannot be sent to a spawned process, pass the context that has made their locks and"
-    ' queues, or one that forks, as in mp_context=multiprocessing.get_context("fork")'
+    ". If `initializer` or `initargs` cannot be sent to a spawned process, pass the context that has made their"
+    ' locks and queues, or one that forks, as in mp_context=multiprocessing.get_context("fork")'
 )
 
 
@@ -43,7 +43,7 @@ class Executor(concurrent.futures.Executor):
         initializer: a function that each of those processes calls first. It cannot be combined with a name.
         initargs: its arguments.
         max_tasks_per_child: a process is replaced after so many calls. It cannot be combined with a name.
-        name: the name of a pool, whose workers serve all executors with that name. Without one, no group is used.
+        name: the name of a pool, which `dthreading worker NAME` joins. Without one, no group is used.
         time_limit: seconds or a `timedelta`. A call is killed after so long, and its future raises `TimeLimitExceeded`.
 
     """
@@ -204,7 +204,7 @@ def _check_count(parameter: str, value: object) -> None:
 
 def _check_named(name: str, options: RunnerOptions) -> None:
     """Checks a pool's name, and refuses the options that cannot be combined with one."""
-    from dthreading.futures._named_pool import open_queue  # noqa: PLC0415 - it imports asyncio and the client
+    from dthreading.futures._pool_queues import open_queue  # noqa: PLC0415 - it imports the client
 
     open_queue(name)  # raises if the name is not valid
     refusal = "cannot be combined with a name, whose workers serve other executors too"

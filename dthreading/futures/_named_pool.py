@@ -1,63 +1,46 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Carries batches of calls from executors (*submitters*) to workers through the group, and reports back.
-
-Batches wait in the queue `futures.NAME`. Each has an *address* for its reports: the pickle of a private queue that ends
-with its submitter. A batch is delivered only once, so it moves to the queue's `failed` when its worker is lost.
-Whichever submitter finds a batch there reports the loss to the batch's address.
-
-Items are plain tuples, so that they name no module that another release might lack.
-"""
+"""An executor's end of a named pool: puts batches into the queues that `_pool_queues` describes, and gets reports."""
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
-import functools
-import logging
+import secrets
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
-from queue import Empty, SimpleQueue
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from queue import Empty, Full, SimpleQueue
+from typing import Any, Final
 
-from dthreading.asyncio import Queue as AsyncQueue
-from dthreading.errors import GroupUnreachable, ItemUnreadable, LimitExceeded, LockLost, ObjectGone, OutcomeUnknown
-from dthreading.futures._messages import RAISED, BatchReport, CallBatch, RunBatch, SendReport, encode_error
+from dthreading.errors import ItemUnreadable, LimitExceeded, ObjectGone
+from dthreading.futures._kept_results import KeptResults
+from dthreading.futures._messages import RAISED, REFUSED, BatchReport, CallBatch, SendReport, encode_error
+from dthreading.futures._named_sources import OwnSource
+from dthreading.futures._pool_queues import (
+    OUTAGE,
+    RETRY_S,
+    SUBMITTER_GONE,
+    AddressedBatch,
+    open_invitations,
+    open_queue,
+    parse_item,
+    put_report,
+)
 from dthreading.queue import Queue, ShutDown
 from dthreading.wire.values import decode_item, encode_item
 
 CHECK_S: Final = 0.5
-"""How often a submitter with unfinished calls looks for lost batches. That takes two reads, and writes nothing."""
+"""How often a submitter with unfinished calls looks for lost batches. That takes a few reads, and writes nothing."""
 
 EMPTY_CHECKS_MAX: Final = 6
-"""A batch that no worker has taken counts as purged once this many checks have found the queue empty."""
-
-RETRY_S: Final = 0.5
-"""The pause before a retry, so that an immediate error does not cause a busy loop."""
+"""A batch that no worker has taken counts as purged once this many checks have found no unfinished item."""
 
 CLOSE_S: Final = 2.0
 """How long a shutdown waits for the group. During an outage, the rest happens in the background."""
 
-PROXY_REUSE_S: Final = 0.5
-"""How long a worker reuses the proxy of an address, which saves a round trip but keeps a dead submitter's queue."""
-
 REPORTS_MAX: Final = 100
 """The reports that are fetched in one round trip."""
-
-_OUTAGE: Final = (GroupUnreachable, LockLost, OutcomeUnknown)
-_SUBMITTER_GONE: Final = (ObjectGone, ShutDown)
-"""What a queue of reports raises after its submitter has ended."""
-
-
-def open_queue(name: str) -> Queue[object]:
-    """Returns the queue of a pool's batches, without a call to the group. Raises if the name is not valid."""
-    if not isinstance(name, str):
-        raise TypeError(f"name must be a str, not {type(name).__name__}")
-    if not name:
-        raise ValueError("name must not be empty")
-    return Queue(name=f"futures.{name}", max_deliveries=1, redeliver=False)
 
 
 class NamedPool:
@@ -78,7 +61,15 @@ class NamedPool:
         self._on_report = on_report
         self._on_error = on_error
         self._has_calls = has_calls
-        self._batches = open_queue(name)
+        self._common = open_queue(name)
+        self._private: Queue[object] | None = None
+        self._invitations = open_invitations(name)
+        self._invitation = b""
+        """The pickle of `_private`."""
+        self._was_refused = False
+        self._id = secrets.token_hex()
+        self._own_sources: list[OwnSource] = []
+        self._kept = KeptResults()
         # A private queue with `redeliver` is kept by the group from the start, where workers can reach it.
         self._reports: Queue[tuple[Any, ...]] = Queue(private=True, redeliver=True)
         self._address = b""
@@ -99,8 +90,11 @@ class NamedPool:
     def send(self, batch: CallBatch) -> None:
         self._outbox.put(batch)
 
-    def open_source(self) -> NamedSource:
-        return NamedSource(self._name)
+    def open_source(self) -> OwnSource:
+        """Returns the source for a new own worker. All are opened before `start`."""
+        source = OwnSource(self._name, self._kept, self._id)
+        self._own_sources.append(source)
+        return source
 
     def close(self) -> None:
         """Shuts down the queue of reports, so that workers skip the batches that are left."""
@@ -130,6 +124,7 @@ class NamedPool:
                     self._recover_batches()
         finally:
             _retry_during_outage(lambda: self._reports.shutdown(immediate=True))
+            _retry_during_outage(self._clear_private_queue)
 
     def _send_until(self, deadline: float) -> None:
         with suppress(Empty):
@@ -141,30 +136,93 @@ class NamedPool:
                 self._put(batch)
 
     def _put(self, batch: CallBatch) -> None:
-        """Puts a batch into the pool's queue, or fails its calls if the group refuses it. Retries until `close`."""
+        """Puts a batch into a queue, or fails its calls if the group refuses it. Retries until `close`."""
+        item = AddressedBatch(self._address, batch, self._id if self._own_sources else None).as_item()
         while not self._is_closed:
             try:
-                self._batches.put_nowait((self._address, *batch))
-                return
-            except _OUTAGE:
+                queue = self._open_private_queue() if self._was_refused else self._common
+                with self._using(queue):
+                    queue.put_nowait(item)
+                    if queue is self._private:
+                        self._invite(1)
+                    return
+            except OUTAGE:
                 time.sleep(RETRY_S)
-            except ObjectGone:  # an operator has deleted the queue
-                self._batches = open_queue(self._name)
             except LimitExceeded as error:
                 self._deliver(BatchReport.of_all(batch, RAISED, encode_error(error)))
                 return
 
-    def _recover_batches(self) -> None:
-        """Sends this submitter's purged batches again, and reports the lost batches of all submitters."""
+    def _invite(self, count: int) -> None:
+        with (
+            self._using(self._invitations),
+            suppress(Full, LimitExceeded, *OUTAGE),
+        ):  # `_repeat_invitations` tries again
+            for _ in range(count):
+                self._invitations.put_nowait(self._invitation)
+
+    def _open_private_queue(self) -> Queue[object]:
+        if self._private is None:
+            queue: Queue[object] = Queue(private=True, max_deliveries=1, redeliver=False)
+            queue.qsize()  # creates it, as in `_send_batches`
+            self._invitation = encode_item(queue)
+            self._private = queue
+            for source in self._own_sources:
+                source.add_private_queue(queue)
+        return self._private
+
+    def _clear_private_queue(self) -> None:
+        """Removes the remaining batches, and all invitations. Other submitters repeat those that they still need."""
+        if self._private is not None:
+            for queue in (self._invitations, self._private):
+                with suppress(ObjectGone, LimitExceeded):
+                    queue.clear()
+
+    @contextmanager
+    def _using(self, queue: object) -> Iterator[None]:
+        """Ends the block and replaces the queue if an operator has deleted it."""
         try:
-            with suppress(Empty, ItemUnreadable, LimitExceeded, *_OUTAGE):  # the next check tries again
-                for purged in self._untaken.run_check(self._batches):
-                    self._put(purged)
-                for _ in range(self._batches.failed.qsize()):
-                    with self._batches.failed.task(block=False) as item:
-                        self._report_lost(item)
+            yield
         except ObjectGone:
-            self._batches = open_queue(self._name)
+            if queue is self._private:
+                self._private = None
+            elif queue is self._invitations:
+                self._invitations = open_invitations(self._name)
+            else:
+                self._common = open_queue(self._name)
+
+    def _recover_batches(self) -> None:
+        """Reports the lost batches of all submitters, and repeats this one's purged batches and lost invitations."""
+        with suppress(LimitExceeded, *OUTAGE):  # the next check tries again
+            queues = [queue for queue in (self._private, self._common) if queue is not None]
+            for queue in queues:
+                self._report_failed(queue)
+            for purged in self._untaken.run_check(lambda: self._has_unfinished_items(queues)):
+                self._put(purged)
+            self._repeat_invitations()
+
+    def _repeat_invitations(self) -> None:
+        """An invitation is missing if its queue was full or was cleared, or its worker has taken another batch."""
+        waiting = 0
+        if self._private is not None:
+            with self._using(self._private):
+                waiting = self._private.qsize()
+        with self._using(self._invitations):
+            if waiting and self._invitations.empty():
+                self._invite(waiting)
+
+    def _has_unfinished_items(self, queues: list[Queue[object]]) -> bool:
+        """Whether a batch or a report waits or is held. A large one may be on its way for a long time."""
+        for queue in queues:
+            with self._using(queue):
+                if queue.unfinished_tasks:
+                    return True
+        return self._reports.unfinished_tasks > 0
+
+    def _report_failed(self, queue: Queue[object]) -> None:
+        with self._using(queue), suppress(Empty, ItemUnreadable, LimitExceeded):
+            for _ in range(queue.failed.qsize()):
+                with queue.failed.task(block=False) as item:
+                    self._report_lost(item)
 
     def _report_lost(self, item: object) -> None:
         """Tells the submitter of the batch in `item` that its worker was lost.
@@ -172,13 +230,13 @@ class NamedPool:
         The group may refuse the report because the batch itself fills the quota. Only the batch's own submitter can
         resolve that: it fails the calls without going through the group.
         """
-        addressed = _parse_item(item)
+        addressed = parse_item(item)
         if addressed is None:
             return
-        address, batch = addressed
+        address, batch, _ = addressed
         try:
-            with suppress(*_SUBMITTER_GONE):
-                _put_report(decode_item(address), BatchReport(batch.number, is_lost=True))
+            with suppress(*SUBMITTER_GONE):
+                put_report(decode_item(address), BatchReport(batch.number, is_lost=True))
         except LimitExceeded as error:
             if address != self._address:
                 raise
@@ -195,6 +253,8 @@ class NamedPool:
                 self._deliver(BatchReport(*item))
 
     def _deliver(self, report: BatchReport) -> None:
+        if any(kind == REFUSED for _, kind, _ in report.outcomes[:1]):
+            self._was_refused = True
         self._untaken.discard(report.number)
         self._on_report(report)
 
@@ -209,7 +269,7 @@ class _UntakenBatches:
     def __init__(self) -> None:
         self._by_number: dict[int, CallBatch] = {}
         self._empty_checks: Counter[int] = Counter()
-        """For each batch, how many checks have found the queue empty."""
+        """For each batch, how many checks have found no unfinished item."""
 
     def add(self, batch: CallBatch) -> None:
         self._by_number[batch.number] = batch
@@ -217,10 +277,10 @@ class _UntakenBatches:
     def discard(self, number: int) -> None:
         self._by_number.pop(number, None)
 
-    def run_check(self, queue: Queue[object]) -> list[CallBatch]:
-        """Counts a check against each batch if `queue` is empty, and returns those that now count as purged."""
+    def run_check(self, is_busy: Callable[[], bool]) -> list[CallBatch]:
+        """Counts a check against each batch unless the pool is busy, and returns those that now count as purged."""
         batches = self._by_number.copy()  # the receiving thread removes entries
-        if not batches or not queue.empty():
+        if not batches or is_busy():
             return []
         # A new counter, so that the batches which were taken meanwhile drop out.
         self._empty_checks = Counter({number: self._empty_checks[number] + 1 for number in batches})
@@ -228,91 +288,10 @@ class _UntakenBatches:
         return [batch for number, batch in batches.items() if self._empty_checks[number] % EMPTY_CHECKS_MAX == 0]
 
 
-class NamedSource:
-    """A worker's end of a pool. It waits in an event loop of its own, since a thread's `task()` cannot be cancelled."""
-
-    def __init__(self, name: str) -> None:
-        self._open_queue = functools.partial(AsyncQueue, name=open_queue(name).name, max_deliveries=1, redeliver=False)
-        self._batches: AsyncQueue[object] = self._open_queue()
-        self._report_queues: dict[bytes, Queue[object]] = {}
-        """The proxies of submitters' queues, by address. Each is dropped after PROXY_REUSE_S."""
-        self._loop = asyncio.SelectorEventLoop()  # Windows' default loop would take over the wake-up of signals
-
-    def take(self, run: RunBatch) -> None:
-        """Waits for one batch and runs it. Returns early after `interrupt`, or after an error that may pass."""
-        try:
-            with suppress(asyncio.CancelledError):
-                # The context is empty for the same reason as in `NamedPool._run_thread`.
-                self._loop.run_until_complete(self._loop.create_task(self._take(run), context=contextvars.Context()))
-        except ObjectGone:  # an operator has deleted the queue
-            self._batches = self._open_queue()
-        except (ItemUnreadable, LimitExceeded, *_OUTAGE) as error:
-            logging.getLogger("dthreading").warning("a worker has given up a batch: %s", error)
-            time.sleep(RETRY_S)
-
-    def interrupt(self) -> None:
-        """Ends the wait of `take`. Any thread may call this."""
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._cancel)
-
-    def close(self) -> None:
-        self._loop.close()
-        self._report_queues.clear()
-
-    async def _take(self, run: RunBatch) -> None:
-        async with self._batches.task() as item:
-            addressed = _parse_item(item)
-            if addressed is None:
-                return
-            with suppress(*_SUBMITTER_GONE):
-                send = functools.partial(_put_report, self._report_queue_at(addressed.address))
-                run(addressed.batch, send)  # this blocks the loop, so only the wait can be cancelled
-
-    def _report_queue_at(self, address: bytes) -> Queue[object]:
-        if address not in self._report_queues:
-            self._report_queues[address] = decode_item(address)
-            self._loop.call_later(PROXY_REUSE_S, self._report_queues.pop, address)
-        return self._report_queues[address]
-
-    def _cancel(self) -> None:
-        for task in asyncio.all_tasks(self._loop):
-            task.cancel()
-
-
 def _retry_during_outage(call: Callable[[], object]) -> None:
     """Repeats a call until the group has answered it. It may then have happened twice."""
     while True:
-        with suppress(*_OUTAGE):
+        with suppress(*OUTAGE):
             call()
             return
         time.sleep(RETRY_S)
-
-
-class _AddressedBatch(NamedTuple):
-    address: bytes
-    batch: CallBatch
-
-
-def _parse_item(item: object) -> _AddressedBatch | None:
-    """Returns the batch in an item of a pool's queue. For any other item, logs a warning and returns None."""
-    match item:
-        case (bytes(address), int(number), list(calls), int() | float() | None as time_limit, str(folder)):
-            return _AddressedBatch(address, CallBatch(number, calls, time_limit, folder))
-        case _:
-            logging.getLogger("dthreading").warning("dropped an item of a pool's queue that no Executor has put there")
-            return None
-
-
-def _put_report(reports: Queue[object], report: BatchReport) -> None:
-    """Sends a report. If it is too large its outcomes go singly, and one that is too large itself becomes an error."""
-    try:
-        reports.put(tuple(report))
-    except LimitExceeded as error:
-        match report.outcomes:
-            case []:
-                raise
-            case [(index, _, _)]:
-                reports.put(tuple(report._replace(outcomes=[(index, RAISED, encode_error(error))])))
-            case outcomes:
-                for outcome in outcomes:
-                    _put_report(reports, report._replace(outcomes=[outcome]))
