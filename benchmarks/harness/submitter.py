@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process with one pool of two workers, which times it on request: `python -m benchmarks.harness.submitter POOL`.
+"""A process with one pool, which times it on request: `python -m benchmarks.harness.submitter POOL WORKERS`.
 
 Each pool has a process of its own, so that none pays for another's threads and imports.
 """
@@ -7,6 +7,7 @@ Each pool has a process of its own, so that none pays for another's threads and 
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 import re
 import statistics
@@ -35,9 +36,9 @@ Measure = Callable[[str, int], float]
 
 
 @contextlib.contextmanager
-def started(kind: str, environment: Mapping[str, str]) -> Iterator[Measure]:
+def started(kind: str, environment: Mapping[str, str], workers: int = WORKERS) -> Iterator[Measure]:
     """Start the process, and yield a function that calls a method of its `Measurements` with a number of calls."""
-    command = [sys.executable, "-m", MODULE, kind]
+    command = [sys.executable, "-m", MODULE, kind, str(workers)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, env=environment, cwd=ROOT, stdin=pipe, stdout=pipe, text=True) as process:
 
@@ -72,6 +73,16 @@ def spin(seconds: float) -> float:
     return seconds
 
 
+def sleep(seconds: float) -> float:
+    """Take so long without using a core, since there may be fewer cores than workers."""
+    time.sleep(seconds)
+    return seconds
+
+
+def with_table(_table: bytes, item: float) -> float:
+    return item
+
+
 class Measurements:
     """What can be measured of a pool."""
 
@@ -93,6 +104,14 @@ class Measurements:
     def single_ms(self, calls: int) -> float:
         return 1000 * statistics.median(self._time_map(abs, [number]) for number in range(calls))
 
+    def short_map_ms(self, maps: int) -> float:
+        """Return the median time of a map of eight calls of 20 ms."""
+        return 1000 * statistics.median(self._time_map(sleep, [0.020] * 8) for _ in range(maps))
+
+    def large_partial_ms(self, calls: int) -> float:
+        """Return the time of a map of a `partial` with 300 KB."""
+        return 1000 * self._time_map(functools.partial(with_table, bytes(300_000)), list(range(calls)))
+
     def peak_mb(self, calls: int) -> float:
         """Return this process's peak memory after a map with a buffer."""
         assert sum(self._pool.map(abs, range(calls), buffersize=BUFFER)) == sum(range(calls))
@@ -111,23 +130,23 @@ class Measurements:
         return seconds
 
 
-def _open(kind: str) -> Any:
+def _open(kind: str, workers: int) -> Any:
     if kind == DASK:
         client = importlib.import_module("distributed").Client
         local = "127.0.0.1"
         return client(
-            n_workers=WORKERS, threads_per_worker=1, host=local, dashboard_address=None,
+            n_workers=workers, threads_per_worker=1, host=local, dashboard_address=None,
             scheduler_kwargs={"dashboard_address": f"{local}:0"},
         )  # fmt: skip
     if kind == STANDARD:
-        return ProcessPoolExecutor(WORKERS)
+        return ProcessPoolExecutor(workers)
     if kind == UNNAMED:
-        return Executor(WORKERS)
+        return Executor(workers)
     return Executor(0, name=POOL_NAME)
 
 
-def main(kind: str) -> None:
-    with _open(kind) as pool:
+def main(kind: str, workers: int) -> None:
+    with _open(kind, workers) as pool:
         measurements = Measurements(kind, pool)
         for line in sys.stdin:
             method, calls = line.split()
@@ -135,4 +154,5 @@ def main(kind: str) -> None:
 
 
 if __name__ == "__main__":
-    importlib.import_module(MODULE).main(sys.argv[1])  # workers find `spin` only under the module's own name
+    # Workers find `spin` only under the module's own name.
+    importlib.import_module(MODULE).main(sys.argv[1], int(sys.argv[2]))
