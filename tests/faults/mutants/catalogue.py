@@ -33,6 +33,7 @@ SIMULATIONS: Final = {
     "storage": ("storage", "group"),
     "members": ("members",),
     "classes": ("classes",),
+    "deploys": ("deploys",),
     "class_lifetimes": ("classes",),
     "coroutines": ("coroutines",),
     "queues": ("queues",),

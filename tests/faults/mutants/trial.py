@@ -75,6 +75,12 @@ def _classes() -> Callable[[int], Any]:
     return _some(plan.CLASSES_FIRST, plan.CLASSES_EVERY, "brings")
 
 
+def _deploys() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which a class is deployed and rolled back."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.deploys")
+    return lambda seed: scenario.DeploysSimulation(scenario.plan_of(seed)).run()
+
+
 def _guests() -> Callable[[int], Any]:
     """Return a runner for the simulations whose clients connect over the network and must authenticate."""
     plan = importlib.import_module("tests.faults.sim.group.plan")
@@ -198,6 +204,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "group": _group,
     "members": _members,
     "classes": _classes,
+    "deploys": _deploys,
     "guests": _guests,
     "programs": _programs,
     "coroutines": _coroutines,

@@ -7,9 +7,10 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.objects.bundling.bundler import pack
 from dthreading.wire.classes.data import DataCodec
-from tests.faults.sim.classes import office, version1, version2
+from dthreading.wire.classes.options import ClassOptions, version_prefix
+from tests.faults.sim.classes import office, tills, version1, version2
 
-__all__ = ["ALL_VERSIONS", "CREWS", "DATA", "DEPOT", "OFFICE", "SIGHT", "VERSIONS", "Version", "made_of"]
+__all__ = ["ALL_VERSIONS", "CREWS", "DATA", "DEPOT", "OFFICE", "SIGHT", "TILLS", "VERSIONS", "Version", "made_of"]
 
 DATA: Final = DataCodec({})
 """The codec for their arguments and results, which are plain data only."""
@@ -25,6 +26,12 @@ class Version(NamedTuple):
     digest: str
     program: bytes
     cls: type[Any]
+    serves: tuple[int, ...] = ()
+
+    @property
+    def prefix(self) -> str:
+        """What precedes the names of the methods in its programs' calls."""
+        return version_prefix(self.number) if self.serves else ""
 
 
 def _version(cls: type[Any], number: int, *, of: str = "") -> Version:
@@ -36,12 +43,29 @@ def _version(cls: type[Any], number: int, *, of: str = "") -> Version:
     return Version(program.name, number, program.digest, program.encode(), cls)
 
 
+def _till(cls: type[Any], number: int, *serves: int) -> Version:
+    """Bundle a version of `Till`."""
+    module = tills.__name__
+    name = f"{module}.Till"
+    renamed = (name, f"{module}.{cls.__name__}"), (f"{module}.Sale", f"{module}.{cls.record.__name__}")
+    program = pack(cls).program._replace(name=name, options=ClassOptions(serves, renamed))
+    return Version(name, number, program.digest, program.encode(), cls, serves)
+
+
 DEPOT: Final = _version(version1.Depot, 1)
 CREWS: Final = (_version(version1.Crew, 1), _version(version2.Crew, 2, of=version1.__name__))
 OFFICE: Final = _version(office.Office, 1)
 VERSIONS: Final = (DEPOT, *CREWS)
 """Those that random plans install."""
-ALL_VERSIONS: Final = (*VERSIONS, OFFICE)
+TILLS: Final = (
+    _till(tills.Till, 1),
+    _till(tills.Reordered, 2),
+    _till(tills.Broken, 3, 2),
+    _till(tills.Taxed, 4, 2, 3),
+    _till(tills.Reordered, 5, 2, 4),
+)
+"""Those of scenarios/deploys.py."""
+ALL_VERSIONS: Final = (*VERSIONS, *TILLS, OFFICE)
 
 
 def made_of(version: Version, *arguments: Any) -> tuple[Any, ...]:

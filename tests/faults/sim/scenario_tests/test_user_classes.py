@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from tests.faults.sim.group.plan import CLASSES_EVERY, CLASSES_FIRST
 from tests.faults.sim.runner import DRAWN, run_group
+from tests.faults.sim.scenarios import deploys
 
 MET = (
     "object: a call failed half way",
@@ -24,6 +25,22 @@ def test_user_class_scenario_covers_all_call_kinds() -> None:
     for seed in range(CLASSES_FIRST, CLASSES_FIRST + 10 * CLASSES_EVERY, CLASSES_EVERY):
         seen = run_group(seed).kernel.seen
         missing = {what for what in missing if not seen[what]}
+        if not missing:
+            break
+    assert not missing
+
+
+def test_deploy_scenario_covers_failed_upgrades_and_rollbacks() -> None:
+    missing = {
+        "object: its class was upgraded",
+        "object: it stayed with a served version",
+        "object: its class went back",
+        "object: a caller's version was not served",
+    }
+    for seed in range(10):
+        simulation = deploys.DeploysSimulation(deploys.plan_of(seed))
+        simulation.run()
+        missing = {what for what in missing if not simulation.kernel.seen[what]}
         if not missing:
             break
     assert not missing

@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable
 from typing import Any
 
 from dthreading._client.session import calls
-from tests.faults.sim.classes import CREWS, DATA, DEPOT, SIGHT, Version, made_of
+from tests.faults.sim.classes import CREWS, DATA, DEPOT, SIGHT, TILLS, Version, made_of
 from tests.faults.sim.clients.client import Ask, Outcome, SimulatedClient, Thread
 from tests.faults.sim.workloads.base import Scene, Workload, target
 
@@ -18,6 +18,8 @@ class Shared(Workload):
 
     versions: tuple[Version, ...]
     made_with: tuple[Any, ...]
+    restarts = 0.0
+    """The chance that a program restarts with the next version after a call that has succeeded."""
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         for _ in range(2):
@@ -30,7 +32,7 @@ class Shared(Workload):
             while self.scene.busy():
                 yield self.scene.thinks(rng, think_s)
                 outcome = yield from self._use(shared, rng)
-                if outcome.value == "class_mismatch":
+                if outcome.value == "class_mismatch" or (self.restarts and rng.random() < self.restarts):
                     break
                 self.scene.tell_another(rng, client, shared, "look", asks=SIGHT)
             client.session.detach(shared)
@@ -68,6 +70,21 @@ class DepotUse(Shared):
         if drawn < 0.1:
             return "spoil", [self._items], calls.CALL
         return ("put", [self._items], calls.CALL_GUARDED) if drawn < 0.55 else ("take", [], calls.CALL_GUARDED)
+
+
+class TillUse(Shared):
+    """Sells and refunds with the version of the class that the program has attached with."""
+
+    versions = TILLS
+    made_with = ()
+    restarts = 0.15
+
+    def _use(self, shared: calls.Target, rng: random.Random) -> Generator[Ask, Outcome, Outcome]:
+        (version,) = (version for version in TILLS if made_of(version) == shared.arguments)
+        if rng.random() < 0.4:
+            return (yield Ask(shared, "call", (f"{version.prefix}refund", DATA.dumps([])), calls.CALL_GUARDED, 1.0))
+        values = [rng.randrange(1, 1000), *(version.cls.sell.__defaults__ or ())]
+        return (yield Ask(shared, "call", (f"{version.prefix}sell", DATA.dumps(values)), calls.CALL))
 
 
 class CrewUse(Shared):

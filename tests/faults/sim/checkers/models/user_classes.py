@@ -3,7 +3,7 @@
 
 Each call waits until an entry records a worker's result. The model repeats the call and must agree: calls are
 atomic; the oldest call whose guard holds runs first; nothing runs before it is due or at a time in the past; a
-new version takes over the state before anything else happens.
+new version takes over the state before anything else happens, or leaves it to a version that it serves.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
 from dthreading.wire.classes import marks
+from dthreading.wire.classes.options import without_version
 from dthreading.wire.messages import Status
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
@@ -23,7 +24,7 @@ from replicas.classes.library import Clock
 from replicas.classes.worker_messages import AT, LEFT, CallOutcome
 from replicas.machine import log_commands
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
-from tests.faults.sim.classes import ALL_VERSIONS, DATA, SIGHT, Version
+from tests.faults.sim.classes import ALL_VERSIONS, DATA, SIGHT, TILLS, Version
 
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.models.reference import Reference
@@ -46,6 +47,7 @@ class Object(Model):
         self.now_ms = 0
         self.me: Any = None
         self.version = 0
+        self.has_failed_upgrade = False
         self.state: tuple[int, ...] = ()
         self.fresh = True
         self.missed: list[int] = []
@@ -60,9 +62,19 @@ class Object(Model):
             raise Raises("class_mismatch")
         return known
 
+    @property
+    def running(self) -> Version:
+        """The version that runs its methods."""
+        return _version(self.arguments[0], self.version)
+
+    def _is_served(self, method: str) -> bool:
+        running = self.running
+        prefixes = [_version(running.name, number).prefix for number in (running.number, *running.serves)]
+        return method.removesuffix(without_version(method)) in prefixes
+
     def _check(self, arguments: tuple[Any, ...]) -> None:
         present = self.present
-        if (present.number, present.digest) != arguments[2:]:
+        if (present.number, present.digest) != arguments[2:] and arguments[2] not in present.serves:
             raise Raises("class_mismatch")
 
     def admits(self, arguments: tuple[Any, ...]) -> bool:
@@ -103,7 +115,7 @@ class Object(Model):
         self.state, self.now_ms = entry.name, entry.now_ms
         is_run = any(step != CallOutcome.REFUSED for step, _, _ in entry.steps) or bool(entry.change)
         with mock.patch.object(time, "time", return_value=entry.now_ms / 1000):
-            if is_run:
+            if is_run or self.present.serves:
                 self._bring()
             for step, key, value in entry.steps:
                 self.passed.append(self.view())
@@ -130,22 +142,39 @@ class Object(Model):
 
     def _new(self) -> Any:
         arguments, named = DATA.loads(self.arguments[1])
-        return self.present.cls(*arguments, **named)
+        return self.running.cls(*arguments, **named)
 
     def _bring(self) -> None:
         """Create the instance, or upgrade it to the current version, on first use."""
         present, former = self.present, self.me
         if former is None:
+            self.version = present.number
             self.me = self._new()
         elif self.version != present.number:
-            self.me = object.__new__(present.cls)
-            vars(self.me).update(vars(former))
-            self.me.upgrade(self.version)
-            self.reference.seen.append("object: its class was upgraded")
-        self.version = present.number
+            try:
+                self._upgrade_to(present)
+                self.reference.seen.append("object: its class was upgraded")
+            except LookupError:
+                self._upgrade_to(_version(present.name, max(present.serves)))
+                self.has_failed_upgrade = True
+                self.reference.seen.append("object: it stayed with a served version")
+
+    def _upgrade_to(self, version: Version) -> None:
+        upgraded = object.__new__(version.cls)
+        vars(upgraded).update(deepcopy(vars(self.me)))
+        if hasattr(upgraded, "upgrade"):
+            upgraded.upgrade(self.version)
+        self.me, self.version = upgraded, version.number
 
     def _step(self, waiting: Waiting, step: int, value: Any) -> None:
         name, values, waits, is_asked = waiting.data
+        if self.present in TILLS and not is_asked and not self._is_served(name):
+            assert step == CallOutcome.REFUSED, f"{waiting.caller} is not served"
+            waiting.leave()
+            self.refused(waiting, "class_mismatch")
+            self.reference.seen.append("object: a caller's version was not served")
+            return
+        name = without_version(name)
         if step == CallOutcome.REFUSED:
             assert name == "crash", f"{waiting.caller} is refused: {value}"
             waiting.leave()
@@ -178,7 +207,8 @@ class Object(Model):
         while self._holds(name, values):
             before = deepcopy(vars(self.me))
             try:
-                result = getattr(self.me, name)(*values)
+                method = getattr(self.me, name)
+                result = method(*values[: method.__code__.co_argcount - 1])  # a later version may send more
             except LookupError:
                 self.me.__dict__ = before
                 self.reference.seen.append("object: a call failed half way")
@@ -227,10 +257,13 @@ class Object(Model):
         return (DATA.dumps(image.user_object.sight()),)
 
 
+def _version(name: str, number: int) -> Version:
+    return next(version for version in ALL_VERSIONS if (version.name, version.number) == (name, number))
+
+
 @cache
 def _loaded(name: str, number: int) -> LoadedProgram:
-    version = next(version for version in ALL_VERSIONS if (version.name, version.number) == (name, number))
-    return LoadedProgram(version.program, Clock(lambda: 0.0), dates=False)
+    return LoadedProgram(_version(name, number).program, Clock(lambda: 0.0), dates=False)
 
 
 def ran(reference: Reference, entry: log_commands.Ran) -> None:
@@ -246,21 +279,31 @@ def ran(reference: Reference, entry: log_commands.Ran) -> None:
             reference.seen.append("object: an entry did not count")
 
 
+def _may_go_back(known: Version, earlier: Version, models: list[Object]) -> bool:
+    """The class whose upgrade fails has one object."""
+    return earlier != known and any(model.has_failed_upgrade and model.version == earlier.number for model in models)
+
+
 def defined(reference: Reference, coming: log_commands.Define) -> None:
     """Apply the definition of a new class, or of a new version of one."""
     version = next(version for version in ALL_VERSIONS if version.program == coming.program)
     known = reference.classes.get((coming.namespace, version.name))
-    if known is not None and known.number >= version.number:
-        return
-    reference.classes[coming.namespace, version.name] = version
     concerned = [
         model
         for model in reference.objects.values()
         if isinstance(model, Object) and (model.key[0], model.arguments[0]) == (coming.namespace, version.name)
     ]
+    if known is not None and known.number >= version.number:
+        if not _may_go_back(known, version, concerned):
+            return
+        reference.seen.append("object: its class went back")
+    reference.classes[coming.namespace, version.name] = version
     for model in concerned:
         reference.touched.add(model.key)
         model.state = (reference.slot,)
+        model.has_failed_upgrade = False
+    if known is not None and {known.number, *known.serves} & {version.number, *version.serves}:
+        return
     for session in reference.sessions.values():
         for handle, meant in session.handles.items():
             if meant in concerned:
