@@ -27,6 +27,8 @@ def check_kind(obj: object, kinds: tuple[str, ...]) -> None:
     """Raises TypeError unless `obj` is one of our objects, of one of these kinds."""
     cls = type(obj)
     if getattr(cls, "_proxy_kind", None) not in kinds:
+        if cls.__module__.startswith("dthreading.testing.history."):
+            raise TypeError("a History cannot check a transaction: do not watch the objects that transactions use")
         given = f"{cls.__module__}.{cls.__qualname__}".removeprefix("builtins.")
         raise TypeError(f"the transaction needs a {' or '.join(kinds)} of dthreading here, not {given}")
 

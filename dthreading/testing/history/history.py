@@ -26,7 +26,7 @@ from dthreading.testing.history.journal import read_journal
 from dthreading.testing.history.linearizability import CONFIGURATIONS_MAX, Finding, Verdict, search
 from dthreading.testing.history.merging import assign_positions, renumber
 from dthreading.testing.history.models import MODELS
-from dthreading.testing.history.recorded import SESSION_ENDED, Call, from_plain, from_row, to_plain, to_row
+from dthreading.testing.history.recorded import SESSION_ENDED, TRANSACTION, Call, from_plain, from_row, to_plain, to_row
 from dthreading.testing.history.recording import Recording
 from dthreading.testing.history.report import describe
 
@@ -42,7 +42,10 @@ VERSION: Final = 1
 
 
 class Undecided(Exception):
-    """The history is neither explained nor refuted: the search gave up. Shorten it, or allow more configurations."""
+    """The history is neither explained nor refuted: a transaction has used one of its objects, or the search gave up.
+
+    In the second case, shorten it, or allow more configurations.
+    """
 
 
 class History(Recording):
@@ -89,7 +92,7 @@ class History(Recording):
 
         Raises:
             AssertionError: no order explains the answers. The message shows the shortest prefix that has no such order.
-            Undecided: the search was given up.
+            Undecided: a transaction has used one of the objects, or the search was given up.
 
         """
         self._check_fences()
@@ -100,6 +103,8 @@ class History(Recording):
                 raise AssertionError(describe(name, self.objects[name], calls, finding))
             if finding.verdict is Verdict.UNDECIDED:
                 undecided.append(f"{name} ({len(calls)} calls)")
+        if used := sorted({call.object for call in self.calls if call.operation == TRANSACTION}):
+            raise Undecided(f"a History cannot check a transaction, and one has used {', '.join(used)}")
         if undecided:
             raise Undecided(f"no verdict within {configurations_max} configurations on {', '.join(undecided)}")
 
@@ -112,6 +117,8 @@ class History(Recording):
         """
         kind, arguments = self.objects[name]
         calls = self.calls_of(name)
+        if any(call.operation == TRANSACTION for call in calls):
+            return calls, Finding(Verdict.UNDECIDED, configurations=0)
         return calls, search(MODELS[kind](*arguments), calls, most=configurations_max, settled=settled)
 
     def check_fairness(self) -> None:

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 __all__ = [
     "SESSION_ENDED",
+    "TRANSACTION",
     "UNDO",
     "Call",
     "Declaration",
@@ -33,6 +34,9 @@ __all__ = [
 
 SESSION_ENDED: Final = "session ended"
 """The operation for the end of a session. Like the expiry of a lease, it may take effect at any later moment."""
+
+TRANSACTION: Final = "used in a transaction"
+"""The operation that marks an object which cannot be checked, since the models know only calls of a single object."""
 
 UNDO: Final = "undo"
 """The operation that gives back whatever an abandoned call was granted."""
