@@ -226,6 +226,36 @@ def test_why_shows_each_open_block_with_its_line(programs: Programs) -> None:
         assert f"worker.py:{next(at for at, line in enumerate(text, 1) if line.endswith(f'in the {mark}'))}" in place
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize("way", ["thread", "task"])
+def test_why_shows_transaction_that_waits_for_room(group: Cluster, programs: Programs, way: str) -> None:
+    source = """
+        import dthreading.asyncio as asyncio
+        from dthreading.queue import Queue
+        way = sys.argv[1]
+        lock, results = threading.Lock(name=f"guard of {way}"), Queue(1, name=f"results of {way}")
+        def in_thread():
+            with lock, threading.Transaction() as t:  # thread
+                t.put(results, 2)
+        async def in_task():
+            async with threading.Transaction() as t:  # task
+                t.put(results, 2)
+        results.put(1)
+        say("full")
+        in_thread() if way == "thread" else asyncio.run(in_task())
+    """
+    programs(source, way, script="stage").hears("full")
+    script = programs.folder / "stage.py"
+    line = next(number for number, text in enumerate(script.read_text().splitlines(), 1) if text.endswith(f"# {way}"))
+    group.until(lambda: group.leader().ask("locks", f"results of {way}")[0]["waiting"])
+    *_, waiter, place = why_with_stacks(group.client_environment(), f"results of {way}").splitlines()
+    assert waiter.startswith("1. stage.py ")
+    assert " in a transaction, for " in waiter
+    assert place.startswith(f"  at {script}:{line}")
+    if way == "thread":
+        assert "which waits for Queue 'results of thread'" in why(group.client_environment(), "guard of thread")
+
+
 def test_why_gives_command_that_shows_failed_items(command, fake_group) -> None:
     fake_group.objects = [entry("my jobs", "Queue", size=0, unfinished=0, max_deliveries=1, failed=2)]
     assert "  `dthreading show 'my jobs'` says why items have failed" in command("why", "my jobs").out.splitlines()
