@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 import dthreading
-from dthreading import queue
+from dthreading import Transaction, queue
 
 __all__ = ["Bank", "Pipeline"]
 
@@ -39,7 +39,7 @@ class Bank:
         balance = source[payer]
         amount = self._rng.randint(0, balance)
         self._pause()
-        with suppress(dthreading.Conflict), dthreading.Transaction() as t:
+        with suppress(dthreading.Conflict), Transaction() as t:
             t.increment(target, payee, amount)
             t.expect(source, payer, balance)
             t.set(source, payer, balance - amount)
@@ -48,7 +48,7 @@ class Bank:
         """Check the balances of one moment. Return False if they changed while they were read."""
         balances = []
         try:
-            with dthreading.Transaction() as t:
+            with Transaction() as t:
                 for branch in self._branches:
                     for account, balance in branch.copy().items():
                         t.expect(branch, account, balance)
@@ -74,7 +74,7 @@ class Pipeline:
 
     def submit(self, job: str) -> None:
         """Add a job, unless it was added before. So the call may be repeated if its outcome is unknown."""
-        with suppress(dthreading.Conflict), dthreading.Transaction() as t:
+        with suppress(dthreading.Conflict), Transaction() as t:
             t.put(self._jobs, job)
             t.expect_missing(self._submitted, job)
             t.add(self._submitted, job)
@@ -84,7 +84,7 @@ class Pipeline:
         with (
             suppress(queue.Empty, queue.Full),
             self._jobs.tasks(self._rng.randint(1, 3), timeout=WAIT_S) as jobs,
-            dthreading.Transaction(finish=self._jobs, timeout=WAIT_S) as t,
+            Transaction(finish=self._jobs, timeout=WAIT_S) as t,
         ):
             for job in jobs:
                 t.increment(self._passed, job)
@@ -96,7 +96,7 @@ class Pipeline:
         with (
             suppress(queue.Empty),
             self._results.tasks(self._rng.randint(1, 3), timeout=WAIT_S) as jobs,
-            dthreading.Transaction(finish=self._results) as t,
+            Transaction(finish=self._results) as t,
         ):
             for job in jobs:
                 t.append(self._collected, job)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from unittest import mock
 
 import dthreading
-from dthreading import queue
+from dthreading import Transaction, queue
 from dthreading._client.queues import items
 from replicas.machine import alarms
 from tests.faults.sim.clients.programs import LOSSES, Program
@@ -115,7 +115,7 @@ class Depositing(Program):
     def _turn(self, process: Process, rng: random.Random, balance: dthreading.Value[int]) -> None:
         with suppress(*LOSSES), balance.get_lock():
             amount = balance.value + 1
-            with dthreading.Transaction() as t:
+            with Transaction() as t:
                 t.set(balance, "value", amount)
                 process.sleep(self.scene.until_fault(rng))
             assert amount not in self._balances, f"two deposits have made {amount}"
@@ -134,7 +134,7 @@ class Outliving(Program):
             if jobs.empty():
                 jobs.put(0)
             with ExitStack() as outer, suppress(KeyError), jobs.task(block=False) as job:
-                outer.enter_context(dthreading.Transaction(finish=jobs)).append(never, job)
+                outer.enter_context(Transaction(finish=jobs)).append(never, job)
                 raise KeyError
         process.sleep(2.0)
 
@@ -153,7 +153,7 @@ class Mixing(Program):
         def commit(objects: _MixedObjects, token: int) -> None:
             expected = 0
             with suppress(dthreading.Conflict, queue.Full, TypeError):
-                with dthreading.Transaction(timeout=rng.choice((0, 0.5))) as t:
+                with Transaction(timeout=rng.choice((0, 0.5))) as t:
                     t.increment(commits, token)
                     objects.add_steps(t)
                 expected = 1
@@ -185,7 +185,7 @@ class _MixedObjects:
         self._numbers: dthreading.List[int] = dthreading.List(range(5), name=f"{name} numbers")
         self._queues = [cls(maxsize, name=f"{name} {cls.__name__}") for cls in (queue.LifoQueue, queue.PriorityQueue)]
 
-    def add_steps(self, t: dthreading.Transaction) -> None:
+    def add_steps(self, t: Transaction) -> None:
         rng, entries = self._rng, self._entries
         if rng.random() < 0.2:
             t.expect(entries, 0, 1.0)  # equal to the 1 that may be there, but with other bytes
