@@ -14,6 +14,7 @@ PARSERS = "".join(f"class {name}:\n @staticmethod\n def parse(): return {name!r}
 KINDS = "".join(f"class {name}:\n class Kind(enum.Enum): X = {name!r}\n" for name in "AB")
 REGISTRY = "class Registry:\n def put(self, name): self.name = name\nregistry = Registry()\nregistry.put('')\n"
 RECORD = "@dataclasses.dataclass\nclass Row:\n"
+SHAPE = "import abc\nclass Shape(abc.ABC):\n def area(self): return 0\nclass Dot: pass\n"
 
 CORRECTED = [
     ("ROOTS = [math.sqrt, cmath.sqrt]", "[f(4) for f in ROOTS]"),
@@ -44,8 +45,16 @@ CORRECTED = [
     ("class Meta: x = 1\nclass Box:\n class Meta(Meta): y = 2", "Box.Meta.x, Box.Meta.y"),
     (REGISTRY + "for f in [math.exp]: registry.put(f.__name__)", "registry.name"),
     (REGISTRY + "if math.exp.__name__: registry.put(__name__)", "registry.name"),
+    (SHAPE + "Shape.register(Dot)\nShape.register(int)", "isinstance(Dot(), Shape), issubclass(int, (str, Shape))"),
+    (SHAPE + "Shape.register(int)\ndef f(x):\n match x:\n  case Shape(): return 1", "f(5)"),
+    ("import numbers\nclass Dot: pass\nnumbers.Real.register(Dot)", "isinstance(Dot(), numbers.Number)"),
+    (SHAPE + "class Disc(Shape): pass", "Shape.__subclasses__()"),
+    ("class A:\n @classmethod\n def all(cls): return cls.__subclasses__()\nclass B(A): pass", "A.all()"),
 ]
 UNCHANGED = [
+    (SHAPE + "Shape.register(Dot)\nclass Disc(Shape): pass", "Shape().area(), Dot", "cdcef455"),
+    (SHAPE + "Shape.register(Dot)", "isinstance(1, Shape)", "28182594"),
+    (SHAPE + "class Disc(Shape): pass", "Shape.__subclasses__(), Disc", "1f676342"),
     ("def roots(): return [math.sqrt, cmath.sqrt]", "[f(4) for f in roots()]", "a5241319"),
     ("ROOTS = [math.sqrt, math.sqrt, cmath.exp]", "[f(4) for f in ROOTS]", "6825c779"),
     ("ROOTS = (math.sqrt, cmath.sqrt)", "[f(4) for f in ROOTS]", "35fe148a"),
