@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The model of a `RateLimiter`, which shares no code with that class.
+
+It checks each grant: the limit holds by the group's clock, and no caller has waited longer. It cannot check a refusal,
+since the worker may not have heard yet that an earlier waiter has left.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, Final
+
+from dthreading.wire.classes.program import RATE_LIMITER, Program
+from dthreading.wire.messages import Status
+from dthreading.wire.versions import SPENDING_SINCE
+from replicas.classes.class_loader import LoadedProgram
+from replicas.classes.images import Image
+from replicas.classes.library import Clock
+from replicas.classes.worker_messages import CallOutcome, Change, unpack
+from replicas.machine import log_commands
+from tests.faults.sim.checkers.models.base import Caller, Raises, Waiting
+from tests.faults.sim.checkers.models.user_classes import Object
+from tests.faults.sim.classes import DATA
+
+__all__ = ["LIMIT", "PERIOD_S", "Limiter"]
+
+LIMIT: Final = 10
+PERIOD_S: Final = 0.5005
+"""It ends between two ticks of the simulated clock, so rounding never decides whether an amount counts."""
+
+
+@dataclass
+class _Grant:
+    ends: float
+    amount: int
+    receipt: float | None
+
+
+class Limiter(Object):
+    """A limiter of `LIMIT` in `PERIOD_S`."""
+
+    def made(self) -> None:
+        super().made()
+        self.grants: list[_Grant] = []
+        """Those that count at `now_ms`."""
+
+    def _check(self, arguments: tuple[Any, ...]) -> None:
+        assert arguments[0] == RATE_LIMITER
+
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if caller.operation != "can_spend":
+            return super().call(caller, arguments)
+        if self.reference.machine_version < SPENDING_SINCE:
+            raise Raises("type")
+        return True
+
+    def ran(self, entry: log_commands.Ran) -> None:
+        assert entry.now_ms >= self.now_ms, "the object's time went backwards"
+        self.state, self.now_ms = entry.name, entry.now_ms
+        self.grants = [grant for grant in self.grants if grant.ends > self.now_ms / 1000]
+        for step, key, value in entry.steps:
+            if (waiting := self._find(key)) is not None:
+                self._step(waiting, step, value)
+        if entry.change:
+            self.fresh = Change(*unpack(entry.change)).is_as_made
+            assert not (self.fresh and self.grants), "it may be dropped while amounts count"
+
+    def _step(self, waiting: Waiting, step: int, value: Any) -> None:
+        name, values, *_ = waiting.data
+        if step == CallOutcome.WAITS:
+            self._wait(waiting)
+            return
+        assert step == CallOutcome.ANSWERED, value
+        result = DATA.loads(value)
+        if name == "settle":
+            assert result == self._settle(*values)
+        elif name == "take":
+            self._grant(waiting, 1, receipt=None)
+        elif result is not None:
+            self._grant(waiting, *values, receipt=result)
+        waiting.leave()
+        self.told(waiting, value)
+
+    def _wait(self, waiting: Waiting) -> None:
+        if not self.starts_timeout(waiting):
+            waiting.data[-1] = True
+            self.waiting.remove(waiting)
+            self.waiting.append(waiting)
+            self.reference.said.append((*waiting.caller[:3], int(Status.PARKED), None))
+
+    def _grant(self, waiting: Waiting, amount: int, receipt: float | None) -> None:
+        first = next(filter(self.starts_timeout, self.waiting), waiting)
+        assert first is waiting, f"{waiting.caller} has overtaken {first.caller}"
+        self.grants.append(_Grant(self.now_ms / 1000 + PERIOD_S, amount, receipt))
+        assert sum(grant.amount for grant in self.grants) <= LIMIT, "the limit is exceeded"
+        if amount == LIMIT and self.starts_timeout(waiting):
+            self.reference.seen.append("limiter: a waiter got the whole limit")
+
+    def _settle(self, receipt: float, amount: int) -> bool:
+        for grant in self.grants:
+            if grant.receipt == receipt:
+                grant.amount = amount
+                self.reference.seen.append("limiter: settled")
+                return True
+        return False
+
+    def view(self) -> tuple[Any, ...]:
+        return tuple([grant.amount for grant in self.grants])
+
+    def shown(self, shown: Any) -> tuple[Any, ...]:
+        """Return the stored amounts that the next leader would count. In an older group, it may be of release 0.5.0."""
+        if not shown.pickled.image:
+            return ()
+        image = Image(_loaded())
+        image.load(shown.pickled.image, shown.pickled.tables)
+        limiter = image.user_object
+        stored = [(ends, 1) for ends in limiter._ends]
+        if self.reference.machine_version >= SPENDING_SINCE:
+            stored += [(receipt + PERIOD_S, amount) for receipt, amount in (limiter._amounts or {}).items()]
+        return tuple([amount for ends, amount in stored if ends > self.now_ms / 1000])
+
+
+@cache
+def _loaded() -> LoadedProgram:
+    return LoadedProgram(Program(RATE_LIMITER, ()).encode(), Clock(lambda: 0.0), dates=False)

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations of a rate limiter, while connections, leaders, workers and sessions fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from replicas.classes import program_modules
+from tests.faults.mutants.catalogue import Mutant
+from tests.faults.sim.scenarios.rate_limits import RateLimitsSimulation, plan_of
+from tests.scale import SCALE
+
+
+def test_limit_and_order_are_kept() -> None:
+    simulation = RateLimitsSimulation(plan_of(0))
+    simulation.run()
+    seen = simulation.kernel.seen
+    assert seen["limiter: a waiter got the whole limit"]
+    assert seen["limiter: settled"]
+    assert not seen["limiter: the group is too old"]
+
+
+def test_older_group_stores_only_what_older_leaders_count() -> None:
+    simulation = RateLimitsSimulation(plan_of(3))
+    simulation.run()
+    assert simulation.kernel.seen["limiter: the group is too old"]
+
+
+@pytest.mark.parametrize(
+    ("method", "fault", "check"),
+    [
+        ("fits", ("returns", "total <= self._calls + 1"), "the limit is exceeded"),
+        ("period", ("returns", "self._seconds * 0.9"), "the limit is exceeded|shows|may be dropped"),
+        ("admits", ("true", "is_first"), "has overtaken"),
+        ("settle", ("skips", "amount receipt"), "shows"),
+    ],
+)
+def test_mutant_of_the_class_is_caught(method: str, fault: tuple[str, str], check: str, monkeypatch) -> None:
+    """A worker reads the class from its file, which bypasses the import hook of the other mutants."""
+    path, tree = Mutant(method, "rate_limits", check, f"dthreading/objects RateLimiter.{method}", fault).module()
+    monkeypatch.setattr(program_modules, "_ready_made", lambda: compile(tree, path, "exec"))
+    with pytest.raises(AssertionError, match=check):
+        RateLimitsSimulation(plan_of(0)).run()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", range(4, 8 * SCALE))
+def test_invariants_hold_for_further_seeds(seed: int) -> None:
+    RateLimitsSimulation(plan_of(seed)).run()

@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scenario in which programs spend small and large amounts of one `RateLimiter`, and settle them."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, ClassVar
+from unittest import mock
+
+from dthreading.objects import named, within
+from dthreading.objects.ready import RateLimiter
+from dthreading.wire.versions import MACHINE_VERSION, SPENDING_SINCE
+from replicas.objects.machine_limits import Limits
+from tests.faults.sim.checkers.models.rate_limiter import LIMIT, PERIOD_S, Limiter
+from tests.faults.sim.checkers.models.reference import MODELS
+from tests.faults.sim.clients.programs import LOSSES, Program
+from tests.faults.sim.group.class_workers import ClassWorkers
+from tests.faults.sim.scenarios import user_programs
+
+if TYPE_CHECKING:
+    from tests.faults.sim.clients.processes import Process
+    from tests.faults.sim.group.plan import Plan
+
+__all__ = ["RateLimitsSimulation", "plan_of"]
+
+
+def plan_of(seed: int) -> Plan:
+    """Return the plan of a seed: that of user programs, with the program below."""
+    plan = user_programs.plan_of(seed)
+    uses = tuple(RateLimitsSimulation.kinds)
+    return plan._replace(clients=tuple(part._replace(uses=uses, think_s=0.1) for part in plan.clients))
+
+
+class Spending(Program):
+    """Waits, waits for a while, or only tries. In an older group it falls back on `take`."""
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, named("api", RateLimiter, LIMIT, PERIOD_S))
+
+    def _turn(self, process: Process, rng: random.Random, limiter: RateLimiter) -> None:
+        spend = rng.choice((limiter.spend, limiter.try_spend, partial(within, 0.1, limiter.spend)))
+        with suppress(TimeoutError, *LOSSES):
+            try:
+                receipt = spend(rng.choice((1, 1, 3, LIMIT)))
+            except TypeError:
+                process.saw("limiter: the group is too old")
+                receipt = None
+            if receipt is None:
+                limiter.take()
+            elif rng.random() < 0.5:
+                process.sleep(rng.choice((0.01, 0.1, PERIOD_S)))
+                limiter.settle(receipt, rng.randint(0, 5))
+
+
+class RateLimitsSimulation(user_programs.ProgramsSimulation):
+    """A simulation of programs that share a limiter. In every fourth, the group is too old to count amounts."""
+
+    kinds: ClassVar[Mapping[str, type[Program]]] = {"spending": Spending}
+
+    def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
+        version = SPENDING_SINCE - 1 if plan.seed % 4 == 3 else MACHINE_VERSION
+        self.settings = Limits(machine_version=version).to_settings()
+        super().__init__(plan, story)
+
+    def run(self) -> None:
+        for number, program in self.programs.items():
+            program.class_workers = ClassWorkers(self, number)
+        with (
+            mock.patch.dict(MODELS, Object=Limiter),
+            mock.patch.object(RateLimiter._shared_known, "has_asked_for_upgrade", new=True),  # it is no embedded group
+        ):
+            super().run()
