@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from dthreading.errors import ClassMismatch
+from dthreading.objects import awaited
 from tests.replicas.classes.deploys import REORDERED, method
 
 KEEPS = method("def upgrade(self, old): pass")
@@ -69,6 +72,25 @@ def test_renamed_classes_keep_records_lambdas_and_private_attributes(shop):
     assert [type(program.items["tea"]).__name__ for program in (old, new)] == ["Item", "Article"]
     back = shop("version=3", *edits)
     assert (back.count(), back.price("tea")) == (14, 250)
+
+
+def test_waiting_call_is_refused_if_its_argument_would_be_misread(shop):
+    edits = [
+        ("@dataclass(frozen=True, slots=True)\nclass Item", "import typing\nclass Item(typing.NamedTuple)"),
+        method("@when(lambda self: 'rum' in self.items)\n    def put(self, item): self.items[item.sku] = item"),
+    ]
+    old, new = shop("", *edits), shop("version=2", *edits, REORDERED)
+    old.add("tea", 250)
+
+    async def main():
+        waiting = asyncio.ensure_future(awaited(old).put(old.items["tea"]))
+        await asyncio.ensure_future(awaited(old).add("gin", 800))  # a task, so that it follows the other
+        await awaited(new).add("rum", 900)
+        await waiting
+
+    with pytest.raises(ClassMismatch):
+        asyncio.run(main())
+    assert list(new.items) == ["tea", "gin", "rum"]
 
 
 def test_error_for_moved_class_names_the_option(shop):
