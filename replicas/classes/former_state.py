@@ -169,7 +169,7 @@ def _fields_in(edit: RecordEdit, state: Any) -> dict[str, object]:
         return {**state["__dict__"], **extra, **private}
     if isinstance(state, dict):
         return state
-    if edit.old_form is Form.SLOTS:
+    if edit.old_form in {Form.DICT, Form.SLOTS}:
         attributes, slots = state
         return {**(attributes or {}), **slots}
     return edit.name_values(state)

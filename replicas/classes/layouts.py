@@ -19,7 +19,7 @@ from dthreading.wire.classes.instance_parts import ATOMS
 from dthreading.wire.classes.syntax_trees import decode_tree
 from replicas.classes.class_loader import LoadedProgram
 
-__all__ = ["Edit", "EnumEdit", "Form", "RecordEdit", "edits_between"]
+__all__ = ["Edit", "EnumEdit", "Form", "RecordEdit", "edits_between", "misread_in_calls"]
 
 _PAIRS_CACHED: Final = 64
 """Enough for all former versions of two classes."""
@@ -168,6 +168,12 @@ def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
         elif Form.OWN not in {_form(before), _form(after)}:
             edits.append(RecordEdit(before, after))
     return {edit.after: edit for edit in edits if edit.needs_translation or edit.note}
+
+
+def misread_in_calls(old: LoadedProgram, new: LoadedProgram) -> list[str]:
+    """The names of the classes that `new` would misread in the arguments of `old`: named tuples and flags."""
+    edits = edits_between(old, new).values()
+    return [old.names[id(edit.before)] for edit in edits if edit.is_misread and issubclass(edit.before, tuple | Flag)]
 
 
 def _form(cls: Any) -> Form:

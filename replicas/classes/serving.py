@@ -18,7 +18,7 @@ from dthreading.wire.classes.options import SERVED_VERSIONS_MAX, version_prefix,
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.failures import CallRefused
 from replicas.classes.images import Image
-from replicas.classes.layouts import edits_between
+from replicas.classes.layouts import edits_between, misread_in_calls
 from replicas.classes.methods import GuardedMethod, Methods
 from replicas.classes.new_fields import add_new_fields
 from replicas.classes.restoring import MESSAGE_MAX, InitFailed, class_mismatch, make_image
@@ -39,6 +39,8 @@ class Serving(NamedTuple):
     methods: Methods
     trouble: str
     """Why the group's newest version does not run it; empty if that does."""
+    misread: list[str]
+    """The classes that it would misread in the calls which have waited since before the class was changed."""
 
 
 def load_newest(stored: Stored, load: _LoadProgram) -> Serving:
@@ -69,9 +71,11 @@ def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadPro
             callers.setdefault("", served)
     own_prefix = version_prefix(version) if loaded.options.serves else ""
     callers[own_prefix] = loaded
-    image = make_image(loaded, version, stored, _load_former(stored.writer, load))
+    writer = _load_former(stored.writer, load)
+    image = make_image(loaded, version, stored, writer)
+    misread = misread_in_calls(writer, loaded) if writer else []
     refusal = trouble or f"version {version} of {loaded.cls.__name__} does not serve this program's version"
-    return Serving(image, version, _VersionedMethods(loaded, callers, own_prefix, refusal), trouble)
+    return Serving(image, version, _VersionedMethods(loaded, callers, own_prefix, refusal), trouble, misread)
 
 
 def _load_former(program: bytes, load: _LoadProgram) -> LoadedProgram | None:

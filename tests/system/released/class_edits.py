@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pickle
 import sys
+from enum import Enum, Flag
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -181,5 +182,7 @@ def store_and_read(edit: Edit, folder: Path) -> tuple[Stored, bytes, object]:
 
 
 if __name__ == "__main__":
+    # The first releases of Python 3.11 pickle members by name, and all later ones like this.
+    Enum.__reduce_ex__ = Flag.__reduce_ex__ = lambda member, _: (type(member), (member.value,))
     file = Path(sys.argv[1])
     file.write_bytes(pickle.dumps({name: store_and_read(edit, file.parent) for name, edit in EDITS.items()}))
