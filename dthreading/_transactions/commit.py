@@ -29,21 +29,18 @@ class TransactionCommit:
     Args:
         steps: at least one.
         block: the `with task()` block that they finish, if any.
-        timeout: the most seconds to wait for room.
+        timer: limits the wait for room.
 
     """
 
-    def __init__(self, steps: StepList, block: Block | None, timeout: float | None) -> None:
+    def __init__(self, steps: StepList, block: Block | None, timer: Timer) -> None:
         self.is_done = False
         self._steps = steps
         self._block = block
-        self._timer = Timer.of(True, timeout)
-        self._has_timeout = timeout is not None
+        self._timer = timer
         queues = [participant for participant in steps.participants if participant.has_puts]
         self._called = (queues or steps.participants)[0]
         """The object that the next call goes to, and the only one at which it can wait."""
-        self._was_full = False
-        """Whether the last call has found that queue full."""
         self._passed: set[int] = set()
         """The indexes of the objects that have had room."""
         for reference in observers.copy():
@@ -56,8 +53,7 @@ class TransactionCommit:
         packed = self._steps.pack()
         for participant in participants:
             nested.write_all_inserted(participant.proxy)
-        # The timeout applies only once the queue was found full, so that a slow answer does not raise Full.
-        waits = self._was_full if self._has_timeout else self._called.has_puts
+        waits = self._called.has_puts and self._timer.waits
         arguments = (packed, wire.pack_numbers(sorted(self._passed)), waits, caller)  # the session adds the handles
         targets = tuple([participant.target for participant in participants])
         policy = CALL_GUARDED if waits else CALL
@@ -70,8 +66,7 @@ class TransactionCommit:
             case True:
                 self._note_success()
             case False:
-                if self._was_full or self._timer.is_over:
-                    raise Full(f"the transaction did not happen: {self._called.target} is full")
+                raise Full(f"the transaction did not happen: it got no room in {self._called.target} in time")
             case wire.WAIT_AT, index:
                 self._passed.add(self._called.index)
                 self._called = self._steps.participants[index]
@@ -82,7 +77,6 @@ class TransactionCommit:
                     self._steps.compare(position, stored)
             case _:
                 raise ProtocolError("the group has sent an invalid answer to a transaction")
-        self._was_full = answer is False
 
     def _note_success(self) -> None:
         self.is_done = True

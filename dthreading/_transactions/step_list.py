@@ -52,15 +52,15 @@ class StepList:
         size = self._bytes + sum([len(argument) for argument in arguments if type(argument) is bytes])
         _check_size(size)
         participant = self._participant(proxy)
-        match verb, *arguments:
-            case verbs.EXPECT, key, _ if identity_of(key) in participant.written:
+        match verb, arguments:
+            case verbs.EXPECT, (key, _) if identity_of(key) in participant.written:
                 raise ValueError(
                     f"the transaction has already written {_describe(proxy, key)}. An expectation is about the state"
                     " before the transaction, so put it first"
                 )
-            case verbs.SET | verbs.INCREMENT, key, *_:
+            case verbs.SET | verbs.INCREMENT, (key, *_):
                 participant.written.add(identity_of(key))
-            case verbs.PUT, *_:
+            case verbs.PUT, _:
                 participant.has_puts = True
         if verb != verbs.FINISH:
             self._steps_left -= 1

@@ -13,6 +13,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.containers.expiring import ttl_in_us
 from dthreading._client.queues import tasks
 from dthreading._client.queues.delays import as_delay_us
+from dthreading._client.queues.items import Timer
 from dthreading._system.modules.lazy_import import loading
 from dthreading._transactions import operands
 from dthreading._transactions.commit import TransactionCommit
@@ -70,7 +71,7 @@ class Transaction:
         if timeout is not None and not timeout >= 0:  # also NaN
             raise ValueError("the timeout of a transaction must be a non-negative number")
         self._finish = finish
-        self._timeout = timeout
+        self._timer = Timer.of(True, timeout)
         self._block: tasks.Block | None = None
         self._steps: StepList | None = None
         """None outside the `with` block."""
@@ -172,7 +173,7 @@ class Transaction:
         if error_type is not None or steps is None or not steps.participants:
             return None
         self._nesting.check()
-        return TransactionCommit(steps, self._block, self._timeout)
+        return TransactionCommit(steps, self._block, self._timer)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         commit = self._close(kind)
