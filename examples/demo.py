@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`make demo`: one ordinary program, run three ways, with one result.
+"""`make demo`: one ordinary program, run three ways, with one result; and then an exact count.
 
 1. index_words.py as it is, with the standard library's `threading` and `queue`: threads in one process.
 2. Its two imports swapped and nothing configured: one producer and four workers as processes, which use all cores.
 3. The same processes on three durable replicas. While they run, the leading replica is killed with SIGKILL and started
    again, and so is a worker that holds the lock, with another in its place.
+4. count_jobs.py, whose worker is killed again and again. Its transactions count each job once.
 
 Everything happens in a temporary folder, and every process that is started here is ended here.
 """
@@ -35,6 +36,9 @@ SWAPS = {
 DATABASE = "index_words.sqlite"
 LOCK = "index_words.database_lock"  # the automatic name of `database_lock = threading.Lock()`
 WORKERS = 4
+COUNTER = PROGRAM.with_name("count_jobs.py")
+JOBS = 100
+KILLS = 4
 PART_S = 240.0
 """The time limit for each part of the demo."""
 
@@ -244,8 +248,35 @@ def run_with_kills(text: str) -> Run:
         return run
 
 
+def reached(job: int) -> Callable[[str], bool]:
+    """Return a predicate for a counting worker's line that shows this job or a later one, or the final count."""
+
+    def recognises(line: str) -> bool:
+        number = line.removeprefix("job ")
+        return number.isdigit() and int(number) >= job
+
+    return recognises
+
+
+def count_with_kills() -> None:
+    """Count jobs on three replicas, and replace the worker several times. Fail unless the count is exact."""
+    deadline = time.monotonic() + PART_S
+    with stage() as on:
+        Group(on).wait_until_ready(deadline)
+        for number in range(1, KILLS + 1):
+            worker = on.start(f"worker {number}", str(COUNTER), str(JOBS))
+            worker.wait_for(reached(number * JOBS // (KILLS + 1)), deadline)
+            worker.kill()
+        worker = on.start("the last worker", str(COUNTER), str(JOBS))
+        worker.finish(deadline)
+        counted = next(int(line) for line in worker.lines if line.isdigit())
+    say(f"   Killed {KILLS} workers with SIGKILL, and counted {counted} of {JOBS} jobs.")
+    if counted != JOBS:
+        raise Failed("the count is wrong")
+
+
 def main() -> None:
-    """Run the program three ways, and compare the results and the times."""
+    """Run the program three ways, and compare the results and the times. Then count jobs."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     threads = run_with_threads()
     say("2. Two imports swapped and nothing configured: five processes.")
@@ -264,6 +295,8 @@ def main() -> None:
     say(f"   processes with kills  {killed.seconds:5.1f} s")
     say("Threads share one GIL, while processes use every idle core.")
     say("Survived: SIGKILL of the leading replica, and SIGKILL of a worker that held the lock and had taken a file.")
+    say("4. That program's writes are safe to repeat. A counter's are not, so count_jobs.py uses transactions.")
+    count_with_kills()
 
 
 if __name__ == "__main__":

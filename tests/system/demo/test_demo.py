@@ -80,6 +80,7 @@ def test_demo_survives_kills_and_cleans_up(home: Path) -> None:
         r"Started worker 5 in its place",
         r"threads +\d+\.\d s\n.*processes +\d+\.\d s .*\n.*processes with kills +\d+\.\d s",
         r"Survived: ",
+        r"Killed 4 workers with SIGKILL, and counted 100 of 100 jobs",
     ):
         assert re.search(words, done.stdout), done.stdout[-8000:]
     results = re.findall(r"\d+ words in 48 files, sha256 \w+", done.stdout)
