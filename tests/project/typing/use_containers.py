@@ -6,6 +6,7 @@ from typing import assert_type
 
 import dthreading
 import dthreading.asyncio
+import dthreading.queue
 
 hits: dthreading.Dict[str, int] = dthreading.Dict(name="hits")
 names = dthreading.List[str]()
@@ -25,6 +26,14 @@ assert_type(dthreading.Dict({"a": 1.0})["a"], float)
 assert_type(dthreading.List([b""]).pop(), bytes)
 with total.get_lock():
     total.value += 1
+
+jobs = dthreading.queue.Queue[str]()
+with jobs.task() as job, dthreading.Transaction(finish=jobs) as t:
+    t.expect(hits, job, 1)
+    t.increment(total, "value", 0.5)
+    t.append(names, job)
+    t.put(dthreading.asyncio.Queue[str](), job, delay=1)
+    t.set(hits, job, "one")  # type: ignore[misc]
 
 
 async def main(counts: dthreading.asyncio.Dict[str, int], value: dthreading.asyncio.Value[str]) -> None:

@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Transactions in real processes, on each kind of group, and in the programs of the manual."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from tests.cluster import ROOT
+from tests.command_runner import run
+from tests.project.test_documents import blocks
+from tests.replicas.daemon.database import postgres
+from tests.system.primitives.test_kept_locks import KEEPING, QUIET
+from tests.system.programs import Programs, processes_with, temporary_home, unconfigured_environment
+
+pytestmark = pytest.mark.deep
+
+OBJECTS = """
+    jobs, results, totals = queue.Queue(name="jobs"), queue.Queue(name="results"), threading.Dict(name="totals")
+"""
+
+OWNER = """
+    jobs.put_many(range(40))
+    say(totals.get("jobs"))
+    jobs.join()
+    say(totals.get("jobs"), sorted(results.get_many(99)) == list(range(40)))
+"""
+
+WORKER = """
+    def reach(place):
+        if sys.argv[1:] == [place, str(job)]:
+            say(place)
+            told()
+
+    while True:
+        with jobs.task() as job:
+            with threading.Transaction(finish=jobs) as t:
+                t.increment(totals, "jobs")
+                t.put(results, job)
+                reach("before")
+            reach("after")
+"""
+
+
+@pytest.fixture(params=["embedded", "replicas", "postgres"])
+def any_group(request):
+    """The environment of a client, and a function that kills the leading replica."""
+    with ExitStack() as stack:
+        if request.param == "embedded":
+            home = stack.enter_context(temporary_home())
+
+            def kill():
+                (pid,) = processes_with("--embedded", str(home))
+                os.kill(pid, signal.SIGKILL)
+
+            yield unconfigured_environment(home), kill
+            return
+        if request.param == "replicas":
+            cluster = request.getfixturevalue("group").cluster
+        elif postgres.programs() is None:
+            pytest.skip("PostgreSQL is not installed")
+        else:
+            database = stack.enter_context(postgres.Postgres())
+            cluster = stack.enter_context(postgres.Servers(database.url, options=("--election-ms", "3000")))
+        yield cluster.client_environment(), lambda: cluster.kill(cluster.leader())
+
+
+def test_each_job_counts_once_after_kills_of_workers_and_leader(any_group, tmp_path):
+    environment, kill_leader = any_group
+    with Programs({**environment, "DTHREADING_NAMESPACE": "kills", "DTHREADING_LEASE": "30"}, tmp_path) as start:
+        owner = start(OBJECTS + OWNER, script="owner")
+        owner.hears("None")
+        for place, job in ("before", "10"), ("after", "20"):
+            worker = start(OBJECTS + WORKER, place, job)
+            worker.hears(place)
+            worker.kill()
+        worker = start(OBJECTS + WORKER, "before", "30")
+        worker.hears("before")
+        kill_leader()
+        worker.tell()
+        owner.hears("40 True")
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
+def test_kept_lock_is_checked_and_may_pass_to_group_during_transaction(start, kind):
+    program = f"""
+    never_idle()
+    lock = threading.{kind}(name="kept")
+    hold_kept(lock)
+    try:
+        with threading.Transaction() as t:
+            t.set(totals, "wrong", 1)
+            lock.release()
+    except RuntimeError:
+        say("refused")
+    hold_kept(lock)
+    with threading.Transaction() as t:
+        t.set(totals, "right", 1)
+        local_of(lock).close()
+    lock.release()
+    say(*totals)
+    """
+    del start.environment["DTHREADING_KEEP_LOCKS"]
+    start(KEEPING + OBJECTS + program).ends(says=("refused", "right"), complains=None)
+
+
+def test_forked_child_neither_adds_steps_nor_commits(start):
+    program = """
+    with threading.Transaction() as t:
+        t.increment(totals, "jobs")
+        if (child := os.fork()) == 0:
+            try:
+                t.increment(totals, "jobs")
+            except RuntimeError as error:
+                say(error)
+    if child == 0:
+        os._exit(0)
+    os.waitpid(child, 0)
+    say(totals["jobs"])
+    """
+    said = "this transaction belongs to the parent process", "1"
+    start(OBJECTS + program, options=QUIET).ends(says=said, complains=None)
+
+
+def test_object_outside_grant_refuses_whole_transaction(start, group, tmp_path):
+    words = ["grant", "--namespace", group.namespace, "--secret-file", str(group.cluster.secret_file)]
+    grant = tmp_path / "grant"
+    grant.touch(0o600)
+    grant.write_text(run(["-m", "dthreading.commands", *words], {}).stdout)
+    pickling = "import pickle; say(pickle.dumps(threading.Dict(name='foreign')).hex())"
+    pickled = start(pickling, DTHREADING_NAMESPACE="another").hears()
+    program = """
+    import pickle
+    try:
+        with threading.Transaction() as t:
+            t.set(totals, "key", 1)
+            t.set(pickle.loads(bytes.fromhex(sys.argv[1])), "key", 1)
+    except threading.NotAllowed:
+        say("refused", len(totals))
+    """
+    start(OBJECTS + program, pickled, DTHREADING_SECRET_FILE=str(grant)).ends(says=("refused 0",), complains=None)
+
+
+def test_first_program_of_readme_is_exact_after_kill(start, group, tmp_path):
+    script = tmp_path / "first.py"
+    script.write_text(blocks(ROOT / "README.md", "python")[0]["text"], encoding="utf-8")
+    victim, survivor = start.run([str(script)]), start.run([str(script)])
+
+    def is_half_done():
+        return any(0 < row["unfinished"] <= 50 for row in group.rows("jobs"))
+
+    group.until(lambda: is_half_done() or victim.process.poll() is not None)
+    victim.kill()
+    survivor.ends(says=("100 jobs done",), complains=None)
+
+
+def test_durable_job_of_recipe_fails_after_losing_three_workers(start, tmp_path):
+    recipe = blocks(ROOT / "docs" / "recipes.md", "python")[0]["text"]
+    recipe = recipe.replace("retry_delay=10", "retry_delay=0.01").replace("math.factorial", "os._exit")
+    start(recipe, "enqueue").ends(says=("accepted: [True, False, True]",), complains=None)
+    for status in 5, 5, 5, 0:
+        start(recipe, "work").ends(status, complains=None)
+    start(recipe, "wait").ends(says=("results: failed cancelled",), complains=None)
