@@ -46,6 +46,7 @@ SIMULATIONS: Final = {
     "database": ("database",),
     "changed_limits": ("limits",),
     "retry_options": ("retry-options",),
+    "rate_limits": ("rate-limits",),
     "many_keys": ("many-keys",),
     "lifetimes": ("runs",),
     "keeping": ("keeping",),

@@ -181,6 +181,12 @@ def _retry_options() -> Callable[[int], Any]:
     return lambda seed: scenario.RetryOptionsSimulation(scenario.plan_of(seed)).run()
 
 
+def _rate_limits() -> Callable[[int], Any]:
+    """Return a runner for the simulations of a rate limiter."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.rate_limits")
+    return lambda seed: scenario.RateLimitsSimulation(scenario.plan_of(seed)).run()
+
+
 def _many_keys() -> Callable[[int], Any]:
     """Return a runner for the simulations in which many keys of a Dict are read at once."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.many_keys")
@@ -219,6 +225,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "keeping": _keeping,
     "limits": _limits,
     "retry-options": _retry_options,
+    "rate-limits": _rate_limits,
     "many-keys": _many_keys,
     "runs": _runs,
     "partitions": _partitions,
