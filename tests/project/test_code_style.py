@@ -118,11 +118,12 @@ def test_no_tabs_trailing_whitespace_or_missing_final_newline() -> None:
 def test_class_name_has_one_meaning() -> None:
     """Only a kind of object, or a base of some kinds, has its name in each layer: threads, asyncio and replicas."""
     in_each_layer = {*KINDS, "Container", "Keepable", "Ownable", "Side"}
+    # Earlier sources keep their names, and an adapter has those of the package that it serves.
+    exempt = ("dthreading/testing/", "dthreading/objects/ready_", "dthreading/limits.py")
     names = Counter(
         node.name
         for path in PYTHON
-        if label(path).startswith(("dthreading/", "replicas/"))
-        and not label(path).startswith(("dthreading/testing/", "dthreading/objects/ready_released"))
+        if label(path).startswith(("dthreading/", "replicas/")) and not label(path).startswith(exempt)
         for node in TREES[path].body
         if isinstance(node, ast.ClassDef) and not node.name.startswith("_")
     )
