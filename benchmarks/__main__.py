@@ -21,6 +21,7 @@ MODULES = (
     "latency.lock_pair",
     "load.throughput",
     "load.queue_rates",
+    "load.transactions",
     "load.one_machine",
     "load.executor",
     "cost.executor_footprint",

@@ -3,19 +3,15 @@
 
 from __future__ import annotations
 
-import contextlib
-import importlib.util
 import multiprocessing
 import os
-import shutil
 import statistics
-import subprocess
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
+from benchmarks.harness import durable_redis
 from benchmarks.harness.core import Options, Section, Table, group
 from dthreading import queue
 
@@ -23,7 +19,7 @@ ITEM_BYTES = 100
 FIRST_COUNT = 200
 """The items of the first turn, which only finds out how many a turn takes."""
 WAIT_S = 120
-"""For a turn, or for Redis to start."""
+"""For a turn."""
 
 _FORK = multiprocessing.get_context("fork")
 
@@ -92,34 +88,14 @@ def _multiprocessing() -> Way:
     return Way(lambda _: Line(lambda items: theirs.put(items[0]), lambda _: bool(theirs.get()), theirs.qsize))
 
 
-@contextlib.contextmanager
-def _redis() -> Iterator[Callable[[str], Line] | None]:
-    """A Redis server that syncs each write, on a Unix socket. None if the server or its client is not installed."""
-    if shutil.which("redis-server") is None or importlib.util.find_spec("redis") is None:
-        yield None
-        return
-    redis = importlib.import_module("redis")
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "socket")
-        words = ["--port", "0", "--unixsocket", str(path), "--appendonly", "yes", "--appendfsync", "always"]
+def _redis_list(connect: Callable[[], Any], name: str) -> Line:
+    client = connect()
 
-        def open_list(name: str) -> Line:
-            client = redis.Redis(unix_socket_path=str(path))
+    def take(most: int) -> int:
+        _, items = client.blmpop(0, 1, name, direction="LEFT", count=most)
+        return len(items)
 
-            def take(most: int) -> int:
-                _, items = client.blmpop(0, 1, name, direction="LEFT", count=most)
-                return len(items)
-
-            return Line(lambda items: client.rpush(name, *items), take, client.ping)
-
-        with subprocess.Popen(["redis-server", *words], cwd=folder, stdout=subprocess.DEVNULL) as server:
-            try:
-                until = time.monotonic() + WAIT_S
-                while not path.exists() and server.poll() is None and time.monotonic() < until:
-                    time.sleep(0.05)
-                yield open_list if path.exists() else None
-            finally:
-                server.terminate()
+    return Line(lambda items: client.rpush(name, *items), take, client.ping)
 
 
 def _rate(way: Way, count: int, name: str, environment: dict[str, str]) -> float:
@@ -169,10 +145,11 @@ def run(options: Options) -> Section:
     ways = {"multiprocessing.Queue": _multiprocessing(), "put, get, task_done": Way(_single), "put, task": Way(_task)}
     ways |= {f"put_many, get_many, task_done of {batch}": Way(_batches, batch) for batch in (100, 1000)}
     ways["put_many, tasks of 1000"] = Way(_tasks, 1000)
-    with group(memory=False) as cluster, _redis() as open_list:
-        if open_list is None:
-            section.notes.append("Redis was left out: it needs `redis-server` 7 or later and the package `redis`.")
+    with group(memory=False) as cluster, durable_redis.server() as connect:
+        if connect is None:
+            section.notes.append(durable_redis.LEFT_OUT)
         else:
+            open_list = partial(_redis_list, connect)
             ways |= {f"Redis, RPUSH and BLMPOP of {batch}": Way(open_list, batch) for batch in (1, 100, 1000)}
         rates: dict[str, list[float]] = {label: [] for label in ways}
         for turn in range(1 + options.pick(5, 1)):
