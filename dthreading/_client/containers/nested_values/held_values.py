@@ -23,7 +23,7 @@ from typing import Final, TypeVar
 
 from dthreading._client.containers.nested_values import counterparts, parts
 from dthreading._client.containers.nested_values.counterparts import Pairs
-from dthreading._client.containers.nested_values.nodes import NODE_OF, Conflict, Node, NodeSource
+from dthreading._client.containers.nested_values.nodes import NODE_OF, Node, NodeConflict, NodeSource
 from dthreading._client.containers.nested_values.parts import Contents, Part, Replacer, Survey, Surveyed
 
 __all__ = ["HeldValue"]
@@ -157,7 +157,7 @@ class HeldValue(NodeSource):
         self._references = {}
         self.loose_elements = sum(len(content) for _, content in loose.values())
 
-    def _detach_nodes(self, surveyed: Survey, conflict: Conflict | None = None) -> None:
+    def _detach_nodes(self, surveyed: Survey, conflict: NodeConflict | None = None) -> None:
         """Detaches the nodes whose parts have left the value. They become local, unless there is a `conflict`."""
         for part_id in self._nodes.keys() - surveyed.keys():
             if (node := self._node(part_id)) is not None:
@@ -177,7 +177,7 @@ class HeldValue(NodeSource):
         matching.run(value, self.root)
         for part in matching.changed_lists:
             if (node := self._node(id(part))) is not None:
-                node._node_conflict = Conflict.LIST_CHANGED
+                node._node_conflict = NodeConflict.LIST_CHANGED
         return matching.pairs
 
     def _adopt(self, value: object, pairs: Pairs, unwritten: Iterable[int] = ()) -> Survey:

@@ -24,12 +24,12 @@ from dthreading._client.containers.nested_values import chains, copies, parts, v
 from dthreading._client.containers.nested_values.method_calls import CHANGING_METHODS, MethodCall
 from dthreading.wire.values import decode_item, encode_item
 
-__all__ = ["NODE_OF", "Conflict", "NestedList", "Node", "NodeSource"]
+__all__ = ["NODE_OF", "NestedList", "Node", "NodeConflict", "NodeSource"]
 
 N = TypeVar("N", bound="Node")
 
 
-class Conflict(enum.Enum):
+class NodeConflict(enum.Enum):
     """What another writer has done to the part of a node. The values are phrases for an error message."""
 
     LIST_CHANGED = "the list has changed since"
@@ -102,7 +102,7 @@ class Node:
     """Writes the node's changes. None if the node is not part of an entry's value."""
     _node_part: parts.Part = None
     """The plain dict, list or set in the source's value that this node stands for."""
-    _node_conflict: Conflict | None = None
+    _node_conflict: NodeConflict | None = None
     """What another writer has done to its part, for which a change may be refused."""
     _node_stored: parts.Part = ()
     """A list's content when it was last read or written."""

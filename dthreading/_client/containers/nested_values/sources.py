@@ -28,7 +28,7 @@ from dthreading._client.containers.nested_values import copies, counterparts, pa
 from dthreading._client.containers.nested_values.counterparts import Pairs
 from dthreading._client.containers.nested_values.held_values import HeldValue
 from dthreading._client.containers.nested_values.method_calls import MethodCall
-from dthreading._client.containers.nested_values.nodes import Conflict, Node
+from dthreading._client.containers.nested_values.nodes import Node, NodeConflict
 from dthreading._client.containers.nested_values.parts import Contents, Survey, Surveyed
 from dthreading._client.containers.steps import UNKNOWN_VERSION, Row, Steps
 from dthreading._client.process import pending_writes
@@ -204,7 +204,7 @@ class Source(HeldValue):
         """One attempt of `change`: makes the call on a copy of the node, and sets `outcome.result`."""
         conflict = node._node_conflict
         # A call that does not depend on the order, such as `append`, is valid on a changed list too.
-        if conflict is Conflict.PART_REMOVED or (conflict is Conflict.LIST_CHANGED and call.depends_on_order):
+        if conflict is NodeConflict.PART_REMOVED or (conflict is NodeConflict.LIST_CHANGED and call.depends_on_order):
             raise self._refusal(conflict.value)
         part = node._node_part
         if type(part) is list and conflict is None:
@@ -253,12 +253,12 @@ class Source(HeldValue):
         """One attempt of `_write_loose_change`. `original` is the part's last content before the first attempt."""
         part_id = id(part)
         if part_id not in self.loose:
-            raise self._refusal(Conflict.PART_REMOVED.value)
+            raise self._refusal(NodeConflict.PART_REMOVED.value)
         latest = self.loose[part_id].content
         needs_same_list = type(part) is list and call.depends_on_order
         # Catching up replaces the content, even if the other writer has left this list as it was.
         if needs_same_list and latest is not original and not parts.is_equal(latest, original):
-            raise self._refusal(Conflict.LIST_CHANGED.value)
+            raise self._refusal(NodeConflict.LIST_CHANGED.value)
         outcome.content = parts.shallow_copy(part)
         outcome.result = call.apply(outcome.content)
         return {part_id: outcome.content}
@@ -363,7 +363,7 @@ class Source(HeldValue):
         value = self.owner._proxy_decode(row.value)
         unwritten = self._unwritten()
         surveyed = self._adopt(value, self.match(value, unwritten), unwritten)
-        self._detach_nodes(surveyed, Conflict.PART_REMOVED)
+        self._detach_nodes(surveyed, NodeConflict.PART_REMOVED)
         self.row = row
         if not unwritten <= surveyed.keys():
             copies.warn(f"a change of an object that was put into {self.title} is lost: another writer has changed it")
