@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects that release 0.5.0 has stored in the embedded group, and then ran wrongly or refused."""
+"""Objects that release 0.5.0 has stored, and then ran wrongly or refused."""
 
 import pytest
 
 from tests.system.released import revisions
 from tests.system.released.test_embedded_upgrade import home, programs
+from tests.system.released.test_mixed_versions import group, start
 
-__all__ = ["home", "programs"]
+__all__ = ["home", "programs", "start"]
 pytestmark = pytest.mark.deep
 
 STORE = """
@@ -54,3 +55,21 @@ def test_state_of_a_corrected_class_opens_and_only_equal_arguments_upgrade(progr
     other, equal = "named('store', Store, 5).add(0)", "named('store', Store, first=1).add(4)"
     new = answers(programs, revisions.ROOT, f"{store}.add(3)", f"{store}.kinds()", other, equal)
     assert new == ["[1, 2, 3] False", "['bytes', 'str'] False", "refused False", "[1, 2, 3, 4] True"]
+
+
+NEW_CLIENT = """
+    from dthreading.objects import named
+    from dthreading.objects.ready import Counter, Election
+
+    with named("leader", Election).leading() as fence:
+        say(fence, named("counter", Counter, 5).add())
+    try:
+        named("counter", Counter, start=5).add()
+    except threading.ObjectMismatch:
+        say("refused")
+"""
+
+
+def test_old_servers_support_leading_and_refuse_equal_arguments_as_before(start, unpacked):
+    with group(unpacked(revisions.RELEASES["sixth"]), 1) as cluster:
+        start(cluster, revisions.ROOT)(NEW_CLIENT).ends(says=("1 6", "refused"))
