@@ -60,7 +60,7 @@ def _stored_arguments(refused: Target, suffix: str = "") -> bytes | None:
     pin = Pin(Target(refused.namespace, refused.name + suffix, refused.kind, arguments, refused.lifetime, create=False))
     try:
         encoded: bytes = runtime.client().call(pin.target, "made_of", (), READ, None).value
-    except ObjectMismatch:
+    except (ObjectMismatch, TypeError):  # TypeError: a replica of an earlier release does not know the operation
         return None
     return encoded
 
