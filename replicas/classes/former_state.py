@@ -11,7 +11,7 @@ import io
 import pickle
 import sys
 from collections.abc import Callable
-from typing import Any
+from typing import Any, ClassVar
 
 from dthreading.wire.classes import pickled
 from dthreading.wire.classes.instance_parts import begun, filled, set_directly
@@ -61,10 +61,11 @@ class FormerReader:
 
     def rename_private_attributes(self, state: object) -> None:
         """Updates attributes such as `self.__total`, whose stored names contain the former name of their class."""
+        if self._writer.options.renamed == self._loaded.options.renamed:
+            return
         for name, before in self._writer.classes.items():
             after = self._loaded.classes.get(name, before)
-            is_renamed = self._writer.options.renamed != self._loaded.options.renamed
-            if is_renamed and after.__name__ != before.__name__:
+            if after.__name__ != before.__name__:
                 old, new = (f"_{cls.__name__.lstrip('_')}__" for cls in (before, after))
                 for value in reachable(state):
                     if after in type(value).__mro__ and type(value).__dictoffset__:
@@ -154,7 +155,7 @@ class _Unpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C has no hooks
             _set_fields(edit, record, _fields_in(edit, state))
             self.stack.pop()
 
-    dispatch: Any = pickle._Unpickler.dispatch | {  # noqa: SLF001
+    dispatch: ClassVar[Any] = pickle._Unpickler.dispatch | {  # noqa: SLF001
         ord(pickle.REDUCE): _reduce,
         ord(pickle.NEWOBJ): _new,
         ord(pickle.BUILD): _build,

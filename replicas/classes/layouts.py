@@ -93,7 +93,7 @@ class RecordEdit(Edit):
         else:
             self.is_misread = is_positional and bool(self._moved)
         is_rigid = self.old_form not in {Form.DICT, Form.PYDANTIC}
-        has_other_places = is_rigid and self._old != self._new
+        has_other_places = is_rigid and bool(self._moved or self.gone)
         self.needs_translation = is_converted or has_other_places
         self.breaks_calls = self.is_misread or is_ambiguous or (is_rigid and bool(self.gone or self.added))
         self.note = ""
@@ -167,7 +167,7 @@ def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
                 edits.append(EnumEdit(before, after, is_automatic=is_automatic))
         elif Form.OWN not in {_form(before), _form(after)}:
             edits.append(RecordEdit(before, after))
-    return {edit.after: edit for edit in edits if edit.needs_translation or edit.note}
+    return {edit.after: edit for edit in edits if edit.needs_translation or edit.breaks_calls or edit.note}
 
 
 def misread_in_calls(old: LoadedProgram, new: LoadedProgram) -> list[str]:
