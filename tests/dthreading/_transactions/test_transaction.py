@@ -100,6 +100,13 @@ def test_random_transactions_through_two_proxies_match_plain_dict(data):
         assert data == model
 
 
+def test_first_of_equal_keys_is_kept(data):
+    with Transaction() as t:
+        t.set(data, 1, "first")
+        t.set(data, 1.0, "second")
+    assert repr(data.copy()) == "{1: 'second'}"
+
+
 def test_times_to_live_follow_dict_methods(group, data):
     for key in "incremented", "assigned":
         data.set(key, 0, ttl=10)
