@@ -31,6 +31,7 @@ from dthreading.objects import named, within
 from dthreading.objects.ready import Counter, Election, Stack
 from dthreading.testing.history import History
 from dthreading.testing.resource import Outdated, Resource
+from tests.faults.nemesis import transactions
 
 ROUND_S: Final = 9.0
 """How long all clients use the same objects: three leases, so that others meet what a lost session leaves behind."""
@@ -104,6 +105,7 @@ class Client:
     def run(self) -> None:
         """Work until a line arrives on standard input, then wait for every thread."""
         workers = [plain.Thread(target=self.guarded, args=(self.work,), name=f"worker {n}") for n in range(THREADS)]
+        workers.append(plain.Thread(target=self.guarded, args=(self.transact,), name="transactions"))
         waiter = plain.Thread(target=self.guarded, args=(self.wait_for_rounds,), name="waiter")
         sweeper = plain.Thread(target=self.guarded, args=(self.sweep,), name="sweeper", daemon=True)
         for thread in (*workers, waiter, sweeper):
@@ -159,6 +161,9 @@ class Client:
                     jobs.task_done()
 
     # --- the work
+
+    def transact(self) -> None:
+        transactions.run(self.label, self.folder, random.Random(f"{self.seed} {self.label}"), self.ending)
 
     def work(self) -> None:
         rng = random.Random(f"{self.seed} {self.label} {plain.current_thread().name}")

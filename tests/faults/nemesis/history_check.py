@@ -17,6 +17,7 @@ from dthreading.testing.history.linearizability import Verdict
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call
 from dthreading.testing.history.report import describe
 from dthreading.testing.resource import Resource
+from tests.faults.nemesis.transactions import acknowledged_jobs
 
 OF_THE_GROUP: Final = frozenset({"LockLost", "OutcomeUnknown", "GroupUnreachable", "ObjectGone", "InternalError"})
 
@@ -51,6 +52,8 @@ class CheckResult:
         """How often each error about the group was raised."""
         self.writes = 0
         self.refused = 0
+        self.jobs = 0
+        """How many jobs went through the pipeline of transactions."""
         self.undecided: list[str] = []
         self.faults: list[str] = []
 
@@ -58,7 +61,7 @@ class CheckResult:
         told = ", ".join(f"{count} {what}" for what, count in self.told.most_common()) or "no error of the group"
         return (
             f"{self.calls} calls, {len(self.faults)} faults, {len(self.undecided)} objects undecided, {self.writes}"
-            f" guarded writes and {self.refused} refused; {told}"
+            f" guarded writes and {self.refused} refused, {self.jobs} jobs in transactions; {told}"
         )
 
 
@@ -90,6 +93,7 @@ def check_histories(folder: Path) -> CheckResult:
             store.check()
         except AssertionError as fault:
             result.faults.append(str(fault))
+    result.jobs = len(acknowledged_jobs(folder))
     result.faults += [path.read_text() for path in sorted(folder.glob("*.failure"))]
     return result
 

@@ -241,3 +241,4 @@ def test_history_under_nemesis_is_consistent(postgres: Postgres, tmp_path: Path)
     judgement = fire.run(15)
     assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])
     assert judgement.calls > 0
+    assert judgement.jobs > 0
