@@ -149,9 +149,12 @@ class Depositing(Program):
         with suppress(*LOSSES), balance.get_lock():
             amount = balance.value + 1
             process.sleep(self.scene.until_fault(rng))
-            balance.value = amount
+            self.store(balance, amount)
             assert amount not in self._balances, f"two deposits have made {amount}"
             self._balances.add(amount)
+
+    def store(self, balance: dthreading.Value[int], amount: int) -> None:
+        balance.value = amount
 
 
 class Leasing(Program):

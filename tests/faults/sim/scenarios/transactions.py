@@ -22,7 +22,7 @@ from replicas.machine import alarms
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Fault
 from tests.faults.sim.scenarios import user_programs
-from tests.faults.sim.scenarios.containers import ContainersSimulation, writing
+from tests.faults.sim.scenarios.containers import ContainersSimulation, Depositing, writing
 from tests.faults.transactional import Bank, Pipeline
 
 if TYPE_CHECKING:
@@ -102,24 +102,12 @@ class Working(Program):
         self._acknowledged.add(job)
 
 
-class Depositing(Program):
+class Fenced(Depositing):
     """A transaction under a lock overwrites no other deposit, even if the lock is lost before the commit."""
 
-    def __init__(self, scene: Scene) -> None:
-        super().__init__(scene)
-        self._balances: set[int] = set()
-
-    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
-        return partial(self._turn, process, rng, dthreading.Value(0, name="balance"))
-
-    def _turn(self, process: Process, rng: random.Random, balance: dthreading.Value[int]) -> None:
-        with suppress(*LOSSES), balance.get_lock():
-            amount = balance.value + 1
-            with Transaction() as t:
-                t.set(balance, "value", amount)
-                process.sleep(self.scene.until_fault(rng))
-            assert amount not in self._balances, f"two deposits have made {amount}"
-            self._balances.add(amount)
+    def store(self, balance: dthreading.Value[int], amount: int) -> None:
+        with Transaction() as t:
+            t.set(balance, "value", amount)
 
 
 class Outliving(Program):
@@ -225,7 +213,7 @@ class TransactionsSimulation(ContainersSimulation):
     kinds: ClassVar = {
         "banking": Banking,
         "working": Working,
-        "depositing": Depositing,
+        "depositing": Fenced,
         "outliving": Outliving,
         "mixing": Mixing,
     }
