@@ -37,7 +37,15 @@ def test_transaction_happens_only_inside_its_hold(data, kind):
     assert data == {"right": 1}
 
 
-def test_lock_that_was_released_and_acquired_again_is_refused(data):
+@pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore", "reader", "writer"])
+def test_hold_that_was_released_and_acquired_again_is_refused(data, kind):
+    lock = HOLDS[kind]()
+    with lock, pytest.raises(RuntimeError, match="released"), Transaction() as t:
+        t.set(data, "key", 1), lock.release(), lock.acquire()
+    assert not data
+
+
+def test_wait_of_a_condition_after_a_step_is_refused(data):
     condition = HOLDS["Condition"]()
     with condition, pytest.raises(RuntimeError, match="released"), Transaction() as t:
         t.set(data, "key", 1), condition.wait(0)
@@ -50,7 +58,7 @@ def test_lock_that_was_shared_while_held_is_checked(data):
         pickle.dumps(lock), t.set(data, "key", 1)
 
 
-@pytest.mark.parametrize("kind", ["RLock", "reader", "writer"])
+@pytest.mark.parametrize("kind", ["RLock", "Semaphore", "reader", "writer"])
 def test_inner_level_may_end_first(data, kind):
     lock = HOLDS[kind]()
     with lock, Transaction() as t, lock:

@@ -111,6 +111,22 @@ async def test_transaction_happens_only_inside_its_hold(data, kind):
     assert await data.copy() == {"right": 1}
 
 
+async def test_permit_must_be_held_without_a_gap(data):
+    permits = asyncio.Semaphore(2, name="held")
+
+    async def write_across_a_gap():
+        async with permits, Transaction() as t:
+            t.set(data, "wrong", 1)
+            permits.release()
+            await permits.acquire()
+
+    with pytest.raises(RuntimeError, match="released"):
+        await write_across_a_gap()
+    async with permits, Transaction() as t, permits:
+        t.set(data, "right", 1)
+    assert await data.copy() == {"right": 1}
+
+
 async def test_transaction_may_outlive_holds_of_task_that_started_it(data):
     jobs = asyncio.Queue(name="jobs")
     await jobs.put("job")

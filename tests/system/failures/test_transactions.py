@@ -98,13 +98,43 @@ def test_kept_lock_is_checked_and_may_pass_to_group_during_transaction(start, ki
         say("refused")
     hold_kept(lock)
     with threading.Transaction() as t:
+        kept = local_of(lock)
         t.set(totals, "right", 1)
-        local_of(lock).close()
+        kept.close()
     lock.release()
     say(*totals)
     """
     del start.environment["DTHREADING_KEEP_LOCKS"]
     start(KEEPING + OBJECTS + program).ends(says=("refused", "right"), complains=None)
+
+
+def test_kept_lock_must_be_held_without_a_gap(start):
+    program = """
+    never_idle()
+    for kind, *arguments in ["Lock"], ["RLock"], ["Semaphore", 2]:
+        for closes in False, True:
+            lock = getattr(threading, kind)(*arguments, name=f"{kind} {closes}")
+            hold_kept(lock)
+            kept = local_of(lock)
+            try:
+                with threading.Transaction() as t:
+                    t.set(totals, f"wrong {lock.name}", 1)
+                    lock.release()
+                    lock.acquire()
+                    if closes:
+                        kept.close()
+            except RuntimeError:
+                totals.increment("refused")
+            lock.release()
+        if kind != "Lock":
+            hold_kept(lock)
+            with threading.Transaction() as t, lock:
+                t.increment(totals, "nested")
+            lock.release()
+    say(totals.copy())
+    """
+    del start.environment["DTHREADING_KEEP_LOCKS"]
+    start(KEEPING + OBJECTS + program).ends(says=("{'refused': 6, 'nested': 2}",), complains=None)
 
 
 def test_forked_child_neither_adds_steps_nor_commits(start):
