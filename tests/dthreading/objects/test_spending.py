@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -23,6 +24,7 @@ from dthreading.testing import local
 from dthreading.testing.local.local_group import LocalGroup
 from dthreading.wire.versions import SPENDING_SINCE
 from replicas.classes import images, table_set
+from replicas.classes.instance import Instance
 
 PERIOD_S = 10_000
 approx = functools.partial(pytest.approx, abs=600)  # the group's clock also runs with real time
@@ -150,11 +152,28 @@ def test_cancelled_waiter_spends_nothing_and_lets_the_next_go_on(tokens, group):
     asyncio.run(main())
 
 
-def test_waiter_above_a_lowered_limit_is_refused(tokens, group):
+def test_change_checks_only_the_first_waiter(tokens, group):
     async def main():
-        tokens.spend(10)
+        receipt = tokens.spend(100)
+        waiters = [await waiting(group, awaited(tokens).spend(amount)) for amount in range(2, 14)]
+        with mock.patch.object(Instance, "_check_guard", autospec=True, side_effect=Instance._check_guard) as check:
+            tokens.settle(receipt, 99)
+        assert {amount for call in check.call_args_list for amount in call.args[-1].guard_arguments} == {2}
+        tokens.settle(receipt, 0)
+        await asyncio.gather(*waiters)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("ahead", [[], [50]])
+def test_waiter_above_a_lowered_limit_is_refused(tokens, group, ahead):
+    async def main():
+        tokens.spend(100)
+        others = [await waiting(group, awaited(tokens).spend(amount)) for amount in ahead]
         large = await waiting(group, awaited(tokens).spend(100))
         tokens.resize(50)
+        group.catch_up()
+        assert len(stored(group).waiting) == len(others)
         with pytest.raises(ValueError, match="exceeds the limit of 50"):
             await large
 
