@@ -20,7 +20,7 @@ from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import Request
 from dthreading.errors import GroupUnreachable, ObjectGone
 
-__all__ = ["FailFastDict"]
+__all__ = ["FailFastDict", "parse_timeout"]
 
 
 class _TimedDict(ManyKeys):
@@ -57,16 +57,23 @@ def _proxy(name: str, timeout: float | None) -> _TimedDict:
     return _TimedDict(name, timeout)
 
 
-class FailFastDict:
-    """The Dict with this name. `timeout` is the user's option, which is text if it comes from the environment."""
+def parse_timeout(option: Duration | str | None) -> float | None:
+    """Returns the seconds of the user's option, which is text if it comes from the environment or a URI."""
+    if option is None:
+        return None
+    with suppress(TypeError, ValueError):
+        seconds = float(option if isinstance(option, str) else in_seconds(option))
+        if 0 < seconds <= TIMEOUT_MAX:
+            return seconds
+    raise ValueError(f"the option 'timeout' must be a positive number of seconds or None, not {option!r}")
 
-    def __init__(self, name: str, timeout: Duration | str | None) -> None:
+
+class FailFastDict:
+    """The Dict with this name. `timeout` is a result of `parse_timeout`."""
+
+    def __init__(self, name: str, timeout: float | None) -> None:
         self._name = name
-        self._timeout = None
-        if timeout is not None:
-            self._timeout = float(timeout if isinstance(timeout, str) else in_seconds(timeout))
-            if not 0 < self._timeout <= TIMEOUT_MAX:
-                raise ValueError(f"the option 'timeout' must be a positive number of seconds or None, not {timeout!r}")
+        self._timeout = timeout
 
     def call(self, method: str, *arguments: object) -> Any:
         """Calls the Dict's method of that name. If an operator has deleted the Dict, retries with a new one."""
