@@ -28,7 +28,8 @@ class NestingCheck:
 
     def check(self) -> None:
         """Raises RuntimeError if any of that has ended."""
-        if self._holds and (released := self._holds.difference(fencing.own_holds())):
+        lasting = set(fencing.own_holds()) if self._holds else set()
+        if released := [hold for hold in self._holds if not hold.is_among(lasting)]:
             label = min(hold.label for hold in released)
             raise RuntimeError(
                 f"the transaction did not happen: {label} was held at one of its steps, and released before its end."

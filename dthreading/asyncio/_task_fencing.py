@@ -100,8 +100,8 @@ def _oldest_hold() -> fencing.Held | None:
 def _own_holds() -> list[fencing.OwnHold]:
     """The holds of the calling task. Inherited ones are left out, since their task may release them at any time."""
     return [
-        fencing.OwnHold(record, record.label, record.fence_of(task))
-        for record, task in _fencing_holds.get()
+        fencing.OwnHold(record, record.label, record.fence_of(task), marker=state)
+        for (record, task), state in _fencing_holds.get().items()
         if task == task_token() and record.session_of(task) != NO_SESSION
     ]
 
