@@ -8,7 +8,10 @@ from unittest import mock
 import numpy as np
 import pytest
 
-from dthreading.objects import awaited, named, replicated
+from dthreading._client.calls import event_loops
+from dthreading.errors import GroupUnreachable
+from dthreading.objects import awaited, named, replicated, within
+from dthreading.objects.ready import Counter
 
 
 @replicated
@@ -59,3 +62,29 @@ class Scale:
 
 def test_class_constant_needs_no_truth_value(group):
     assert awaited(named("scale", Scale)).WEIGHTS is Scale.WEIGHTS
+
+
+@pytest.mark.parametrize("seconds", [None, 600])
+def test_first_call_outlasts_an_outage_only_if_it_may_wait(group, monkeypatch, seconds):
+    is_back, await_call = asyncio.Event(), event_loops.await_call
+
+    async def call_in_outage(request):
+        if not is_back.is_set() and not request.policy.parks:
+            raise GroupUnreachable("no replica has answered")
+        await is_back.wait()
+        return await await_call(request)
+
+    async def main():
+        counter = awaited(named("counter", Counter))
+        watcher = asyncio.create_task(within(seconds, counter.reached, 1) if seconds else counter.reached(1))
+        await asyncio.sleep(0)
+        with pytest.raises(GroupUnreachable):
+            await counter.add()
+        is_back.set()
+        await counter.add()
+        return await watcher
+
+    servers = mock.Mock(embedded=False, patience=1)
+    monkeypatch.setattr("dthreading.objects.async_proxy.config", mock.Mock(current=lambda: servers))
+    monkeypatch.setattr(event_loops, "await_call", call_in_outage)
+    assert asyncio.run(main()) == 1

@@ -4,12 +4,14 @@
 import asyncio
 import contextlib
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 
 import dthreading
 from dthreading.errors import Busy, LockLost
-from dthreading.objects import awaited, named, replicated, within
+from dthreading.objects import awaited, named, replicated, when, within
+from dthreading.objects.class_proxy import Shared
 from dthreading.objects.ready import Election
 from tests.dthreading.objects.test_ready import group
 from tests.dthreading.objects.test_session_losses import until_waiting, wait_through_loss, waiting
@@ -140,6 +142,74 @@ def test_block_calls_the_override_of_a_subclass(group, lead):
     election = named("leader", Counted)
     lead(election, election.leader)
     assert election.resignations == 1
+
+
+@both
+def test_block_resigns_after_a_plain_term_that_an_override_has_ended(group, lead):
+    election = named("leader", Counted)
+    election.lead()
+    election.resign()
+    lead(election, election.leader)
+    assert election.leader() is None
+
+
+@replicated
+class Titled(Election):
+    @when(lambda self: not self._who)
+    def lead(self, name=None):
+        return super().lead(name.title())
+
+
+@both
+@pytest.mark.parametrize("timeout", [0, 0.01])
+def test_attempt_that_times_out_leaves_its_process_leading(group, lead, timeout):
+    election = named("leader", Titled)
+    election.lead("plain")
+    with pytest.raises(Busy):
+        lead(election, pytest.fail, timeout=timeout)
+    assert election.leader() == ("Plain", 1)
+
+
+def test_cancelled_attempt_leaves_its_process_leading(group):
+    election = named("leader", Titled)
+    election.lead("plain")
+
+    async def main():
+        task = asyncio.create_task(election.leading("me").__aenter__())
+        await asyncio.to_thread(until_waiting, group, task)
+        task.cancel()
+        await task
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(main())
+    assert election.leader() == ("Plain", 1)
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
+@pytest.mark.parametrize("leads", [False, True])
+def test_interrupted_attempt_gives_up_only_its_own_leadership(election, error, leads):
+    if leads:
+        election.lead("plain")
+    with mock.patch.object(Shared, "_shared_finish", side_effect=[error, None]), pytest.raises(error) as raised:
+        in_thread(election, pytest.fail, timeout=0)
+    assert raised.type is error
+    assert election.leader() == (("plain", 1) if leads else None)
+
+
+@both
+def test_block_whose_lock_was_taken_away_leads_until_its_end(group, election, lead):
+    seen = []
+
+    def body():
+        with group.client():
+            dthreading.Lock(name="leader (leading)").release()
+        attempt = waiting(group, lambda: in_thread(election, list, timeout=0))
+        seen.extend([type(attempt.exception()), election.leader()])
+
+    with pytest.raises(RuntimeError):
+        lead(election, body)
+    assert seen == [Busy, ("me", 1)]
+    assert lead(election, election.leader, timeout=0) == (2, ("me", 2))
 
 
 @pytest.mark.parametrize(
