@@ -24,7 +24,7 @@ from dthreading._system.modules.lazy_import import loading
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import Busy, GroupUnreachable, LockLost, OutcomeUnknown
 from dthreading.objects import session_losses
-from dthreading.objects.class_proxy import Method, Shared
+from dthreading.objects.class_proxy import Method, Shared, is_guard_timeout
 from dthreading.wire.kinds.elections import LEADING_SUFFIX
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
@@ -73,6 +73,8 @@ class _Term:
         self.has_lock = False
         self.session = NO_SESSION
         """The session of the lock's hold, for as long as that session may lead."""
+        self.has_not_led = False
+        """Whether `lead` is known not to have run."""
 
     def _shared_call(self, method: Method, values: list[object]) -> tuple[Method, list[object]]:
         """Returns the call, tied to the hold. In a later session, `resign` could depose another thread."""
@@ -87,7 +89,7 @@ class _Term:
 
     def must_resign(self) -> bool:
         """Whether this term may have the leadership. An interrupted `lead` may have happened."""
-        if self.session == NO_SESSION or self.is_lost():
+        if self.session == NO_SESSION or self.has_not_led or self.is_lost():
             return False
         return not session_losses.leads_without_lock(self.election._proxy_target, self.session)
 
@@ -142,7 +144,7 @@ class Leading:
         if is_lost and isinstance(error, _LOSSES):
             if self._seconds_left(began) == 0:
                 raise self._busy() from error
-        elif type(error) is TimeoutError and self._seconds is not None:
+        elif is_guard_timeout(error):
             raise self._busy() from error
         else:
             raise error
@@ -162,6 +164,7 @@ class Leading:
                 return fence  # inside the `try`, so that an interrupt here still resigns
             except BaseException as error:  # noqa: BLE001 - it is raised below
                 is_lost = term.is_lost()
+                term.has_not_led = is_guard_timeout(error)
                 if self._term is term:
                     self._term = None
                 term.abandon()
@@ -182,6 +185,8 @@ class Leading:
 
     async def __aenter__(self) -> int:
         with loading():  # importing asyncio is slow
+            from asyncio import CancelledError  # noqa: PLC0415
+
             from dthreading.asyncio import async_proxies, classes, task_holds  # noqa: PLC0415
             from dthreading.objects.async_proxy import AsyncCaller  # noqa: PLC0415
 
@@ -197,6 +202,7 @@ class Leading:
                 self._begin(term)
             except BaseException as error:  # noqa: BLE001 - it is raised below
                 is_lost = term.is_lost()
+                term.has_not_led = is_guard_timeout(error) or isinstance(error, CancelledError)
                 with suppress(*_LOSSES):
                     try:
                         term.send_resignation()

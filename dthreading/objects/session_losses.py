@@ -65,6 +65,8 @@ def note_call(target: Target, ready_name: str, values: list[Any], result: Any, s
         entries.discard(entry)
     elif len(entries) < RECORDED_MAX or what == _LEADERSHIP:  # `leads_without_lock` must be exact
         entries.add(entry)
+    if ready_name == "Leading.lead":  # a subclass's method may have ended a plain term, unknown to this record
+        entries.discard(entry._replace(what=_LEADERSHIP))
     if is_new:
         _report_previous(sessions, session, known=entry)
 
