@@ -37,9 +37,9 @@ STORE = """
 """
 
 
-def answers(programs, tree, *expressions):
-    """Returns the value of each expression, followed by whether the group has left the version of 0.5.0."""
-    program = programs(STORE, script="store", **revisions.environment(tree))
+def answers(programs, tree, *expressions, source=STORE):
+    """Returns the value of each expression. `STORE` adds whether the group has left the version of 0.5.0."""
+    program = programs(source, script="store", **revisions.environment(tree))
     said = []
     for expression in expressions:
         program.tell(expression)
@@ -73,3 +73,61 @@ NEW_CLIENT = """
 def test_old_servers_support_leading_and_refuse_equal_arguments_as_before(start, unpacked):
     with group(unpacked(revisions.RELEASES["sixth"]), 1) as cluster:
         start(cluster, revisions.ROOT)(NEW_CLIENT).ends(says=("1 6", "refused"))
+
+
+NAMESAKES = """
+    import dataclasses, enum, typing
+    from dthreading.objects import named, replicated
+
+    class Level(enum.Enum):
+        LOW = 1
+
+    class Order:
+        class Kind(enum.Enum):
+            NEW = "order"
+        class Row:
+            def title(self): return "order"
+
+    class Refund:
+        class Kind(enum.Enum):
+            NEW = "refund"
+        class Row:
+            def title(self): return "refund"
+        class Level(enum.Enum):
+            LOW = 5
+
+    @dataclasses.dataclass(frozen=True, slots=True)
+    class Price:
+        most: "typing.ClassVar[int]" = 3
+        cents: int = 0
+
+    KINDS = [Refund.Kind.NEW, Order.Kind.NEW]
+    ROWS = [Order.Row, Refund.Row]
+
+    @replicated
+    class Store:
+        def put(self):
+            self.kept = %s
+        def check(self):
+            self.is_checked = True
+            return self.kept%s
+
+    store = named("store", Store)
+    while line := told():
+        say(eval(line))
+"""
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        ("KINDS[0]", " is KINDS[0]"),
+        ("{n: ROWS[1]() for n in range(2000)}", "[7].title() == 'refund'"),
+        ("Level.LOW", " is Level.LOW"),
+        ("Price(cents=250)", ".cents == 250"),
+    ],
+)
+def test_stored_instance_of_a_corrected_class_opens(programs, unpacked, texts):
+    source = NAMESAKES % texts
+    assert answers(programs, unpacked(revisions.RELEASES["sixth"]), "store.put()", source=source) == ["None"]
+    assert answers(programs, revisions.ROOT, "store.check()", source=source) == ["True"]

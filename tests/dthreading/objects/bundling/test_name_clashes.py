@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """A worker runs what plain Python runs, where names are ambiguous. Classes that 0.5.0 got right keep their digests."""
 
+import asyncio
+from unittest import mock
+
 import pytest
 
+from dthreading.errors import ClassMismatch
+from dthreading.objects import awaited, named, registration, replicated
 from dthreading.objects.bundling.bundler import pack
 from tests.replicas.classes import harness
 from tests.replicas.classes.harness import Replica, module_of
@@ -15,8 +20,11 @@ KINDS = "".join(f"class {name}:\n class Kind(enum.Enum): X = {name!r}\n" for nam
 REGISTRY = "class Registry:\n def put(self, name): self.name = name\nregistry = Registry()\nregistry.put('')\n"
 RECORD = "@dataclasses.dataclass\nclass Row:\n"
 SHAPE = "import abc\nclass Shape(abc.ABC):\n def area(self): return 0\nclass Dot: pass\n"
+FAMILY = "class A:\n @classmethod\n def all(cls): return [c.all() for c in cls.__subclasses__()]\nclass B(A): pass\n"
 
 CORRECTED = [
+    (FAMILY, "getattr(A, 'ALL'.lower())()"),
+    (FAMILY + SHAPE + "class Disc(Shape):\n def area(self): return A.all()", "A, Shape.__subclasses__()[0]().area()"),
     ("ROOTS = [math.sqrt, cmath.sqrt]", "[f(4) for f in ROOTS]"),
     ("ROOTS = [math.sqrt, cmath.sqrt, math.sqrt, math.exp, cmath.exp]", "[f(4) for f in ROOTS]"),
     ("ROOTS = {0: [math.sqrt], 1: [cmath.sqrt]}", "ROOTS[0][0](4)"),
@@ -52,6 +60,7 @@ CORRECTED = [
     ("class A:\n @classmethod\n def all(cls): return cls.__subclasses__()\nclass B(A): pass", "A.all()"),
 ]
 UNCHANGED = [
+    (FAMILY, "A.__name__", "36cd85d6"),
     (SHAPE + "Shape.register(Dot)\nclass Disc(Shape): pass", "Shape().area(), Dot", "cdcef455"),
     (SHAPE + "Shape.register(Dot)", "isinstance(1, Shape)", "28182594"),
     (SHAPE + "class Disc(Shape): pass", "Shape.__subclasses__(), Disc", "1f676342"),
@@ -78,6 +87,15 @@ UNCHANGED = [
 ]
 """Each ends with the start of the digest that release 0.5.0 gives the class."""
 
+INEXACT = [
+    (RECORD + " x: int\n most: 'ClassVar[int]' = 3", "Row(1).x, Row.most", "a3ca150b"),
+    (SHAPE + "Shape.register(Dot)", "isinstance(1, Shape), Dot", "e704fd0a"),
+    (SHAPE + "class Disc(Shape): pass", "Dot in Shape.__subclasses__()", "a6463555"),
+    (REGISTRY + "for f in [math.exp]: registry.last = f.__name__", "registry.name", "3a709338"),
+    ("LIMIT = 3\nclass Box:\n LIMIT = 1 or LIMIT", "Box.LIMIT", "07dbddf2"),
+]
+"""Likewise. Release 0.5.0 left something out of these, which does not affect their results."""
+
 
 def class_that_returns(result, definitions, folder):
     return module_of(f"{IMPORTS}{definitions}\nclass It:\n def run(self): return repr(({result}))\n", folder).It
@@ -101,3 +119,34 @@ def test_namesakes_that_no_statement_makes_are_refused(tmp_path):
     text = "def make():\n both = [A.parse, B.parse]\n class It:\n  def run(self): return both[0]()\n return It"
     with pytest.raises(TypeError, match=r"A\.parse and another parse: rename"):
         pack(module_of(PARSERS + text, tmp_path).make())
+
+
+@pytest.mark.parametrize(("definitions", "result", "digest"), INEXACT)
+def test_class_that_servers_have_from_0_5_0_is_used_with_a_warning(
+    definitions, result, digest, group, tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr(harness, "_numbers", iter(["unchanged"]))
+    cls = class_that_returns(result, definitions, tmp_path)
+    program = pack(cls, is_exact=False).program
+    assert program.digest.startswith(digest)
+    shared = replicated(cls)
+    first = named("it", shared)
+    with mock.patch.object(registration, "define", side_effect=ClassMismatch("only an operator adds classes")):
+        with pytest.raises(ClassMismatch):
+            first.run()
+        assert "0.5.0" not in caplog.text
+        group.own.define(first._proxy_target.namespace, 1, program.encode(), replaces=True)
+        assert first.run() == asyncio.run(awaited(named("it", shared)).run()) == cls().run()
+    assert caplog.text.count("0.5.0") == 1
+
+
+def test_confused_names_have_no_earlier_digest(tmp_path):
+    info = replicated(class_that_returns("ROOTS", "ROOTS = [math.sqrt, cmath.sqrt]", tmp_path))._shared_known
+    assert info.digest_after(info.digest) is None
+
+
+def test_subclass_that_cannot_be_sent_is_left_out_with_a_warning(group, tmp_path, caplog):
+    definitions = SHAPE + "n = 0\nclass Disc(Shape):\n def area(self):\n  global n\n  n += 1"
+    cls = class_that_returns("Dot in Shape.__subclasses__()", definitions, tmp_path)
+    assert named("it", replicated(cls)).run() == "False"
+    assert "may give other results" in caplog.text
