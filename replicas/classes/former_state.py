@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 from dthreading.wire.classes import pickled
 from dthreading.wire.classes.instance_parts import begun, filled, set_directly
 from replicas.classes.class_loader import LoadedProgram
-from replicas.classes.layouts import Edit, EnumEdit, Form, RecordEdit, edits_between
+from replicas.classes.layouts import Edit, EnumEdit, Form, RecordEdit, edits_between, nested_again
 from replicas.classes.new_fields import reachable
 
 __all__ = ["FormerReader"]
@@ -33,6 +33,7 @@ class FormerReader:
         self._writer = writer
         self._loaded = loaded
         self._edits = edits_between(writer, loaded)
+        self._nested = nested_again(writer, loaded)
         by_name = loaded.options.by_name
         self._is_undecided = upgrades and by_name is None
         self._translated: dict[type, Edit] = {}
@@ -45,7 +46,7 @@ class FormerReader:
         """As `pickled.loads`."""
 
         def find_and_note(name: str) -> object:
-            found = find(name)
+            found = find(self._nested.get(name, name))
             if isinstance(found, type) and found in self._edits:
                 self._met[self._edits[found]] = None
             return found

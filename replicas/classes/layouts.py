@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ast
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from enum import Enum, Flag, auto
 from functools import lru_cache
 from types import MemberDescriptorType
@@ -19,7 +19,7 @@ from dthreading.wire.classes.instance_parts import ATOMS
 from dthreading.wire.classes.syntax_trees import decode_tree
 from replicas.classes.class_loader import LoadedProgram
 
-__all__ = ["Edit", "EnumEdit", "Form", "RecordEdit", "edits_between", "misread_in_calls"]
+__all__ = ["Edit", "EnumEdit", "Form", "RecordEdit", "edits_between", "misread_in_calls", "nested_again"]
 
 _PAIRS_CACHED: Final = 64
 """Enough for all former versions of two classes."""
@@ -131,6 +131,10 @@ class EnumEdit(Edit):
         self.breaks_calls = bool(self._moved or self.note)
         if self._moved and not is_automatic:
             self.note = f"{self.name}.{self._moved[0]} has another value, and stored members are read by their values"
+            # Release 0.5.0 may have stored the members of another enum of the same name.
+            if not self.gone and not any(_may_accept(after, self._old[name]) for name in self._moved):
+                self.needs_translation = True
+                self.note = f"{self.name}.{self._moved[0]} has another value, and stored members are read by name"
 
     def present_value(self, stored: Any) -> object:
         """Returns the value of a stored member or combination of flags. Raises ValueError if a member is gone."""
@@ -174,6 +178,39 @@ def misread_in_calls(old: LoadedProgram, new: LoadedProgram) -> list[str]:
     """The names of the classes that `new` would misread in the arguments of `old`: named tuples and flags."""
     edits = edits_between(old, new).values()
     return [old.names[id(edit.before)] for edit in edits if edit.is_misread and issubclass(edit.before, tuple | Flag)]
+
+
+@lru_cache(_PAIRS_CACHED)
+def nested_again(old: LoadedProgram, new: LoadedProgram) -> dict[str, str]:
+    """The names in `new` of the nested classes that `old` has as globals, since a constant refers to them.
+
+    The bundler leaves them nested if their names clash, which releases up to 0.5.0 did not.
+    """
+    names = {}
+    for name, cls in old.classes.items():
+        is_referred_to = any(vars(module).get(f"${cls.__name__}") is cls for module in old.modules.by_name.values())
+        if is_referred_to and name not in new.classes:
+            source = dict(_class_sources(old)).get(name)
+            match [path for path, other in _class_sources(new) if other == source]:
+                case [path]:
+                    names[name] = path
+    return names
+
+
+def _class_sources(program: LoadedProgram) -> Iterator[tuple[str, str]]:
+    """Yields the dotted name and the code of each class statement, including those in classes."""
+    pending: list[tuple[str, ast.AST]] = [(part.module, decode_tree(part.tree)) for part in program.parts]
+    for owner, node in pending:  # the list grows meanwhile
+        if isinstance(node, ast.ClassDef):
+            path = f"{owner}.{node.name}"
+            yield path, ast.dump(node)
+            pending += [(path, inner) for inner in node.body]
+
+
+def _may_accept(enum: Any, value: object) -> bool:
+    """Whether `enum(value)` may succeed. Flags have `_missing_` too."""
+    has_hook = any("_missing_" in vars(base) for base in enum.__mro__ if base is not Enum)
+    return has_hook or any(member.value == value for member in enum)
 
 
 def _form(cls: Any) -> Form:
