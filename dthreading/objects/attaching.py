@@ -102,11 +102,12 @@ class AttachingProxy(Proxy):
         if not policy.parks:  # the timeout applies only to waiting at a guard
             seconds = None
         has_registered = False
+        was_refused = False
         while True:
             # The reference to the pin keeps this attachment alive, even if another thread re-attaches the proxy.
             pin = self._proxy_pin
             try:
-                return self._proxy_call(operation, arguments, policy, seconds, within=within)
+                answer = self._proxy_call(operation, arguments, policy, seconds, within=within)
             except ObjectMismatch as mismatch:
                 if not self._shared_adopt_equal_arguments(pin.target):
                     self._shared_on_other_arguments(pin.target, mismatch)
@@ -114,6 +115,11 @@ class AttachingProxy(Proxy):
                 if has_registered:
                     self._shared_raise_replaced(pin.target, mismatch)
                 has_registered = self._shared_register(pin.target, mismatch)
+                was_refused = True
+            else:
+                if was_refused:
+                    self._shared_known.note_accepted(_AttachArguments._make(pin.target.arguments).digest)
+                return answer
 
     def _shared_request_upgrade(self) -> None:
         """Asks the embedded group to upgrade. A mismatch is ignored here, and left to the call that follows."""
@@ -135,8 +141,8 @@ class AttachingProxy(Proxy):
     def _shared_register(self, former: Target, mismatch: ClassMismatch) -> bool:
         """Registers the class that the group has refused, and re-attaches. Returns whether it was registered.
 
-        If this process may not register it, the group may still have the same class under the digest of version 0.2.0.
-        The proxy then re-attaches with that digest, and raises only if it has tried that already.
+        If this process may not register it, the group may still have the same class under an earlier release's digest.
+        The proxy then re-attaches with that digest, and raises only if it has tried them all.
         """
         info = self._shared_known
         if mismatch.outdated:  # the group may go back to this version, or have done so since
@@ -149,9 +155,8 @@ class AttachingProxy(Proxy):
         try:
             registration.define(info, former.namespace, mismatch)
         except ClassMismatch:
-            can_try_released = not former.known and refused.digest != info.released_digest
-            if can_try_released:
-                self._shared_reattach(former, digest=info.released_digest)
+            if not former.known and (older := info.digest_after(refused.digest)):
+                self._shared_reattach(former, digest=older)
                 return False
             if not former.known:  # the attachment was refused; a later call may succeed with a new one
                 self._shared_reattach(former, digest=info.digest)

@@ -258,6 +258,9 @@ class NameBinder:
         for statement in set_up_of(scope.subject, scope.file):
             if statement.lineno < binding.lineno or self._bundler.is_after_class(statement, scope.file):
                 continue
+            is_block = isinstance(statement, ast.For | ast.If)
+            if is_block and not self._draft.is_exact and "__name__" in ast.unparse(statement):
+                continue
             # Functions that are registered with a library's object, such as a web application's routes, are left out.
             if scope.is_user_module(defined_in) or not isinstance(statement, ast.FunctionDef):
                 self._draft.append_set_up(self._bundler.bundle_uses(statement, scope))

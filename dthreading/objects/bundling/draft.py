@@ -51,7 +51,9 @@ class Corrections(NamedTuple):
 class Draft:
     """The statements of one program. Their order and form decide its digest, so they must not change."""
 
-    def __init__(self, corrections: Corrections) -> None:
+    def __init__(self, corrections: Corrections, *, is_exact: bool = True) -> None:
+        self.is_exact = is_exact
+        """See `bundler.pack`."""
         self.corrections = corrections
         self.parts: list[Part] = []
         self.classes: dict[str, type] = {}

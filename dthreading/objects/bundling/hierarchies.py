@@ -47,9 +47,9 @@ def registrations(scope: Scope) -> Iterator[Registration]:
                     yield Registration(statement, base, subclass)
 
 
-def listed_subclasses(statement: ast.stmt, scope: Scope) -> Iterator[type]:
-    """Yields the user's top-level classes below each of the user's classes whose `__subclasses__` it reads."""
-    for node in ast.walk(statement):
+def listed_subclasses(statements: list[tuple[ast.stmt, Scope]]) -> Iterator[type]:
+    """Yields the user's top-level classes below each of the user's classes whose `__subclasses__` is read."""
+    for node, scope in _reachable_nodes(statements):
         match node:
             case ast.Attribute(value=ast.Name(id="cls"), attr="__subclasses__"):
                 base = scope.names.get(scope.subject)
@@ -63,6 +63,28 @@ def listed_subclasses(statement: ast.stmt, scope: Scope) -> Iterator[type]:
                 is_global = getattr(sys.modules.get(cls.__module__), cls.__name__, None) is cls
                 if is_global and scope.is_user_module(cls.__module__):
                     yield cls
+
+
+def _reachable_nodes(statements: list[tuple[ast.stmt, Scope]]) -> Iterator[tuple[ast.AST, Scope]]:
+    """Yields all nodes but those of class methods and static methods that only the caller's process can run."""
+    mentioned: set[str] = set()
+    pending: list[tuple[ast.AST, Scope]] = [*statements]
+    while True:
+        skipped = []
+        for node, scope in pending:  # the list grows meanwhile
+            match node:
+                case ast.FunctionDef(name=name, decorator_list=[ast.Name(id="classmethod" | "staticmethod")]):
+                    is_hook = name.endswith("_")
+                    if not is_hook and mentioned.isdisjoint({name, "getattr"}):
+                        skipped.append((node, scope))
+                        continue
+                case ast.Name(id=name) | ast.Attribute(attr=name) | ast.Constant(value=str(name)):
+                    mentioned.add(name)
+            yield node, scope
+            pending += [(child, scope) for child in ast.iter_child_nodes(node)]
+        if len(skipped) == len(pending):
+            return
+        pending = [*skipped]
 
 
 def all_subclasses(cls: type) -> list[type]:

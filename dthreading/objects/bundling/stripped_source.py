@@ -62,6 +62,7 @@ def strip(
     *,
     keeps_annotations: bool = False,
     filled: frozenset[str] = frozenset(),
+    unquotes: bool = True,
 ) -> ast.stmt:
     """Strips the statement and rewrites its globals (see `globals_rewriter`), both in place. Returns the statement.
 
@@ -72,9 +73,12 @@ def strip(
         keeps_annotations: whether a library reads the annotations of its attributes, which then stay as strings.
         filled: the containers that are filled at import. Unlike other constants, they are not copied in a statement
             that fills them.
+        unquotes: whether a dataclass's quoted `ClassVar` and the like are recognized.
 
     """
-    stripper = _Stripper(names, keeps_annotations=keeps_annotations, filled=changed_by(statement) & filled)
+    stripper = _Stripper(
+        names, keeps_annotations=keeps_annotations, filled=changed_by(statement) & filled, unquotes=unquotes
+    )
     stripped: ast.stmt = stripper.visit(statement)
     return stripped
 
@@ -82,8 +86,11 @@ def strip(
 class _Stripper(GlobalsRewriter):
     """Implements `strip`, which describes the arguments. The base class rewrites globals in the same pass."""
 
-    def __init__(self, names: dict[str, object], *, keeps_annotations: bool, filled: frozenset[str]) -> None:
+    def __init__(
+        self, names: dict[str, object], *, keeps_annotations: bool, filled: frozenset[str], unquotes: bool
+    ) -> None:
         super().__init__(names, filled)
+        self._unquotes = unquotes and not keeps_annotations
         self._keeps_annotations = keeps_annotations
 
     def visit_Call(self, node: ast.Call) -> ast.expr:
@@ -113,7 +120,7 @@ class _Stripper(GlobalsRewriter):
         decorators = [decorator for decorator in node.decorator_list if self._decorator_name(decorator) != "replicated"]
         node.decorator_list = self._without_checker_decorators(decorators)
         node.body = _without_docstring([statement for statement in node.body if not self._is_overload(statement)])
-        if "dataclass" in map(self._decorator_name, decorators) and not self._keeps_annotations:
+        if "dataclass" in map(self._decorator_name, decorators) and self._unquotes:
             for statement in node.body:
                 if isinstance(statement, ast.AnnAssign):
                     statement.annotation = self._unquoted_mark(statement.annotation)
