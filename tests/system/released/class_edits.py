@@ -138,7 +138,7 @@ EDITS = {
     "enum: to auto": enum_edit("A B", "B", old="A=2 B=1"),
     "enum: written values reordered": enum_edit("B=2 A=1", "B", old="A=1 B=2"),
     "enum: written values swapped": enum_edit("A=2 B=1", "A", "read by their values", old="A=1 B=2"),
-    "enum: written value changed": enum_edit("A=1 B=3", None, "2 is not a valid Item", old="A=1 B=2"),
+    "enum: written value changed": enum_edit("A=1 B=3", "B", "read by name", old="A=1 B=2"),
     "IntEnum": enum_edit("D A B C", "B", base="IntEnum"),
     "StrEnum": enum_edit("D C A B", "B", base="StrEnum"),
     "Flag": enum_edit("D A B C", "A|C", base="Flag")._replace(made="Item.A | Item.C"),
