@@ -6,6 +6,7 @@ import pickle
 import sys
 import threading
 from functools import partial
+from types import ModuleType
 
 import pytest
 
@@ -104,11 +105,13 @@ def test_batch_is_limited_by_size_of_its_copies(calls, monkeypatch):
     assert len(run_all(calls)) == 3
 
 
-def test_call_names_script_that_only_its_shared_callable_needs(calls, monkeypatch):
-    cls = type("InScript", (Table,), {"__module__": "__main__"})
-    monkeypatch.setattr(sys.modules["__main__"], "InScript", cls, raising=False)
-    submit(calls, cls(), 0)
+def test_call_names_script_that_only_its_shared_callable_needs(calls, monkeypatch, tmp_path):
+    script = ModuleType("__main__")  # that of a pytest-xdist worker has no file, and so cannot be imported
+    script.__file__ = str(tmp_path / "report.py")
+    script.InScript = type("InScript", (Table,), {"__module__": "__main__"})
+    monkeypatch.setitem(sys.modules, "__main__", script)
+    submit(calls, script.InScript(), 0)
     ((_, bodies),) = calls.take_batches()
     (body,) = pickle.loads(pickle.dumps(bodies))
-    assert values.script_needed_by(body)
+    assert values.script_needed_by(body) == "report"
     assert values.script_needed_by(encode_item((abs, "not__main__"))) is None

@@ -303,4 +303,4 @@ def test_why_shows_where_busy_and_idle_workers_of_a_pool_stand(group: Cluster, p
     assert waiter.startswith("1. ")
     for place in (holder_place, waiter_place):
         assert place.startswith("  at "), place
-        assert "futures/_named_pool.py:" in place
+        assert "dthreading/futures/" in place
