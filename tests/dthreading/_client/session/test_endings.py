@@ -14,7 +14,8 @@ MANNERS: Final = {
     "`get`": calls.GET,
     "`join`": calls.JOIN,
     "`Event.wait`": calls.WAIT_EVENT,
-    "whatever only reads": calls.READ,
+    "`Election.leading`": calls.ACQUIRE,
+    "other reads that have no guard": calls.READ,
     "`release` of a lock": calls.RELEASE,
     "`notify`": calls.RELEASE,
     "`Condition.wait`": calls.WAIT_CONDITION,
@@ -28,7 +29,7 @@ MANNERS: Final = {
     "`Barrier.reset`": calls.CHANGE,
     "`Barrier.abort`": calls.CHANGE,
     "a write to a container": calls.CALL,
-    "methods of your own classes": calls.CALL_GUARDED,
+    "other methods of replicated classes": calls.CALL_GUARDED,
     "`Barrier.wait`": calls.WAIT_BARRIER,
     "also when the session ends during the barrier's action": calls.END_ACTION,
 }
