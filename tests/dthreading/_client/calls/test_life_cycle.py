@@ -132,7 +132,7 @@ def test_error_of_call_in_ended_session_depends_on_whether_sent(
     """Only a call that was sent can have an unknown outcome. An unsent one is retried while there is time."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "operation", (), policy)
-    call.session, call.lost, call.sent = SimpleNamespace(why_over="it ended"), True, sent  # type: ignore[assignment]
+    call.session, call.lost, call.sent = SimpleNamespace(id=1, why_over="it ended"), True, sent  # type: ignore[assignment]
     for timeout, expected in ((-1.0, error_when_late), (1000.0, error_in_time)):
         failure = client._lost(call, Deadline(timeout, 0.0, client._clock()))
         assert failure is expected or type(failure) is expected
