@@ -11,7 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -97,11 +97,10 @@ def listed(actions: Iterable[argparse.Action], indent: str = "") -> str:
     return "".join(f"{indent}- `{spelling(action).strip('[]')}`: {action.help}\n" for action in actions if action.help)
 
 
-def own_arguments(parser: argparse.ArgumentParser, without: Iterable[argparse.Action] = ()) -> list[argparse.Action]:
+def own_arguments(parser: argparse.ArgumentParser, without: Container[argparse.Action] = ()) -> list[argparse.Action]:
     """Return the arguments of a command, except for its subcommands and `without`."""
     shown = [action for action in parser._actions if action.dest != "help" and action.help != argparse.SUPPRESS]
-    excluded = {(action.dest, action.help) for action in without}
-    return [action for action in shown if not command_of(action) and (action.dest, action.help) not in excluded]
+    return [action for action in shown if not command_of(action) and action not in without]
 
 
 def subcommands(parser: argparse.ArgumentParser) -> Iterator[tuple[str, str, argparse.ArgumentParser]]:
