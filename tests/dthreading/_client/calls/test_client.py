@@ -805,7 +805,9 @@ def test_caller_paused_past_lease_sees_session_loss(
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "operation", (), policy)
     call.session, call.sent = (
-        SimpleNamespace(why_over="", settle_lease=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False),
+        SimpleNamespace(
+            id=1, why_over="", settle_lease=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False
+        ),
         True,
     )  # type: ignore[assignment]
     with pytest.raises(expected):
