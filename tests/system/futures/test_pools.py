@@ -411,3 +411,24 @@ def test_refused_executor_leaves_no_invitations(start: Programs, group: Group) -
     group.until(lambda: group.row(INVITATIONS).get("size"))
     program.tell("pool.shutdown()")
     until_queued(group, 0, INVITATIONS)
+
+
+@pytest.mark.deep
+def test_busy_command_does_not_wait_for_invitations(start: Programs, group: Group) -> None:
+    serving = worker(start)
+    group.until_waiting(INVITATIONS, 1)
+    submitter(start, ONE_CALL)
+    serving.hears("started a")
+    group.until(lambda: not group.row(INVITATIONS).get("waiting"))
+
+
+@pytest.mark.deep
+def test_worker_busy_with_private_queue_leaves_common_batches_to_others(start: Programs, group: Group) -> None:
+    program, other = refused_submitter(start, group)
+    other.tell("")
+    other.ends(complains=None)
+    group.until_waiting(QUEUE, 1)
+    program.tell("pool.submit(held, 'a').result()")
+    program.hears("started a")
+    start.run(["-m", "dthreading", "worker", "pool"], PYTHONPATH=ROOT, WHO="command")
+    expect_workers(labelled(start, "none", 0), "command")
