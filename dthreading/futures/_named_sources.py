@@ -136,10 +136,11 @@ class _NamedSource:
 
     async def _end_other_wait(self) -> None:
         """A cancelled wait gives back what it was granted, and that does not count as a delivery."""
-        others = self._waits = self._waits - {asyncio.current_task()}
+        self._waits -= {asyncio.current_task()}
+        others = self._waits.copy()
         self._cancel()
         if others:
-            await asyncio.wait(others)
+            await asyncio.wait(others)  # a task withdraws its call only while the loop runs
 
     def _serve(self, addressed: AddressedBatch, run: RunBatch) -> None:
         send = functools.partial(self._send, addressed.address)
