@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import kubernetes_validate
 import pytest
@@ -23,6 +24,9 @@ from tests.cluster import ROOT, Cluster
 from tests.system.deploy.install_helpers import service_of
 
 TIMEOUT_S = 60
+
+DNS_CACHE_S = 30
+"""How long CoreDNS caches an answer in a default cluster."""
 
 UNIT = (ROOT / "deploy" / "dthreading.service").read_text(encoding="utf-8")
 
@@ -59,6 +63,22 @@ def test_promtool_accepts_alert_rules() -> None:
 @pytest.mark.parametrize("cases", ["missing_replica_alerts.yaml", "service_alerts.yaml"])
 def test_alerts_pass_promtool_cases(cases: str) -> None:
     assert "SUCCESS" in run_validator("promtool", "test", "rules", str(Path(__file__).with_name(cases)))
+
+
+def test_documented_expression_exempts_only_the_named_lock(tmp_path: Path) -> None:
+    (text,) = re.findall(r"^expr: .*", (ROOT / "docs" / "metrics.md").read_text(), re.MULTILINE)
+    objects = {"standby": ("beat", "Lock"), "idle": ("jobs", "Queue"), "hung": ("export", "RLock")}
+    series = [
+        {
+            "series": f'dthreading_object_stands_still_seconds{{job="{job}",name="{name}",kind="{kind}"}}',
+            "values": "360",
+        }
+        for job, (name, kind) in objects.items()
+    ]
+    check = {**yaml.safe_load(text), "eval_time": "1m", "exp_samples": [{"labels": '{job="hung"}', "value": 360}]}
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+    (tmp_path / "cases.yaml").write_text(yaml.safe_dump({"tests": [case]}))
+    assert "SUCCESS" in run_validator("promtool", "test", "rules", str(tmp_path / "cases.yaml"))
 
 
 def test_replica_sends_systemd_ready_and_watchdog(tmp_path: Path) -> None:
@@ -100,9 +120,43 @@ def test_status_service_reaches_pods_that_are_not_ready() -> None:
     assert f"--servers {service['metadata']['name']}:7450" in (ROOT / "docs" / "postgres.md").read_text()
 
 
-def test_documented_pod_can_load_its_secret(tmp_path: Path) -> None:
+def documented_pod() -> dict[str, Any]:
     (text,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "kubernetes.md").read_text(), re.DOTALL)
-    pod = yaml.safe_load(text)
+    return yaml.safe_load(text)
+
+
+def workload(manifest: str) -> dict[str, Any]:
+    *_, last = yaml.safe_load_all((ROOT / "deploy" / manifest).read_text())
+    return last
+
+
+def test_statefulset_pod_is_not_ready_while_dns_may_give_its_former_address() -> None:
+    (container,) = workload("statefulset.yaml")["spec"]["template"]["spec"]["containers"]
+    assert container["readinessProbe"]["initialDelaySeconds"] > DNS_CACHE_S
+
+
+def test_steps_for_lost_volume_turn_off_rolling_updates_first() -> None:
+    """A rolling update begins with the last pod, even if another is down."""
+    steps = (ROOT / "docs" / "kubernetes.md").read_text().partition("## When a pod has lost its volume")[2]
+    (setting,) = re.findall(r"`(updateStrategy: .*?)`", steps.partition("--join")[0])
+    assert yaml.safe_load(setting) == {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}
+
+
+def test_pods_meet_restricted_security_level() -> None:
+    templates = [workload(manifest)["spec"]["template"] for manifest in ("statefulset.yaml", "deployment.yaml")]
+    for pod in (*templates, documented_pod()):
+        (container,) = pod["spec"]["containers"]
+        context = pod["spec"]["securityContext"] | container["securityContext"]
+        assert context["runAsNonRoot"] is True
+        assert context["runAsUser"] != 0
+        assert context["allowPrivilegeEscalation"] is False
+        assert context["capabilities"] == {"drop": ["ALL"]}
+        assert context["seccompProfile"] == {"type": "RuntimeDefault"}
+        assert all("secret" in volume for volume in pod["spec"]["volumes"])
+
+
+def test_documented_pod_can_load_its_secret(tmp_path: Path) -> None:
+    pod = documented_pod()
     kubernetes_validate.validate(pod, kubernetes_validate.latest_version(), strict=True)
     (container,), (volume,) = pod["spec"]["containers"], pod["spec"]["volumes"]
     (mount,), (item,) = container["volumeMounts"], volume["secret"]["items"]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading._client.discovery import resolve
+from dthreading._client.discovery import name_lookups, resolve
 from dthreading._client.discovery.discovery import Finder
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.settings.config import Settings
@@ -190,3 +190,62 @@ def test_finder_resolves_again_when_all_members_were_replaced(
     at.ended()
     at.finder.failed(7.0)
     assert at.dialed(7.0) == "192.0.2.8:7"
+
+
+class FailingDns:
+    """A finder that is connected to the first of two hosts. Lookups run in the caller's thread, until `fault` is set."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+        self.fault = ""
+        self.now = 0.0
+        self.addresses = {"one:7": "192.0.2.1:7", "two:7": "192.0.2.2:7"}
+        monkeypatch.setattr(resolve, "endpoints", self._endpoints)
+        monkeypatch.setattr(name_lookups, "run_in_thread", self._run)
+        settings = Settings(servers=tuple(self.addresses), namespace="", secret=secret_file)
+        self.finder = Finder(settings, lambda: 0.0, lambda: None)
+        self.dial()
+        self.finder.succeeded()
+
+    def _run(self, work, *arguments) -> None:
+        if self.fault == "no thread":
+            raise RuntimeError("can't start new thread")
+        if self.fault != "hang":
+            work(*arguments)
+
+    def _endpoints(self, name: str) -> list[Endpoint]:
+        if self.fault:
+            raise GroupUnreachable("no name server answers")
+        return [resolve.numeric(self.addresses[name])._replace(host=name.partition(":")[0])]
+
+    def dial(self) -> tuple[str, str]:
+        """The next address, and the name that its certificate must have."""
+        while (found := self.finder.next(self.now)) is None:
+            self.now = max(self.now, self.finder.dial_at())
+        return found[0].name, found[0].host
+
+
+@pytest.mark.parametrize("fault", ["error", "hang", "no thread"])
+def test_failed_lookup_falls_back_on_last_known_addresses(monkeypatch, secret_file, fault) -> None:
+    """That includes the server which was never dialed. A lookup that hangs is waited for only once."""
+    dns = FailingDns(monkeypatch, secret_file)
+    dns.fault = fault
+    known = [("192.0.2.2:7", "two"), ("192.0.2.1:7", "one")]
+    assert [dns.dial(), dns.dial()] == known
+    first_round_ended = dns.now
+    assert [dns.dial(), dns.dial()] == known
+    assert dns.now == first_round_ended
+
+
+def test_new_address_replaces_last_known_one(monkeypatch, secret_file) -> None:
+    dns = FailingDns(monkeypatch, secret_file)
+    dns.addresses["two:7"] = "192.0.2.9:7"
+    assert dns.dial() == ("192.0.2.9:7", "two")
+    dns.fault = "error"
+    dns.dial()
+    assert dns.dial() == ("192.0.2.9:7", "two")
+
+
+def test_move_to_leader_falls_back_on_last_known_address(monkeypatch, secret_file) -> None:
+    dns = FailingDns(monkeypatch, secret_file)
+    dns.fault = "error"
+    assert dns.finder.endpoint_of("two:7", 0, 0.0)[0].name == "192.0.2.2:7"

@@ -120,11 +120,9 @@ def stuck_lock(group: Watched) -> None:
             )
         )
         group.until("DthreadingLongLine", before)
-        before = group.look()
-        raw.say(Call(raw.session, 110, 1, handle, "acquire", (True, 110), False))
         group.until("DthreadingStuckLock", before, 0.5)
-        named = {dict(labels)["name"]: value for labels, value in group.look()["dthreading_object_line"].items()}
-        assert named["crowded"] in {109, 110}  # a replica may not have counted the last waiter yet
+        group.cluster.until(lambda: set(group.look()["dthreading_object_line"].values()) == {109})
+        assert {dict(labels)["name"] for labels in group.look()["dthreading_object_line"]} == {"crowded"}
         raw.call(handle, "release", None)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from dthreading.wire.kinds.elections import LEADING_SUFFIX
 from replicas.daemon.metrics.figures import FRESH_S, FigureReader, Figures
 from replicas.daemon.metrics.table import METRICS
 from tests.replicas.daemon.harness import Running
@@ -68,3 +69,13 @@ def test_replica_without_group_reports_only_itself(forming: Running) -> None:
     assert not figures["ready"]
     assert [kind for (kind,), count in figures["worries"].items() if count] == ["no_group"]
     assert not {"leads", "sessions", "disk_used_bytes"} & figures.keys()
+
+
+def test_standbys_of_election_count_only_as_waiting_calls(start_daemon: Callable[..., Running]) -> None:
+    running = start_daemon("--metrics", "127.0.0.1:0", "--metrics-names")
+    for _ in range(3):
+        running.client().acquire("scheduler" + LEADING_SUFFIX)
+    figures = read(running)
+    assert figures["waiting_calls"] == {("Lock.acquire",): 2}
+    for name in ("longest_line", "line_stands_still_seconds", "object_stands_still_seconds"):
+        assert not figures[name]

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from replicas.machine.reports.census import SLICE, Census
 from tests.replicas.machine.harness import Bench, Client
 
@@ -66,3 +68,58 @@ def test_census_counts_tasks_of_empty_queues_and_lists_fullest_first(bench: Benc
         ("long", 4, 5),
         ("taken", 0, 2),
     ]
+
+
+def stalls(census: Census) -> list[float]:
+    return [line.still_s for line in census.wait_queues]
+
+
+@pytest.mark.parametrize("is_seen_waiting", [True, False])
+@pytest.mark.parametrize(
+    ("kind", "arguments", "side"),
+    [("Lock", (), ()), ("RLock", (), ()), ("ReadWriteLock", (), (True,)), ("BoundedSemaphore", (1,), ())],
+)
+def test_stall_time_grows_while_waiters_time_out(bench, ann, bob, kind, arguments, side, is_seen_waiting) -> None:
+    ann.attach(kind, "a", *arguments).acquire(True, 1, *side)
+    same = bob.attach(kind, "a", *arguments)
+    census = None
+    for now_s in (0.0, 30.0, 60.0):
+        waiter = same.parked("acquire", True, 1, *side)
+        if is_seen_waiting or census is None:
+            census = counted(bench, census, now_s)
+        waiter.withdraw()
+        census = counted(bench, census, now_s + 10)
+        census = counted(bench, census, now_s + 20)
+    assert stalls(census) == [70.0]
+    assert stalls(counted(bench, census, 1000.0)) == [], "nobody wants it any more"
+    ann.close()
+    assert stalls(counted(bench, census, 90.0)) == []
+
+
+def test_stall_time_grows_while_other_readers_pass_a_hung_one(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("ReadWriteLock", "a").acquire(True, 1, False)
+    same = bob.attach("ReadWriteLock", "a")
+    census = None
+    for now_s in (0.0, 30.0):
+        fence = same.acquire(True, 1, False)
+        writer = same.parked("acquire", True, 2, True)
+        census = counted(bench, census, now_s)
+        writer.withdraw()
+        same.release(fence)
+    assert stalls(census) == [30.0]
+
+
+def test_stall_time_resets_when_permit_passes_within_a_session(bench: Bench, ann: Client) -> None:
+    permits = ann.attach("Semaphore", "a", 1)
+    permits.acquire(True, 1)
+    for thread in (2, 3):
+        permits.parked("acquire", True, thread)
+    census = counted(bench)
+    permits.release(1)
+    assert stalls(counted(bench, census, 30.0)) == [0.0]
+
+
+def test_line_at_lock_is_labelled_acquire_whatever_call_is_first(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("RLock", "a").acquire(True, 1)
+    bob.attach("RLock", "a").parked("acquire_restore", 1, 2)
+    assert [line.call for line in counted(bench).wait_queues] == ["RLock.acquire"]
