@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.reports.census import SLICE, Census
-from tests.replicas.machine.harness import Bench, Client
+from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
 def counted(bench: Bench, former: Census | None = None, now_s: float = 0.0) -> Census:
@@ -79,7 +80,9 @@ def stalls(census: Census) -> list[float]:
     ("kind", "arguments", "side"),
     [("Lock", (), ()), ("RLock", (), ()), ("ReadWriteLock", (), (True,)), ("BoundedSemaphore", (1,), ())],
 )
-def test_stall_time_grows_while_waiters_time_out(bench, ann, bob, kind, arguments, side, is_seen_waiting) -> None:
+def test_stall_time_grows_while_waiters_time_out(kind, arguments, side, is_seen_waiting) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    ann, bob = bench.open("ann"), bench.open("bob")
     ann.attach(kind, "a", *arguments).acquire(True, 1, *side)
     same = bob.attach(kind, "a", *arguments)
     census = None
@@ -96,7 +99,9 @@ def test_stall_time_grows_while_waiters_time_out(bench, ann, bob, kind, argument
     assert stalls(counted(bench, census, 90.0)) == []
 
 
-def test_stall_time_grows_while_other_readers_pass_a_hung_one(bench: Bench, ann: Client, bob: Client) -> None:
+def test_stall_time_grows_while_other_readers_pass_a_hung_one() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    ann, bob = bench.open("ann"), bench.open("bob")
     ann.attach("ReadWriteLock", "a").acquire(True, 1, False)
     same = bob.attach("ReadWriteLock", "a")
     census = None
