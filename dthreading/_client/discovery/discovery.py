@@ -5,6 +5,9 @@ Nothing here blocks its caller, the thread that keeps the lease alive. A name is
 stale address is not dialed for ever. While a lookup hangs the other servers are tried, and its result is used when that
 name's turn comes again.
 
+If a lookup fails or hangs, the name's last known addresses are dialed. So that the other servers have such addresses
+too, their names are looked up along with the first attempt at each connection.
+
 A DNS name that stands for a whole group is also looked up whenever its records expire, and whenever a connection has
 ended. The list of members thus stays current, and the program can reconnect after all its original servers were
 replaced, even if no name server answers at that time.
@@ -102,24 +105,48 @@ class Finder:
             if must_wait:
                 self.route.dial_at = now + embedded_start.RETRY_S
                 return None
-        endpoint = resolve.numeric(self.name)
-        if endpoint is None:
-            self._lookups.start(self.name)
-            self._awaited = _AwaitedLookup(self.name, give_up_at=now + LOOK_UP_S)
+        endpoint = resolve.numeric(self.name) or self._start_lookup(now)
+        if self.route.is_first_attempt:
+            for server in dict.fromkeys((*self._settings.servers, *self.route.members)):
+                if not resolve.is_group_name(server) and resolve.numeric(server) is None:
+                    self._lookups.prefetch(server)
         return endpoint
 
+    def _start_lookup(self, now: float) -> Endpoint | None:
+        """Starts to look up the current server. Returns its last known endpoint if no lookup can be started."""
+        wait_s = LOOK_UP_S
+        if self._lookups.is_pending(self.name) and self._lookups.last_known(self.name):
+            wait_s = 0.0  # waiting for a hanging lookup at every turn would use up the lease
+        try:
+            self._lookups.start(self.name)
+        except GroupUnreachable as error:
+            return self._first_of(self._lookups.fall_back(self.name, error))
+        self._awaited = _AwaitedLookup(self.name, give_up_at=now + wait_s)
+        return None
+
     def _poll_lookup(self, awaited: _AwaitedLookup, now: float) -> Endpoint | None:
-        """Returns the first endpoint of the awaited lookup, or None while it runs. The others join the route."""
+        """Returns the first endpoint of the awaited lookup, or None while it runs."""
         name, give_up_at = awaited
         if self._lookups.has_result(name):
             self._awaited = None
-            first, *others = self._lookups.take_endpoints(name, now)
-            self.route.set_resolved([endpoint.name for endpoint in others])
-            return first
+            return self._first_of(self._found_or_last_known(name, now))
         if now >= give_up_at:
             self._awaited = None
-            raise GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
+            error = GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
+            return self._first_of(self._lookups.fall_back(name, error))
         return None
+
+    def _found_or_last_known(self, name: str, now: float) -> list[Endpoint]:
+        try:
+            return self._lookups.take_endpoints(name, now)
+        except DThreadingError as error:
+            return self._lookups.fall_back(name, error)
+
+    def _first_of(self, endpoints: list[Endpoint]) -> Endpoint:
+        """Returns the endpoint to dial now. The others join the route."""
+        first, *others = endpoints
+        self.route.set_resolved([endpoint.name for endpoint in others])
+        return first
 
     def endpoint_of(self, server: str, failures: int, now: float) -> Destination | None:
         """As `next`, for the leader to which a connected client is about to move.
@@ -131,7 +158,7 @@ class Finder:
             self._lookups.start(server)
             if not self._lookups.has_result(server):
                 return None
-            endpoints = self._lookups.take_endpoints(server, now)
+            endpoints = self._found_or_last_known(server, now)
             endpoint = endpoints[failures % len(endpoints)]
         return self._with_credentials(server, endpoint)
 

@@ -6,6 +6,8 @@ A lookup may block for seconds, and the caller is the thread that keeps the leas
 
 from __future__ import annotations
 
+import contextlib
+import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
@@ -43,6 +45,27 @@ class NameLookups:
         """When to look up each group's name again."""
         self._hosts: dict[str, str] = {}
         """The host name of each address that was found."""
+        self._last_known: dict[str, list[Endpoint]] = {}
+        """By name, the result of the last lookup that succeeded. The lookups' threads write it."""
+        self._prefetching: set[str] = set()
+
+    def last_known(self, name: str) -> list[Endpoint]:
+        """The endpoints that the name last resolved to; empty if it never did."""
+        return self._last_known.get(name, [])
+
+    def prefetch(self, name: str) -> None:
+        """Looks up a name only for `last_known`, if that is possible in the background."""
+        if name in self._prefetching or name in self._pending or not threading.main_thread().is_alive():
+            return
+        self._prefetching.add(name)
+        try:
+            run_in_thread(self._prefetch, name)
+        except RuntimeError:
+            self._prefetching.discard(name)
+
+    def is_pending(self, name: str) -> bool:
+        """Whether a lookup of that name was started, and its result has not been taken."""
+        return name in self._pending
 
     def has_result(self, name: str) -> bool:
         """Whether a pending lookup of that name has finished."""
@@ -69,8 +92,19 @@ class NameLookups:
             self._refresh_at[name] = now + _refresh_interval_s(result)
         if isinstance(result, DThreadingError):
             raise result
-        self._hosts.update({endpoint.name: endpoint.host for endpoint in result})
+        self._note_hosts(result)
         return result
+
+    def fall_back(self, name: str, error: DThreadingError) -> list[Endpoint]:
+        """Returns the last known endpoints of a name whose lookup has failed. Raises `error` if there are none."""
+        endpoints = self.last_known(name)
+        if not endpoints:
+            raise error
+        self._note_hosts(endpoints)
+        return endpoints
+
+    def _note_hosts(self, endpoints: list[Endpoint]) -> None:
+        self._hosts.update({endpoint.name: endpoint.host for endpoint in endpoints})
 
     def host_of(self, endpoint: Endpoint) -> str:
         """The name that the endpoint's certificate must have: the host that resolved to it, or else its own host."""
@@ -94,9 +128,15 @@ class NameLookups:
         times = [at for name, at in self._refresh_at.items() if name not in self._pending]
         return min(times, default=NEVER)
 
+    def _prefetch(self, name: str) -> None:
+        with contextlib.suppress(Exception):  # the lookup for a dial reports the error
+            self._last_known[name] = resolve.endpoints(name)
+        self._prefetching.discard(name)
+
     def _resolve(self, name: str, result: deque[_LookupResult]) -> None:
         try:
-            result.append(resolve.endpoints(name))
+            self._last_known[name] = endpoints = resolve.endpoints(name)
+            result.append(endpoints)
         except DThreadingError as error:
             result.append(error)
         except Exception as error:  # noqa: BLE001 - any error of a resolver is a failed lookup
