@@ -16,6 +16,7 @@ from dthreading._client.discovery import admin_client
 from dthreading._system.platforms import BINARY
 from dthreading._system.private_files import chown_to_folder_owner
 from dthreading.commands.failures import CannotWrite, CommandFailed
+from dthreading.commands.manage.orders import record_request
 from dthreading.commands.printing import print_error, print_json, say
 from dthreading.commands.queries import (
     NoAnswer,
@@ -56,6 +57,7 @@ def _run(arguments: argparse.Namespace) -> int:
     path = _destination(arguments.file)
     statuses = ask_all(settings)
     for status in most_current_first(statuses):
+        record_request(settings, status, "backup")
         try:
             slot, size = admin_client.with_connection(settings, status["asked"], lambda ask: _fetch(ask, path))
         except (OSError, DThreadingError) as error:

@@ -11,6 +11,7 @@ from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.session.calls import CALL, Target
 from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.lookup import add_name_arguments, find_one, own_place
+from dthreading.commands.manage.orders import record_request
 from dthreading.commands.phrases import described
 from dthreading.commands.printing import print_json, say
 from dthreading.commands.queries import WIRE_INT_MAX, configure_client
@@ -47,12 +48,13 @@ def _run(arguments: argparse.Namespace) -> int:
     if not 0 <= limit <= WIRE_INT_MAX:
         raise CommandRefused(f"a limit is between 0 and {WIRE_INT_MAX}, not {limit}")
     settings = configure_client(arguments)
-    _, entry = find_one(settings, arguments, own=own_place(settings))
+    status, entry = find_one(settings, arguments, own=own_place(settings))
     kind = entry.get("class", entry["kind"])  # a rate limiter is an object of a replicated class
     if kind not in {*RESIZABLE, RATE_LIMITER}:
         raise CommandRefused(
             f"{described(entry)} has no limit: only semaphores, queues and rate limiters can be resized"
         )
+    record_request(settings, status, f"resize to {limit}", entry)
     try:
         if "class" in entry:
             _resize_rate_limiter(entry, limit)

@@ -9,7 +9,7 @@ from typing import Final
 from dthreading._client.session.calls import CALL_GUARDED
 from dthreading.commands.failures import CommandRefused
 from dthreading.commands.lookup import add_name_arguments, find_one, own_place
-from dthreading.commands.manage.orders import call_queue
+from dthreading.commands.manage.orders import call_queue, record_request
 from dthreading.commands.phrases import counted, described
 from dthreading.commands.printing import print_json, say
 from dthreading.commands.queries import WIRE_INT_MAX, configure_client
@@ -53,6 +53,7 @@ def _run(arguments: argparse.Namespace) -> int:
         entry |= {"name": arguments.name, "kind": kind, "arguments": queue_arguments}
     elif "failed" not in entry:
         raise CommandRefused(f"{described(entry)} has no failed items: only a queue with max_deliveries has")
+    record_request(settings, status, "retry", entry)
     count = call_queue(entry, "retry_failed", limit, policy=CALL_GUARDED)
     if arguments.json:
         print_json({"retried": entry, "count": count})

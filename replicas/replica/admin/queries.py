@@ -9,9 +9,9 @@ from typing import Final, NamedTuple, Protocol
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
-from dthreading.wire.versions import CLASSES_SINCE, MACHINE_VERSION
+from dthreading.wire.versions import CLASSES_SINCE, MACHINE_VERSION, REQUEST_LOG_SINCE
 from replicas.machine.core import Machine
-from replicas.machine.log_commands import Logged
+from replicas.machine.log_commands import Logged, Requested
 from replicas.machine.reports.inspection import totals_of
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.consensus import Consensus, Role
@@ -123,6 +123,8 @@ class Queries:
             self._members.asked(connection, query, now_ms, output)
         elif query.name in operator_commands.QUERIES:
             self._submit(*self.commands.ask(connection, query, machine))
+        elif query.name == "record":
+            self._record(connection, query, machine, output)
         elif query.name == "status":
             output.to_clients.append((connection, QueryAnswer(query.number, self._read_status())))
         elif releases is not None and releases.last in self._clients.pending:
@@ -131,6 +133,14 @@ class Queries:
             self.delayed.append(_DelayedQuery(releases.last, connection, query))
         else:
             output.to_clients.append((connection, self._observer().answer(machine, query)))
+
+    def _record(self, connection: int, query: Query, machine: Machine, output: ReplicaOutput) -> None:
+        """Logs an operator's request, and passes it on to the others. It does not wait: a backup needs no majority."""
+        line = operator_commands.request_line(query)
+        output.notices.append(line)
+        if machine.limits.machine_version >= REQUEST_LOG_SINCE:
+            self._submit(Requested(line, self._read_status()["replica"]))
+        output.to_clients.append((connection, QueryAnswer(query.number, value=True)))
 
     def answer_delayed(self, machine: Machine, leads: bool, output: ReplicaOutput) -> None:
         """Answers the delayed queries whose release has been applied, or all of them if this replica no longer leads.

@@ -42,6 +42,8 @@ def shop(fake_group, group, monkeypatch):
         if name == "delete":
             group.submit(codec.encode(Delete(*arguments[:2])), wait=True)
             return True
+        if name == "record":
+            return True
         if name in {"locks", "contents"}:
             answer = Observer(Ages(), None, 0, tuple).answer(group.machine, Query(1, name, arguments))
             return decode(encode(answer)).value

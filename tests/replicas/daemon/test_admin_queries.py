@@ -56,6 +56,20 @@ def test_forced_command_records_operators_credentials(running: Running, logged: 
     assert any(f"session {session} was ended by force: ada, with " in line for line in logged)
 
 
+def test_request_is_logged_on_one_line_and_not_counted_as_force(running: Running, logged: list[str]) -> None:
+    assert running.operator().query("record", "purge\n", "shop\n", "jobs\n", "ada\n") is True
+    (line,) = [line for line in logged if "was requested" in line]
+    assert line.isprintable()
+    assert "ada\\n, with " in line
+    assert running.daemon.core.losses.forced == 0
+
+
+@pytest.mark.parametrize("arguments", [(), ("purge", "shop", 1, "ada"), ("purge", "shop", "x" * 3000, "ada")])
+def test_invalid_record_disconnects(running: Running, arguments: tuple[object, ...]) -> None:
+    with pytest.raises(ConnectionError):
+        running.operator().query("record", *arguments)
+
+
 def test_where_is_forwarded_to_sessions_program(running: Running) -> None:
     program, operator = running.client(), running.operator()
     operator.write(Query(7, "where", (program.session, 42)))

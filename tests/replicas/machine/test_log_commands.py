@@ -18,6 +18,7 @@ from replicas.machine.log_commands import codec, decode_or_none, may_be_method_c
         (200, log_commands.Expire(session=1, epoch=2, round=3, replica=4)),
         (216, log_commands.Died(session=1, epoch=2, round=3, replica=4)),
         (217, log_commands.Finish(owner="n", epoch=2, ago_ms=5, round=3, replica=4)),
+        (218, log_commands.Requested(line="backup was requested: operator", replica=4)),
         (201, log_commands.Reset(owner="n", epoch=2, round=3, replica=4)),
         (202, log_commands.Delete(namespace="n", name="x")),
         (203, log_commands.Admit(address="r4", incarnation=b"disk", replaces=2, asked=True)),

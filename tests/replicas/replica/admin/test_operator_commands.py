@@ -8,6 +8,7 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from replicas.objects.kinds.lock import Ownable
+from replicas.replica.output import ReplicaOutput
 from tests.replicas.replica.harness import TTL_MS, Group
 
 HOLDER, FOLLOWER, OPERATOR = 1, 2, 9
@@ -122,3 +123,13 @@ def test_leader_reports_hold_age_and_silent_sessions() -> None:
     assert 3 <= has["lease_left_s"] <= TTL_MS / 1000 - 5
     assert "lease_left_s" not in waits
     assert "or_longer" not in waits
+
+
+def test_request_is_logged_and_answered_without_other_replicas() -> None:
+    group = Group()
+    asked = next(number for number in group.replicas if number != group.leader())
+    output = ReplicaOutput()
+    replica = group.replicas[asked]
+    replica._queries.ask(OPERATOR, wire.Query(1, "record", ("backup", "", "", "ada")), replica.machine, None, 0, output)
+    assert output.notices == ["backup was requested: ada"]
+    assert output.to_clients == [(OPERATOR, wire.QueryAnswer(1, True))]
