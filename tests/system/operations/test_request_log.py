@@ -25,9 +25,8 @@ def test_every_member_logs_each_command_once(tmp_path: Path) -> None:
     with Cluster(3) as cluster:
         for words in requests:
             for arguments in (["-c", FILL], ["-m", "dthreading.commands", *words]):
-                done = run(arguments, cluster.client_environment())
+                done = run(arguments, cluster.client_environment() | {"DTHREADING_NAMESPACE": "test"})
                 assert done.returncode == 0, done.stderr
-        assert any(lines[0] in node.log_text() for node in cluster.nodes)
         cluster.until(lambda: all(lines[-1] in node.log_text() for node in cluster.nodes))
         for node in cluster.nodes:
             assert [node.log_text().count(line) for line in lines] == [1] * len(lines)
