@@ -115,7 +115,7 @@ class Finder:
     def _start_lookup(self, now: float) -> Endpoint | None:
         """Starts to look up the current server. Returns its last known endpoint if no lookup can be started."""
         wait_s = LOOK_UP_S
-        if self._lookups.is_pending(self.name) and self._lookups.last_known(self.name):
+        if self.name in self._lookups.overdue and self._lookups.last_known(self.name):
             wait_s = 0.0  # waiting for a hanging lookup at every turn would use up the lease
         try:
             self._lookups.start(self.name)
@@ -132,6 +132,7 @@ class Finder:
             return self._first_of(self._found_or_last_known(name, now))
         if now >= give_up_at:
             self._awaited = None
+            self._lookups.overdue.add(name)
             error = GroupUnreachable(f"looking up {name} has taken more than {LOOK_UP_S:g} s so far")
             return self._first_of(self._lookups.fall_back(name, error))
         return None

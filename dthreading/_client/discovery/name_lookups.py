@@ -48,6 +48,8 @@ class NameLookups:
         self._last_known: dict[str, list[Endpoint]] = {}
         """By name, the result of the last lookup that succeeded. The lookups' threads write it."""
         self._prefetching: set[str] = set()
+        self.overdue: set[str] = set()
+        """The names whose pending lookup the caller has waited for in vain."""
 
     def last_known(self, name: str) -> list[Endpoint]:
         """The endpoints that the name last resolved to; empty if it never did."""
@@ -62,10 +64,6 @@ class NameLookups:
             run_in_thread(self._prefetch, name)
         except RuntimeError:
             self._prefetching.discard(name)
-
-    def is_pending(self, name: str) -> bool:
-        """Whether a lookup of that name was started, and its result has not been taken."""
-        return name in self._pending
 
     def has_result(self, name: str) -> bool:
         """Whether a pending lookup of that name has finished."""
@@ -88,6 +86,7 @@ class NameLookups:
         For a group's name, this also schedules the next lookup.
         """
         result = self._pending.pop(name).popleft()
+        self.overdue.discard(name)
         if name in self._refresh_at:
             self._refresh_at[name] = now + _refresh_interval_s(result)
         if isinstance(result, DThreadingError):

@@ -193,7 +193,7 @@ def test_finder_resolves_again_when_all_members_were_replaced(
 
 
 class FailingDns:
-    """A finder that is connected to the first of two hosts. Lookups run in the caller's thread, until `fault` is set."""
+    """A finder that is connected to the first of two hosts. Lookups succeed at once until `fault` is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
         self.fault = ""
