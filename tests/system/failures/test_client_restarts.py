@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import subprocess
 import sys
 import uuid
@@ -77,6 +79,33 @@ def test_restarted_container_acquires_lock_immediately(alone: Programs, booted_a
     first.kill()
     until(lambda: not processes_with("--embedded", alone.environment["HOME"]))
     contained(alone, TRY, booted_anew=booted_anew).ends(says=("True",))
+
+
+@pytest.mark.deep
+def test_reboot_ends_unnamed_and_temporary_data_only(alone: Programs) -> None:
+    lines = """
+    unnamed = threading.Set()
+    temporary = threading.Set(name="temporary", temporary=True)
+    say(unnamed.add(1), temporary.add(1), threading.Set(name="named").add(1))
+    """.rstrip(" ")
+    first = contained(alone, lines + "    told()\n")
+    first.hears("True True True")
+    first.kill()
+    until(lambda: not processes_with("--embedded", alone.environment["HOME"]))
+    contained(alone, lines, booted_anew=True).ends(says=("True True False",))
+
+
+def test_embedded_replica_stops_cleanly_at_end_of_login(alone: Programs) -> None:
+    home = alone.environment["HOME"]
+    holder = alone("    import signal\n    signal.signal(signal.SIGHUP, signal.SIG_DFL)" + TRY + "    told()\n")
+    holder.hears("True")
+    holder.stop()
+    (replica,) = processes_with("--embedded", home)
+    for number in signal.SIGSTOP, signal.SIGTERM, signal.SIGHUP, signal.SIGCONT:
+        os.kill(replica, number)
+    until(lambda: not processes_with("--embedded", home))
+    (folder,) = Path(home).glob(".local/state/dthreading/*/replica")
+    assert folder.with_name("log").read_text().endswith("stopped\n")
 
 
 @pytest.mark.parametrize("holder_is", ["in a container", "without descriptors"])

@@ -270,3 +270,18 @@ def test_path_is_a_key(laptop):
         print(list(seen) == [Path.cwd()])
     """
     assert laptop.run(source) == "True"
+
+
+def test_run_ends_when_program_and_replica_die_together(laptop):
+    crawler = laptop.write("""
+        unnamed = dthreading.Set()
+        print(unnamed.add(1), dthreading.Set(name="named").add(1))
+        time.sleep(int(sys.argv[1]))
+        """)
+    first = laptop.start(crawler, "600")
+    first.wait_for("True True")
+    replica = laptop.replica()
+    replica.suspend()
+    first.kill()
+    kill(replica)
+    assert laptop.start(crawler, "0").finish() == "True False"

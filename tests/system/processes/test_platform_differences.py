@@ -69,6 +69,21 @@ def test_directory_is_synced_fully_on_macos(tmp_path, monkeypatch):
     called.assert_called_once_with(mock.ANY, 51)
 
 
+@pytest.mark.parametrize("code", [errno.ENOTSUP, errno.ENOTTY, errno.EINVAL])
+def test_full_sync_falls_back_on_fsync_where_unsupported(monkeypatch, code):
+    monkeypatch.setattr(posix_files, "_FULL_SYNC", 51)
+    with mock.patch.object(fcntl, "fcntl", side_effect=OSError(code, "")), mock.patch.object(os, "fsync") as fsync:
+        posix_files._sync_fully(7)
+    fsync.assert_called_once_with(7)
+
+
+def test_full_sync_that_fails_is_not_retried(monkeypatch):
+    monkeypatch.setattr(posix_files, "_FULL_SYNC", 51)
+    failure = OSError(errno.EIO, "bad disk")
+    with mock.patch.object(fcntl, "fcntl", side_effect=failure), pytest.raises(OSError, match="bad disk"):
+        posix_files._sync_fully(7)
+
+
 @pytest.mark.parametrize(("old", "new"), [((3, 11, 9), (3, 11, 10)), ((3, 12, 3), (3, 12, 4))])
 def test_place_outside_windows_profile_needs_python_with_private_folders(old, new):
     with mock.patch.object(sys, "version_info", old):
