@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import sys
@@ -19,12 +20,20 @@ REPLACES_OPEN_FILES: Final = True
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """The fcntl command that flushes the drive's cache. Only macOS has it, and needs it: its fsync does not do that."""
 
+_UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL, errno.ENOSYS})
+"""How a file system, such as a network share, says that it has no full sync."""
+
 
 def _sync_fully(descriptor: int) -> None:
     if _FULL_SYNC is None:
         os.fsync(descriptor)
-    else:
+        return
+    try:
         fcntl.fcntl(descriptor, _FULL_SYNC)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise  # a second sync could succeed although the data is lost
+        os.fsync(descriptor)
 
 
 if sys.platform == "linux":

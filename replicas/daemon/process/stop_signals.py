@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Final
 
-__all__ = ["blocking_signals", "ignore_stop_signals", "on_stop_signals"]
+__all__ = ["blocking_signals", "ignore_stop_signals", "on_hangup", "on_stop_signals"]
 
 if sys.platform == "win32":
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
@@ -29,6 +29,12 @@ def on_stop_signals(loop: asyncio.AbstractEventLoop, action: Callable[[], object
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
 
 
+def on_hangup(loop: asyncio.AbstractEventLoop, action: Callable[[], object]) -> None:
+    """Makes the loop call `action` for SIGHUP, unless that is ignored, as under nohup."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        loop.add_signal_handler(signal.SIGHUP, action)
+
+
 def ignore_stop_signals() -> None:
     """Ignores stop signals from now on, even after the loop has removed its handlers. For the main thread only."""
     if sys.platform == "win32":
@@ -36,7 +42,7 @@ def ignore_stop_signals() -> None:
             signal.signal(number, signal.SIG_IGN)
     else:
         # SIG_IGN would not last: closing the loop restores the default handlers.
-        signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+        signal.pthread_sigmask(signal.SIG_BLOCK, [*_STOP_SIGNALS, signal.SIGHUP])
 
 
 @contextlib.contextmanager
