@@ -10,12 +10,15 @@ from typing import Any, Final
 from dthreading._client.containers import type_codes
 from dthreading._client.containers.nested_values.nodes import Node
 from dthreading._client.proxies.proxy import Proxy
+from dthreading._transactions.step_list import check_size
 from dthreading.errors import LimitExceeded
 from dthreading.wire.limits import KEY_BYTES_MAX
-from dthreading.wire.values import encode_item
+from dthreading.wire.sizes import known_size
+from dthreading.wire.values import Serializer, encode_item
 
 __all__ = [
-    "check_kind", "encode_amount", "encode_expected", "encode_key", "encode_value", "proxy_for_puts", "queue_proxy",
+    "check_fits", "check_kind", "encode_amount", "encode_expected", "encode_key", "encode_value", "proxy_for_puts",
+    "queue_proxy",
 ]  # fmt: skip
 
 _QUEUES: Final = ("Queue", "LifoQueue", "PriorityQueue")
@@ -33,6 +36,12 @@ def check_kind(obj: object, kinds: tuple[str, ...]) -> None:
         raise TypeError(f"the transaction needs a {' or '.join(kinds)} of dthreading here, not {given}")
 
 
+def check_fits(value: object, serializer: Serializer | None) -> None:
+    """Refuses a value that is known to be too large, before it is copied. A serializer may compress it."""
+    if serializer is None:
+        check_size(known_size(value))
+
+
 def encode_key(container: Any, key: object, kinds: tuple[str, ...]) -> bytes:
     """Returns the bytes of a key of the container, which has to be of one of these kinds."""
     check_kind(container, kinds)
@@ -48,6 +57,7 @@ def encode_value(container: Any, value: object) -> bytes:
     """Returns the bytes of a value for `set`."""
     if isinstance(value, Node) and not value._node_is_local():
         raise TypeError("edits of this value are written at once, outside the transaction: read it with d[key].copy()")
+    check_fits(value, container._proxy_serializer)
     encoded: bytes = container._proxy_encode_value(value)
     return encoded
 

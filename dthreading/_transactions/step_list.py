@@ -15,7 +15,7 @@ from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.containers import identity_of
 from dthreading.wire.limits import ITEM_BYTES_MAX
 
-__all__ = ["Participant", "StepList"]
+__all__ = ["Participant", "StepList", "check_size"]
 
 
 class Participant:
@@ -50,7 +50,7 @@ class StepList:
         if not self._steps_left:
             raise LimitExceeded(f"a transaction has at most {verbs.STEPS_MAX} steps (STEPS_MAX)")
         size = self._bytes + sum([len(argument) for argument in arguments if type(argument) is bytes])
-        _check_size(size)
+        check_size(size)
         participant = self._participant(proxy)
         match verb, arguments:
             case verbs.EXPECT, (key, _) if identity_of(key) in participant.written:
@@ -80,7 +80,7 @@ class StepList:
     def pack(self) -> bytes:
         """Returns the steps as bytes."""
         packed = pack_call(self._steps)
-        _check_size(len(packed))
+        check_size(len(packed))
         return packed
 
     def compare(self, position: int, stored: bytes | None) -> None:
@@ -104,7 +104,8 @@ class StepList:
         self._steps[position] = index, verb, key, stored
 
 
-def _check_size(size: int) -> None:
+def check_size(size: int) -> None:
+    """Raises LimitExceeded if no transaction may have that size."""
     if size > ITEM_BYTES_MAX:
         raise LimitExceeded(f"a transaction of {size} bytes; the most is {ITEM_BYTES_MAX} (ITEM_BYTES_MAX)")
 

@@ -119,6 +119,7 @@ class Transaction:
     def append(self, container: ListBase[V], value: V) -> None:
         """Append `value` to the List `container`."""
         operands.check_kind(container, ("List",))
+        operands.check_fits(value, container._proxy_serializer)
         self._record(container, verbs.APPEND, container._proxy_encode_value(value))
 
     def put(self, queue: AnyQueue[V], item: V, delay: Duration | None = None) -> None:
@@ -128,6 +129,7 @@ class Transaction:
         """
         self._open_steps()  # before a private queue is moved
         proxy = operands.proxy_for_puts(queue)
+        operands.check_fits(item, proxy._serializer)
         body = encode_item(item, proxy._serializer)
         self._record(proxy, verbs.PUT, body, proxy._proxy_priority(item), as_delay_us(delay))
 

@@ -10,19 +10,22 @@ An item's first byte says how the rest was made:
 
 from __future__ import annotations
 
+import pickle
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from operator import itemgetter
+from operator import itemgetter, length_hint
 from typing import Any, Final, Protocol
 
 import msgpack
 
-from dthreading.errors import LimitExceeded, ProtocolError
+from dthreading.errors import ProtocolError
 from dthreading.wire import pickles
 from dthreading.wire.codec import packing
 from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
+from dthreading.wire.sizes import check_item_size, known_size, size_of, too_large
 
 __all__ = [
     "ItemStart",
@@ -45,6 +48,9 @@ SERIALIZED: Final = b"s"
 
 PLAIN_ELEMENTS_MAX: Final = 64
 """The most elements whose types are checked in Python; above it pickle, which is written in C, is faster."""
+
+_UNMEASURED_LENGTH_MAX: Final = LARGE_ITEM_BYTES_MAX // 4
+"""Longer strings and bytes are measured before they are packed. A character takes up to four bytes."""
 
 # Our extension types of msgpack, which has no ints beyond 64 bits, and would turn a tuple into a list.
 _BIG_INT: Final = 1
@@ -76,20 +82,19 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
     """
     if serializer is not None:
         body = SERIALIZED + _serialize(serializer, item)
-    elif type(item) in _SCALARS or _is_flat(item) or _PlainWalk().visit(item, NESTING_MAX):  # the cheapest test first
+    elif type(item) in _SCALARS:
+        if length_hint(item) > _UNMEASURED_LENGTH_MAX:
+            check_item_size(size_of(item))
+        body = _pack_or_pickle(item)
+    elif (scalars := _plain_scalars(item)) is not None:
+        if sum(map(length_hint, scalars)) > _UNMEASURED_LENGTH_MAX:
+            check_item_size(sum(map(size_of, scalars)))
         body = _pack_or_pickle(item)
     else:
         body = PICKLED + pickles.dump(item)
     if len(body) > LARGE_ITEM_BYTES_MAX:
-        raise _too_large(len(body))
+        raise too_large(len(body))
     return body
-
-
-def _too_large(size: int) -> LimitExceeded:
-    return LimitExceeded(
-        f"an item of {size} bytes; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be queued. Put it"
-        " into a file or a database, and its key into the queue"
-    )
 
 
 class ItemStart:
@@ -104,7 +109,7 @@ class ItemStart:
         rest = self._pickle.rest_of(item)
         size = len(self.body) + len(rest)
         if size > LARGE_ITEM_BYTES_MAX:
-            raise _too_large(size)
+            raise too_large(size)
         return rest
 
 
@@ -141,6 +146,8 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
 def encode_items(items: list[Any], serializer: Serializer | None = None) -> list[bytes]:
     """`encode_item` of each item. Scalars are packed without a loop in Python: see the benchmark `queue_rates`."""
     if serializer is None and _SCALARS.issuperset(map(type, items)):
+        if sum(map(length_hint, items)) > _UNMEASURED_LENGTH_MAX:
+            check_item_size(max(map(size_of, items)))
         with suppress(ValueError, OverflowError):  # lone surrogates, or an int beyond 64 bits
             bodies = list(map(PLAIN.__add__, map(msgpack.Packer(buf_size=SHORT_BYTES).pack, items)))
             if max(map(len, bodies), default=0) <= LARGE_ITEM_BYTES_MAX:
@@ -180,14 +187,16 @@ def _unpack_together(bodies: list[bytes]) -> list[Any] | None:
 # --- plain values --------------------------------------------------------------------------------------------------
 
 
-def _is_flat(item: Any) -> bool:
-    """Whether `item` is a short container of scalars. This is a fast path for the usual case of `_PlainWalk`."""
+def _plain_scalars(item: Any) -> Sequence[object] | None:
+    """The scalars in a plain container; None for any other item. A flat one, the usual case, needs no `_PlainWalk`."""
     kind = type(item)
-    if kind is dict:
-        return len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, (*item, *item.values())))
-    if kind is tuple or kind is list:
-        return len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, item))
-    return False
+    if (kind is not tuple and kind is not list and kind is not dict) or len(item) > PLAIN_ELEMENTS_MAX:
+        return None
+    elements: Sequence[object] = (*item, *item.values()) if kind is dict else item
+    if _SCALARS.issuperset(map(type, elements)):
+        return elements
+    walk = _PlainWalk()
+    return walk.scalars if walk.visit(item, NESTING_MAX) else None
 
 
 class _PlainWalk:
@@ -196,10 +205,12 @@ class _PlainWalk:
     def __init__(self) -> None:
         self._elements_left = PLAIN_ELEMENTS_MAX
         self._container_ids: set[int] = set()
+        self.scalars: list[object] = []
 
     def visit(self, item: Any, depth: int) -> bool:
         """Returns whether msgpack keeps the types of `item`, and it has at most `depth` levels of containers."""
         if type(item) in _SCALARS:
+            self.scalars.append(item)
             return True
         if type(item) not in {list, tuple, dict} or depth == 0:
             return False
@@ -210,6 +221,7 @@ class _PlainWalk:
             return False
         self._container_ids.add(id(item))
         if isinstance(item, dict):
+            self.scalars += item
             return all(type(key) in _SCALARS and self.visit(value, depth - 1) for key, value in item.items())
         return all(self.visit(element, depth - 1) for element in item)
 
@@ -277,10 +289,13 @@ def _unpack(data: bytes, depth: int) -> object:
 
 
 def _serialize(serializer: Serializer, item: object) -> bytes:
+    if serializer is pickle:  # another serializer may compress the item
+        check_item_size(known_size(item))
     try:
         body: object = serializer.dumps(item)
     except Exception as error:
         raise TypeError(f"serializer= cannot serialize a {type(item).__qualname__}: {error}") from error
+    check_item_size(size_of(body))
     if isinstance(body, str):
         return _encode_text(serializer, body)
     if not isinstance(body, bytes):

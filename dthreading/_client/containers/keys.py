@@ -13,6 +13,8 @@ from typing import Any, Final
 from dthreading._client.containers import values
 from dthreading._system.modules.module_names import module_name
 from dthreading.wire.kinds.containers import SPELLED, identity_of, pack_strings, spelled, unpack_strings
+from dthreading.wire.limits import KEY_BYTES_MAX
+from dthreading.wire.sizes import check_item_size
 from dthreading.wire.values import PICKLED, Serializer, decode_item
 
 __all__ = ["decode_key", "encode_key"]
@@ -50,7 +52,7 @@ def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
         TypeError: equal keys of its type may have different encodings.
 
     """
-    if type(key) is str:  # a shortcut for the usual key, which takes a third of the time
+    if type(key) is str and len(key) <= KEY_BYTES_MAX:  # a shortcut for the usual key, which takes a third of the time
         return _STR + key.encode(errors="surrogatepass")
     identity = _identity(key)
     if _is_plain(key):
@@ -90,10 +92,12 @@ def _identity(key: object) -> bytes:
     """The bytes that stand for this key and for all keys that equal it, such as 1, 1.0 and True."""
     match key:
         case str():
+            check_item_size(len(key))
             return _STR + str.encode(key, errors="surrogatepass")
         case int() | Integral():
             return _INT + b"%x" % int(key)
         case bytes():
+            check_item_size(len(key))
             return _BYTES + key
         case None:
             return _NONE

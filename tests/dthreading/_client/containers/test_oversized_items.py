@@ -74,8 +74,8 @@ WAYS = {
     "set": lambda item: Set(name="s").add((1, item)),
     "namespace": lambda item: setattr(Namespace(name="n"), "data", item),
     "stack": lambda item: objects.named("s", Stack).push(item),
-    "method": lambda item: objects.named("c", Counter).increment([item]),
-    "constructor": lambda item: objects.named("c", Counter, item).increment(),
+    "method": lambda item: objects.named("c", Counter).add([item]),
+    "constructor": lambda item: objects.named("c", Counter, item).add(),
     "executor": lambda item: CallEncoder().encode((len, (item,), {})),
 }
 
@@ -122,3 +122,11 @@ def test_large_item_with_small_encoding_is_accepted():
     with Transaction() as t:
         t.put(Queue(name="q"), repeated)
     assert len(Queue(name="q").get()) == 200
+
+
+@pytest.mark.parametrize("order", ["C", "F"])
+def test_array_that_pickle_writes_directly_round_trips(order):
+    matrix = np.arange(60_000).reshape((200, 300), order=order)
+    copy, data = decode_item(encode_item((matrix, bytearray(100_000))))
+    assert np.array_equal(copy, matrix)
+    assert data == bytearray(100_000)

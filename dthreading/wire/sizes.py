@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Measures values without copying them, so that one above a limit is refused before it is encoded.
+
+Each result is a lower bound of the encoded size. Only exact types count, since a subclass may pickle as anything.
+"""
+
+from __future__ import annotations
+
+from copyreg import dispatch_table
+from typing import Any, Final
+
+from dthreading.errors import LimitExceeded
+from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX
+
+__all__ = ["ARRAY_NAMES", "check_item_size", "known_size", "size_of", "too_large"]
+
+ELEMENTS_MEASURED_MAX: Final = 64
+"""The most elements that `known_size` looks at, since it runs in Python for each call."""
+
+_TEXT_PIECE: Final = 1 << 20
+"""Longer text is measured in UTF-8, so many characters at a time. Shorter text counts one byte for each."""
+
+ARRAY_NAMES: Final = frozenset({"array", "ndarray"})
+"""The names of the classes of arrays that `size_of` knows."""
+
+_CONTAINERS: Final = frozenset({list, tuple, dict, set, frozenset})
+
+
+def size_of(value: Any) -> int:
+    """The bytes in a string, bytes or an array; 0 for any other value."""
+    kind = type(value)
+    if kind is str and len(value) > _TEXT_PIECE and not value.isascii():
+        pieces = (value[start : start + _TEXT_PIECE] for start in range(0, len(value), _TEXT_PIECE))
+        return sum(len(piece.encode(errors="surrogatepass")) for piece in pieces)
+    if kind is str or kind is bytes or kind is bytearray:
+        return len(value)
+    name = kind.__name__  # by name, so that neither module has to be imported
+    if name not in ARRAY_NAMES or kind in dispatch_table:  # a reducer in `copyreg` may compress it
+        return 0
+    if kind.__module__ == "array":
+        return int(len(value) * value.itemsize)
+    if kind.__module__ == "numpy" and not value.dtype.hasobject:
+        return int(value.nbytes)
+    return 0
+
+
+def known_size(*values: Any) -> int:
+    """The sum of `size_of` the values and the elements of short containers. As in pickle, each object counts once."""
+    sizes = {}
+    found = [*values]
+    for value in found:  # which grows meanwhile
+        kind = type(value)
+        if kind is int or kind is float:
+            continue
+        if kind not in _CONTAINERS:
+            sizes[id(value)] = size_of(value)
+        elif len(found) + len(value) <= ELEMENTS_MEASURED_MAX:
+            found += value
+            if kind is dict:
+                found += value.values()
+    return sum(sizes.values())
+
+
+def check_item_size(size: int) -> None:
+    """Raises LimitExceeded if no item may have that size."""
+    if size > LARGE_ITEM_BYTES_MAX:
+        raise too_large(size)
+
+
+def too_large(size: int) -> LimitExceeded:
+    """The error for an item of at least that size."""
+    return LimitExceeded(
+        f"an item of {size} bytes or more; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be queued. Put it"
+        " into a file or a database, and its key into the queue"
+    )
