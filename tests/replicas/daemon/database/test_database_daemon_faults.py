@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import signal
 import subprocess
+import sys
 
 import pytest
 
@@ -269,3 +270,24 @@ def test_pg_dump_blocks_nothing(postgres: Postgres, group: Servers, program: Sta
         assert group.command("backup", group.directory / "backup").returncode == 0
         group.until(lambda: postgres.primary.ask("SELECT slot > 1 FROM dthreading_group"))
         holder.has_lost_nothing()
+
+
+def test_failover_that_ends_sessions_is_not_blamed_on_operator(postgres: Postgres) -> None:
+    with Servers(postgres.url, 1) as group:
+        postgres.add_standby(synchronous=False)
+        postgres.standby.stop(signal.SIGINT)
+        with group.keeper.start(
+            [sys.executable, "-m", "dthreading.commands", "lock", "a", "--", "sh", "-c", "echo has; read line"],
+            env=group.client_environment(DTHREADING_LEASE="120"),
+            text=True,
+            **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE),
+        ) as holder:
+            assert holder.stdout.readline() == "has\n"
+            group.kill()
+            postgres.fail_over()
+            group.start()
+            said = holder.stderr.read()
+        assert "operator" not in said
+        assert "database has lost entries" in said
+        assert "its session is over" in said
+        assert group.leader().ask("status")["database_renewed"] == 1

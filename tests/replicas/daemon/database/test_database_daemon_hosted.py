@@ -7,9 +7,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
+from replicas.daemon.database.statements import IS_CONNECTED
 from tests.replicas.daemon.database.gateways import gateway, pooler
+from tests.replicas.daemon.database.lock_holder import Holder
 from tests.replicas.daemon.database.postgres import Postgres, Servers
 
 Start = Callable[..., Any]
@@ -22,6 +25,59 @@ def test_session_pooler_is_accepted(postgres: Postgres, program: Start) -> None:
         assert does("put([1])") is None
         group.restart()
         assert does("drain()") == [1]
+
+
+@pytest.mark.deep
+def test_session_pooler_that_renames_connections_keeps_leader(postgres: Postgres, program: Start) -> None:
+    with (
+        pooler(postgres, "pool_mode = session\napplication_name_add_host = 1") as url,
+        Servers(url, options=("--heartbeat-ms", "100", "--election-ms", "10000")) as group,
+    ):
+        ask = postgres.primary.ask
+        term = ask("SELECT term FROM dthreading_group")
+        Holder(program, group).has_lost_nothing()
+        assert ask("SELECT term FROM dthreading_group") == term
+        # Release 0.5.0 recognises a server only by its exact name, and leaves its own connection renamed.
+        assert (
+            ask("SELECT count(DISTINCT id) FROM dthreading_server, pg_stat_activity WHERE process = application_name")
+            == 2
+        )
+        with psycopg.connect(url, application_name="old") as old:
+            row = "SELECT 'old' AS process, pg_backend_pid() AS backend"
+            assert old.execute(f"SELECT FROM ({row}) s WHERE EXISTS ({IS_CONNECTED})").rowcount == 1
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("place", ["config", "passfile"])
+def test_refused_password_is_reported_until_its_file_has_the_new_one(
+    postgres: Postgres, program: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
+) -> None:
+    config, passfile = tmp_path / "server.toml", tmp_path / "pgpass"
+    passfile.touch(0o600)
+
+    def write(password: str) -> None:
+        login = f"password={password}" if place == "config" else f"passfile={passfile}"
+        config.write_text(f'database = "{postgres.url} user=locks dbname=postgres {login}"')
+        passfile.write_text(f"*:*:*:locks:{password}")
+
+    postgres.primary.ask("CREATE ROLE locks LOGIN SUPERUSER PASSWORD 'hush-1'")
+    (postgres.primary.data / "pg_hba.conf").write_text("local all locks scram-sha-256\nlocal all all trust\n")
+    postgres.primary.ask("SELECT pg_reload_conf()")
+    write("hush-1")
+    group = Servers(postgres.url, 1)
+    monkeypatch.setattr(group.nodes[0], "_group_and_storage_options", lambda: ["--config", str(config)])
+    with group:
+        holder = Holder(program, group)
+        postgres.primary.ask("ALTER ROLE locks PASSWORD 'hush-2'")
+        postgres.cut()
+        refusal = 'password authentication failed for user "locks"'
+        group.until(lambda: refusal in group.nodes[0].ask("status")["database_trouble"])
+        group.until(lambda: any("refuses the login" in line and refusal in line for line in group.logs().splitlines()))
+        status = group.command("status")
+        assert refusal in status.stderr
+        write("hush-2")
+        holder.has_lost_nothing()
+        assert "hush" not in group.logs() + status.stdout + status.stderr
 
 
 @pytest.mark.deep

@@ -3,13 +3,15 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import ssl
 from pathlib import Path
 
+import psycopg
 import pytest
 
-from replicas.daemon.database import parameters
+from replicas.daemon.database import dialing, parameters
 from replicas.daemon.database.dialing import DatabaseDialer
 from replicas.daemon.database.tables import Tables
 from replicas.daemon.process.exits import FatalError
@@ -54,6 +56,42 @@ def test_transaction_pooler_is_refused(postgres: Postgres, round_robin: int) -> 
         with pytest.raises(FatalError, match="is a pooler"):
             Tables(url).set_up()
         assert postgres.primary.ask("SELECT to_regclass('dthreading_group')") is None
+
+
+@pytest.mark.deep
+def test_busy_transaction_pooler_is_refused_and_keeps_no_setting(
+    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another application has the first backend during every second pair of our statements."""
+    settings = "SELECT name, setting FROM pg_settings"
+    turns = itertools.cycle(["", "", "BEGIN", "", "COMMIT", "", "BEGIN", "", "COMMIT"])
+    first_row = dialing.first_row
+
+    def after_application(connection: dialing.DatabaseConnection, statement: str) -> object:
+        if turn := next(turns):
+            application.execute(turn)
+        return first_row(connection, statement)
+
+    monkeypatch.setattr(dialing, "first_row", after_application)
+    with (
+        pooler(postgres, "pool_mode = transaction\ndefault_pool_size = 2") as url,
+        psycopg.connect(url, autocommit=True, prepare_threshold=None) as application,
+    ):
+        before = application.execute(settings).fetchall()
+        with pytest.raises(FatalError, match="is a pooler"):
+            DatabaseDialer(url).connect().close()
+        application.rollback()
+        with psycopg.connect(url) as one, psycopg.connect(url) as two:  # their transactions take both backends
+            assert one.execute(settings).fetchall() == two.execute(settings).fetchall() == before
+
+
+@pytest.mark.deep
+def test_pooler_restarted_in_transaction_mode_is_refused(postgres: Postgres) -> None:
+    with pooler(postgres, "pool_mode = session") as url:
+        tables = Tables(url)
+        tables.set_up()
+    with pooler(postgres, "pool_mode = transaction"), pytest.raises(FatalError, match="is a pooler"):
+        tables.connect_log(1, "here:1")[0].close()
 
 
 @pytest.mark.parametrize(
