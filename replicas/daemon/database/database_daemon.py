@@ -8,6 +8,7 @@ after each iteration. Requests go over `PostgresLink`; snapshot tasks go to `Sna
 from __future__ import annotations
 
 import asyncio
+import re
 from functools import partial
 from typing import Final
 
@@ -38,6 +39,9 @@ TIMEOUT_ELECTIONS: Final = 5
 POLL_S: Final = 0.25
 """The longest interval between two checks of a request's timeout."""
 
+_REFUSED_LOGIN: Final = re.compile("password|authentication")
+"""Matches the refusals of PostgreSQL and PgBouncer. libpq gives connection errors no codes."""
+
 
 def _secret_names(credentials: Credentials) -> list[str]:
     """Returns the public names of this server's secrets, the current one first."""
@@ -52,7 +56,8 @@ class DatabaseDaemon(Daemon):
     storage: MemoryStorage
 
     def __init__(self, options: Options, storage: MemoryStorage, credentials: Credentials, loop: Loop) -> None:
-        self._tables = Tables(options.database)  # the base constructor uses it, through `_start_mode`
+        # The base constructor uses the tables, through `_start_mode`.
+        self._tables = Tables(options.database, options.database_config)
         super().__init__(options, storage, credentials, loop)
         address = str(options.address)
         snapshot = storage.snapshot
@@ -165,9 +170,7 @@ class DatabaseDaemon(Daemon):
             return
         database_log.on_answer(answer)
         if type(answer) is ConnectionLost:
-            if not self._connection_error:
-                log.info("the connection to the database is lost: %s", answer.why)
-            self._connection_error = answer.why
+            self._on_connection_lost(answer.why)
         elif self._is_appending:
             self.log.took.add(self.loop.time() - self._link.asked_s)  # the metrics show a commit as a sync
         elif type(answer) is Found:
@@ -177,6 +180,14 @@ class DatabaseDaemon(Daemon):
             self._connection_error = ""
         self._send_request()
         core.check_leader()
+
+    def _on_connection_lost(self, why: str) -> None:
+        """Logs the first error of an outage, and also a refused login, since that does not end by itself."""
+        if _REFUSED_LOGIN.search(why) and not _REFUSED_LOGIN.search(self._connection_error):
+            log.warning("the database refuses the login: %s", why)
+        elif not self._connection_error:
+            log.info("the connection to the database is lost: %s", why)
+        self._connection_error = why
 
     def _on_read(self, core: Replica, answer: Found) -> None:
         """Learns the group's present id and its servers' versions, and drops a snapshot error that is obsolete."""

@@ -15,7 +15,13 @@ from psycopg.conninfo import conninfo_to_dict
 
 from replicas.daemon.process.exits import ExitCode, FatalError
 
-__all__ = ["ConnectionParameters", "connection_parameters", "use_system_certificates", "with_rotated_hosts"]
+__all__ = [
+    "ConnectionParameters",
+    "connection_parameters",
+    "parse_connection_string",
+    "use_system_certificates",
+    "with_rotated_hosts",
+]
 
 ConnectionParameters: TypeAlias = dict[str, Any]
 """Strings by libpq's keywords. `Any` lets them be unpacked into psycopg's `connect`, which also has other options."""
@@ -42,8 +48,8 @@ errors.
 """
 
 
-def connection_parameters(url: str, application_name: str) -> ConnectionParameters:
-    """Parses the connection string, and adds our defaults and the parameters that we depend on.
+def parse_connection_string(url: str) -> ConnectionParameters:
+    """Returns the parameters that the string itself sets.
 
     Raises:
         FatalError: the string is invalid. The message does not quote it, since it may contain a password.
@@ -53,11 +59,16 @@ def connection_parameters(url: str, application_name: str) -> ConnectionParamete
         message = "--database has an @ after its host: in names and passwords write / as %2F and @ as %40"
         raise FatalError(ExitCode.REFUSED, message)
     try:
-        explicit = conninfo_to_dict(url)
+        return conninfo_to_dict(url)
     except (psycopg.Error, UnicodeError):  # their text may quote the string
         message = "--database is not a connection string: write postgresql://USER@HOST/DATABASE"
         raise FatalError(ExitCode.REFUSED, message) from None
-    fixed = {"target_session_attrs": "read-write", "application_name": application_name, "client_encoding": "utf8"}
+
+
+def connection_parameters(url: str) -> ConnectionParameters:
+    """Like `parse_connection_string`, but adds our defaults and the parameters that we depend on."""
+    explicit = parse_connection_string(url)
+    fixed = {"target_session_attrs": "read-write", "client_encoding": "utf8"}
     # Our defaults must not override what libpq takes from PGCONNECT_TIMEOUT and PGSERVICE.
     from_environment = {
         option.keyword.decode(): os.fsdecode(option.val) for option in pq.Conninfo.get_defaults() if option.val

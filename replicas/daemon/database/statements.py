@@ -35,10 +35,11 @@ __all__ = ["HOLDS_OUR_GROUP", "IS_CONNECTED", "STATEMENTS", "BoundStatement", "b
 # Makes a write conditional on our group, since the tables may be replaced under a connection.
 HOLDS_OUR_GROUP: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
 
-# Has a row if the server `s` is still connected.
+# Has a row if the server `s` is still connected. A session pooler may append to the name of a 0.5.0 server.
 IS_CONNECTED: Final = """
     SELECT FROM pg_stat_get_activity(s.backend)
-    WHERE application_name = s.process AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
+    WHERE starts_with(application_name, s.process)
+    AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 _SYNCHRONOUS: Final = "(current_setting('synchronous_standby_names') <> '')"
 
 _IS_OUR_TERM: Final = "id = $1::text AND term = $2::bigint"

@@ -16,6 +16,7 @@
 from __future__ import annotations
 
 import contextlib
+from pathlib import Path
 from typing import Final
 
 import psycopg
@@ -70,14 +71,15 @@ class Tables:
 
     Args:
         url: a libpq connection string.
+        config: the file that has `url`, from which each connection takes the current password.
 
     Raises:
         FatalError: the connection string is invalid.
 
     """
 
-    def __init__(self, url: str) -> None:
-        self._dialer = DatabaseDialer(url)
+    def __init__(self, url: str, config: Path | None = None) -> None:
+        self._dialer = DatabaseDialer(url, config)
         self.group = ""
         """The id of this server's group, once it is known. Tables that hold an unrelated group are refused."""
         self._unfinished_name = ""  # the name of a snapshot whose upload has raised; empty matches no snapshot
@@ -188,6 +190,7 @@ class Tables:
 
     def connect_log(self, replica: int, address: str) -> tuple[DatabaseConnection, Location]:
         """Opens the connection for `STATEMENTS`, by which the others see that this replica is there."""
+        self._dialer.forget_gateways()
         connection = self.connect()
         with closing_on_error(connection):
             self._register_backend(connection, replica, address)

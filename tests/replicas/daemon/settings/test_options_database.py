@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -45,3 +46,21 @@ def test_url_port_is_not_mistaken_for_password() -> None:
 def test_empty_database_option_is_rejected() -> None:
     with pytest.raises(BadOptions, match="--database is empty"):
         parse(["--database", ""], {})
+
+
+def test_config_is_read_again_through_its_link_unless_overridden(tmp_path: Path) -> None:
+    """Kubernetes updates a mounted secret by changing a link."""
+    (tmp_path / "first").write_text(f'database = "{URL}"')
+    config = tmp_path / "server.toml"
+    config.symlink_to("first")
+    assert parse(["--config", str(config)], {}).database_config == config
+    assert parse(["--config", str(config), "--database", URL], {}).database_config is None
+
+
+def test_config_from_pipe_is_not_read_again() -> None:
+    reader, writer = os.pipe()
+    with os.fdopen(reader):
+        with os.fdopen(writer, "w") as pipe:
+            pipe.write(f'database = "{URL}"')
+        options = parse(["--config", f"/dev/fd/{reader}"], {})
+    assert (options.database, options.database_config) == (URL, None)

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reading the database's user and password again."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from replicas.daemon.database import login
+from replicas.daemon.database.login import Login
+
+URL = "postgresql://me:first@db/x"
+PARAMETERS = {"host": "db", "user": "me", "password": "first"}
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("postgresql://me:a%2Fb@db/x?sslmode=disable", {"user": "me", "password": "a/b"}),
+        ("host=db dbname=x user=other password=second", {"user": "other", "password": "second"}),
+        ("postgresql://me@db/x", {"user": "me"}),
+    ],
+)
+def test_only_login_is_taken_from_changed_file(tmp_path: Path, url: str, expected: dict[str, str]) -> None:
+    config = tmp_path / "server.toml"
+    config.write_text(f'database = "{url}"')
+    assert Login(URL, config).applied_to(PARAMETERS) == {"host": "db", **expected}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        None,
+        "",
+        "hush = 1",
+        'database = ""',
+        'database = ["hush"]',
+        'database = "postgresql://me:hush',
+        'database = "postgresql://me:hush/x@db/x"',
+        'database = "postgresql://me:hush@elsewhere/x"',
+        'database = "postgresql://me:hush@db/y"',
+    ],
+)
+def test_unusable_file_keeps_last_password_and_warns_once(tmp_path: Path, text: str | None) -> None:
+    config = tmp_path / "server.toml"
+    config.write_text('database = "postgresql://me:second@db/x"')
+    current = Login(URL, config)
+    current.applied_to(PARAMETERS)
+    config.unlink()
+    if text is not None:
+        config.write_text(text)
+    with mock.patch.object(login, "log") as log:
+        assert [current.applied_to(PARAMETERS)["password"] for _ in range(2)] == ["second", "second"]
+    log.warning.assert_called_once()
+    assert "hush" not in str(log.warning.call_args).replace(str(config), "")
