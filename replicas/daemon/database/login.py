@@ -6,6 +6,7 @@ libpq does the same by itself for its password file.
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final
 
@@ -50,8 +51,11 @@ class Login:
         """Returns why the file cannot be used; "" if its login was taken."""
         try:
             current = parse_connection_string(read_file(str(self._config))["database"])
-        except (BadOptions, FatalError, KeyError):  # an error's text may quote a misplaced password
-            return "is unreadable or invalid, or has no `database`"
+        except BadOptions as error:  # its text may quote a misplaced password, so only the line number is shown
+            line = re.search(r"at line \d+", str(error))
+            return f"is not valid TOML {line[0]}" if line else "cannot be read, or has an invalid setting"
+        except (FatalError, KeyError):
+            return "has no valid connection string as `database`"
         if _destination(current) != _destination(self._latest):  # our database must not be sent another's password
             return "names another host or database, which needs a restart"
         self._latest = current

@@ -55,3 +55,11 @@ def test_unusable_file_keeps_last_password_and_warns_once(tmp_path: Path, text: 
         assert [current.applied_to(PARAMETERS)["password"] for _ in range(2)] == ["second", "second"]
     log.warning.assert_called_once()
     assert "hush" not in str(log.warning.call_args).replace(str(config), "")
+
+
+def test_warning_names_line_of_syntax_error(tmp_path: Path) -> None:
+    config = tmp_path / "server.toml"
+    config.write_text(f"# the quotes are missing\ndatabase = {URL}\n")
+    with mock.patch.object(login, "log") as log:
+        Login(URL, config).applied_to(PARAMETERS)
+    assert "is not valid TOML at line 2" in log.warning.call_args.args
