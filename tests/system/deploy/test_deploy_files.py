@@ -60,7 +60,7 @@ def test_promtool_accepts_alert_rules() -> None:
     )
 
 
-@pytest.mark.parametrize("cases", ["missing_replica_alerts.yaml", "service_alerts.yaml"])
+@pytest.mark.parametrize("cases", ["database_alerts.yaml", "missing_replica_alerts.yaml", "service_alerts.yaml"])
 def test_alerts_pass_promtool_cases(cases: str) -> None:
     assert "SUCCESS" in run_validator("promtool", "test", "rules", str(Path(__file__).with_name(cases)))
 

@@ -24,7 +24,7 @@ from tests.raw_client import Raw
 from tests.replicas.daemon.metrics.promql import Looks, Vector, scrape
 
 RULES = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"][0]["rules"]
-ALERTS = {rule["alert"]: rule["expr"] for rule in RULES if not rule["alert"].endswith("Away")}
+ALERTS = {rule["alert"]: rule["expr"] for rule in RULES if not rule["alert"].endswith(("Away", "LostEntries"))}
 """Without the alerts on absent series, which need a real Prometheus: see tests/system/deploy."""
 WAIT_S = 60.0
 LONG_MS = 600_000
