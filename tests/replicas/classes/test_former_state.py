@@ -97,3 +97,25 @@ def test_error_for_moved_class_names_the_option(shop):
     shop("").add("tea", 250)
     with pytest.raises(ClassMismatch, match=r'pass renamed=\{"shop.Item"'):
         shop("", ("Item", "Article")).price("tea")
+
+
+MERGED = "version=2, renamed={'shop.Draft': 'shop.Item'}"
+DRAFTS = (
+    ("@replicated", "@dataclass(frozen=True, slots=True)\nclass Draft:\n    price: int; sku: str\n@replicated"),
+    method("def draft(self, sku, price): self.items[sku] = Draft(price, sku)"),
+)
+
+
+def test_merged_classes_are_each_read_by_their_own_fields(shop):
+    shop("", *DRAFTS, called="a").add("tea", 250)
+    shop("", *DRAFTS, called="b").draft("tea", 250)
+    assert [shop(MERGED, called=name).price("tea") for name in "ab"] == [250, 250]
+
+
+def test_merged_classes_with_different_fields_in_one_object_are_refused(shop):
+    old = shop("", *DRAFTS)
+    old.add("tea", 250)
+    old.draft("rum", 900)
+    with pytest.raises(ClassMismatch, match="the stored Item and Draft"):
+        shop(MERGED).price("tea")
+    assert (old.price("tea"), old.price("rum")) == (250, 900)

@@ -133,3 +133,37 @@ def test_old_version_does_not_return_without_failure(shop, old):
     assert not shop("version=2", called="other").items
     with pytest.raises(ClassMismatch, match="the group has version 2"):
         old.price("tea")
+
+
+@pytest.mark.parametrize("result", ["self.items", "defaultdict(int, self.items)"], ids=["plain", "pickled"])
+def test_results_after_rollback_have_fields_of_callers_version(shop, result):
+    edits = ("(frozen=True, slots=True)", ""), method(f"def all(self): return {result}")
+    shop("version=1", *edits).add("tea", 250)
+    new = shop("version=2, serves=1", *edits, ("int = 0", "int = 0; tags: list = field(default_factory=list)"))
+    new.price("tea")
+    shop("version=3, serves=(1, 2)", *edits).add("rum", 900)
+    assert new.all()["rum"].tags == []
+
+
+def test_record_in_set_from_old_program_gains_new_fields_before_it_is_hashed(shop):
+    edits = (", slots=True", ""), method("def is_among(self, items): return self.items['tea'] in items")
+    old = shop("version=1", *edits)
+    old.add("tea", 250)
+    items = {old.items["tea"]}
+    shop("version=2, serves=1", *edits, ("int = 0", "int = 0; tags: tuple = field(default_factory=tuple)")).price("tea")
+    assert old.is_among(items)
+
+
+@pytest.mark.parametrize(("base", "before", "after"), [("Flag", "A | B", "A | B | C"), ("Enum", "A", "C")])
+def test_enum_with_new_last_member_and_changed_alias_serves(shop, base, before, after):
+    edits = [
+        (
+            "@replicated",
+            f"import enum\nclass Tag(enum.{base}):\n    A = enum.auto(); B = enum.auto(); USUAL = {before}\n@replicated",
+        ),
+        method("def tag(self): return self.items.setdefault(0, Tag.USUAL).value"),
+    ]
+    old = shop("version=1", *edits)
+    value = old.tag()
+    new = shop("version=2, serves=1", *edits, (f"USUAL = {before}", f"C = enum.auto(); USUAL = {after}"))
+    assert new.tag() == old.tag() == value

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 
 from dthreading.errors import ClassMismatch
@@ -92,7 +94,7 @@ def test_class_is_refused_at_the_limit_if_no_object_can_be_upgraded(group, monke
     assert group.kept() == [1]
 
 
-def test_replaced_class_stands_in_for_writer_that_earlier_release_has_discarded(tmp_path):
+def test_replaced_class_stands_in_for_writer_that_earlier_release_has_discarded(tmp_path, capsys):
     group = Operated(FORMER_CLASSES_SINCE - 1, tmp_path)
     group.add("")
     group.store("a")
@@ -100,6 +102,7 @@ def test_replaced_class_stands_in_for_writer_that_earlier_release_has_discarded(
     assert not group.machine.classes.former
     group.add("version=3", REORDERED)
     assert group.price("a") == 250
+    assert "the class that stored Item was not kept" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("options", ["version=2", "version=2, serves=1"])
@@ -130,3 +133,36 @@ def test_options_are_refused_while_a_member_is_older(tmp_path):
     assert "needs dthreading 0.6.0" in group.add("version=2, serves=1")
     group.do(group.request("version=2, serves=1"))
     assert not group.machine.classes.definitions
+
+
+@pytest.mark.parametrize(
+    ("upgrade", "reason"),
+    [(BROKEN, "itmes"), (method("def upgrade(self, old): raise MemoryError"), "has run out of memory")],
+    ids=["raises", "ends worker"],
+)
+def test_served_programs_go_on_while_group_has_class_whose_upgrade_fails(tmp_path, upgrade, reason):
+    """These programs cannot add their class again, as those of an in-process group would."""
+    group = Operated(FORMER_CLASSES_SINCE, tmp_path)
+    group.add("")
+    group.store("it")
+    group.add("version=2, serves=1", upgrade)
+    assert group.price("it") == 250
+    group.again()
+    with pytest.raises(ClassMismatch, match=reason):
+        group.say(group.attach(), "2:price", "tea")
+    group.say(group.attach(), "add", "rum", 900)
+    group.add("version=3, serves=1")
+    assert group.say(group.attach(), "3:price", "rum") == 900
+
+
+def test_writer_that_no_longer_loads_is_logged(tmp_path, monkeypatch, capsys):
+    group = Operated(FORMER_CLASSES_SINCE, tmp_path)
+    group.add(
+        "", ("@dataclass", "import attrs\n@attrs.define\nclass Tag: pass\n@dataclass"), method("def tag(self): Tag()")
+    )
+    group.store("a")
+    group.add("version=2")
+    monkeypatch.setitem(sys.modules, "attrs", None)
+    group.again()
+    assert group.price("a") == 250
+    assert "version 1 of Shop no longer loads" in capsys.readouterr().err
