@@ -1,51 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Adds new fields to stored records after their class has been edited.
-
-A *record* is an instance of a dataclass, an attrs class or a pydantic model. Unpickling does not run `__init__`, so an
-old record lacks the fields that its class has gained. To *complete* it is to set those fields to their defaults. attrs
-and pydantic are optional, so they are recognised by their attributes and never imported.
-"""
+"""Adds new fields to stored records after their class has been edited. See `wire/classes/field_defaults.py`."""
 
 from __future__ import annotations
 
-import dataclasses
 import gc
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from functools import cache, partial
-from types import FunctionType, ModuleType
-from typing import Any, TypeAlias
+from functools import cache
+from types import FunctionType
 
-from dthreading.wire.classes.instance_parts import ATOMS, state_of
+from dthreading.wire.classes.field_defaults import Default, complete, field_defaults, parts_of
 from replicas.classes.tables import Table
 
 __all__ = ["add_new_fields", "completing_keys", "reachable"]
 
-Default: TypeAlias = Callable[[object], object]
-"""Makes a field's default for a record."""
-
 
 def add_new_fields(state: object) -> None:
     """Completes all records that are reachable from `state`."""
-    defaults_of: Callable[[type], dict[str, Default]] = cache(_defaults)
+    defaults_of: Callable[[type], dict[str, Default]] = cache(field_defaults)
     for value in reachable(state):
-        _complete(value, defaults_of(type(value)))
+        complete(value, defaults_of(type(value)))
         if isinstance(value, Table):
             value.tracker.touch_all()  # so that changed entries are stored again
 
 
 def reachable(state: object) -> Iterator[object]:
     """Yields `state` and the objects that it refers to, apart from atoms and code."""
-    seen = {id(state): state}  # it keeps the objects alive, so that no id is reused
-    pending = [state]
-    while pending:
-        value = pending.pop()
-        yield value
-        for part in _referents(value):
-            is_leaf = type(part) in ATOMS or isinstance(part, type | ModuleType | FunctionType)
-            if not is_leaf and id(part) not in seen:
-                seen[id(part)] = part
-                pending.append(part)
+    return parts_of(state, _referents)
 
 
 @contextmanager
@@ -55,12 +36,12 @@ def completing_keys(classes: Iterable[type]) -> Iterator[None]:
     Unpickling hashes set members and dict keys before `add_new_fields` can run. An incomplete record would raise then,
     or be filed under a hash that changes afterwards.
     """
-    defaults_of: Callable[[type], dict[str, Default]] = cache(_defaults)
+    defaults_of: Callable[[type], dict[str, Default]] = cache(field_defaults)
     hashes = {cls: vars(cls)["__hash__"] for cls in classes if isinstance(vars(cls).get("__hash__"), FunctionType)}
 
     def completing(original: Callable[[object], int]) -> Callable[[object], int]:
         def complete_and_hash(record: object) -> int:
-            _complete(record, defaults_of(type(record)))
+            complete(record, defaults_of(type(record)))
             return original(record)
 
         return complete_and_hash
@@ -74,63 +55,8 @@ def completing_keys(classes: Iterable[type]) -> Iterator[None]:
             type.__setattr__(cls, "__hash__", original)
 
 
-def _complete(record: object, defaults: dict[str, Default]) -> None:
-    if not defaults:
-        return
-    attributes = state_of(record)
-    for name, default in defaults.items():
-        if name not in attributes:
-            object.__setattr__(record, name, default(record))
-
-
 def _referents(value: object) -> list[object]:
     """The objects that `value` refers to. For a table these are its keys and values, without its tracker."""
     if isinstance(value, Table):
         return [part for entry in value.base.items(value) for part in entry]
     return gc.get_referents(value)
-
-
-def _defaults(cls: type) -> dict[str, Default]:
-    """The fields of `cls` that have a default, by name; empty unless it is a class of records."""
-    return dict([*_dataclass_defaults(cls), *_attrs_defaults(cls), *_pydantic_defaults(cls)])
-
-
-def _dataclass_defaults(cls: type) -> Iterator[tuple[str, Default]]:
-    if not dataclasses.is_dataclass(cls):
-        return
-    for field in dataclasses.fields(cls):
-        if field.default_factory is not dataclasses.MISSING:
-            yield field.name, partial(_from_factory, field.default_factory)
-        elif field.default is not dataclasses.MISSING:
-            yield field.name, partial(_from_value, field.default)
-
-
-def _attrs_defaults(cls: type) -> Iterator[tuple[str, Default]]:
-    for attribute in getattr(cls, "__attrs_attrs__", ()):
-        default = attribute.default
-        if type(default).__name__ == "_Nothing":  # attrs.NOTHING
-            continue
-        if not hasattr(default, "takes_self"):  # a plain value, not an attrs.Factory
-            yield attribute.name, partial(_from_value, default)
-        elif default.takes_self:
-            yield attribute.name, default.factory
-        else:
-            yield attribute.name, partial(_from_factory, default.factory)
-
-
-def _pydantic_defaults(cls: type) -> Iterator[tuple[str, Default]]:
-    for name, info in getattr(cls, "__pydantic_fields__", {}).items():
-        if not info.is_required():
-            yield name, partial(_from_field_info, info)
-
-
-def _from_value(default: object, _record: object) -> object:
-    return default
-
-
-def _from_factory(factory: Callable[[], object], _record: object) -> object:
-    return factory()
-
-
-def _from_field_info(info: Any, model: object) -> object:
-    return info.get_default(call_default_factory=True, validated_data=vars(model))

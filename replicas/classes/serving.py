@@ -20,8 +20,7 @@ from replicas.classes.failures import CallRefused
 from replicas.classes.images import Image
 from replicas.classes.layouts import edits_between, misread_in_calls
 from replicas.classes.methods import GuardedMethod, Methods
-from replicas.classes.new_fields import add_new_fields
-from replicas.classes.restoring import MESSAGE_MAX, InitFailed, class_mismatch, make_image
+from replicas.classes.restoring import InitFailed, class_mismatch, make_image
 from replicas.classes.worker_messages import Stored
 
 __all__ = ["Serving", "load_newest"]
@@ -163,10 +162,6 @@ class _ServedMethod(GuardedMethod):
     def _decode(self, arguments: bytes, codec: DataCodec) -> Any:
         values = super()._decode(self._without_surplus(arguments), codec)
         if type(values) is list:
-            try:
-                add_new_fields(values)
-            except Exception as error:  # noqa: BLE001 - whatever the user's code raises
-                raise CallRefused("type", f"the default of a new field raised {error!r}"[:MESSAGE_MAX]) from None
             defaults = map(_default_of, self.parameters[len(values) :])
             values += [default for default in defaults if default is not Parameter.empty]
         return values

@@ -22,6 +22,7 @@ import msgpack
 
 from dthreading.errors import NotPlain, ProtocolError
 from dthreading.wire.classes import arrays, pickled, standard_types
+from dthreading.wire.classes.field_defaults import complete, field_defaults, parts_of
 from dthreading.wire.classes.instance_parts import filled, state_of
 from dthreading.wire.classes.standard_types import Reader, Tagged, Writer
 from dthreading.wire.codec import packing
@@ -142,15 +143,25 @@ class DataCodec:
             names that both sides use.
         is_worker: whether this is the worker, which refuses to load pickles.
         numpy: how NumPy's values are written.
+        completes: whether decoded records get the defaults of fields that the sender's version lacks.
 
     """
 
-    def __init__(self, bundled: Mapping[str, object], *, is_worker: bool = False, numpy: NumPy = NumPy.REFUSED) -> None:
+    def __init__(
+        self,
+        bundled: Mapping[str, object],
+        *,
+        is_worker: bool = False,
+        numpy: NumPy = NumPy.REFUSED,
+        completes: bool = False,
+    ) -> None:
         self._numpy = numpy
         self._bundled = dict(bundled)
         # Reversed, so that a class with several names is sent under the first.
         self._names = {value: name for name, value in reversed(self._bundled.items())}
         self._is_worker = is_worker
+        classes = [cls for cls in self._names if isinstance(cls, type)] if completes else []
+        self._defaults = {cls: defaults for cls in classes if (defaults := field_defaults(cls))}
 
     # --- writing
 
@@ -253,7 +264,7 @@ class DataCodec:
                 raise ProtocolError(f"an int of {len(data)} bytes")
             return int.from_bytes(data, "big", signed=True)
         if code == _PICKLE and not self._is_worker:
-            return pickled.loads(data, self._bundled.__getitem__)
+            return self._read_pickle(data)
         if code not in {_TUPLE, _TAGGED}:  # this also refuses a pickle in a worker
             raise ProtocolError(f"a value of extension type {code}")
         parts = self._unpack(data)
@@ -264,6 +275,13 @@ class DataCodec:
             return self._read_bundled(tag, *rest)
         return _READERS[tag](*rest)
 
+    def _read_pickle(self, data: bytes) -> object:
+        value = pickled.loads(data, self._bundled.__getitem__)
+        if self._defaults:
+            for part in parts_of(value):
+                complete(part, self._defaults.get(type(part), {}))
+        return value
+
     def _read_bundled(self, tag: str, name: str, *parts: Any) -> object:
         """The inverse of `_Encoder._write_bundled`; also reads sentinels."""
         bundled: Any = self._bundled.get(name)  # a class or a sentinel
@@ -272,7 +290,10 @@ class DataCodec:
         if tag == _TUPLE_TAG:
             return tuple.__new__(bundled, parts)
         if tag == _OBJECT_TAG:
-            return _read_instance(bundled, *parts)
+            instance = _read_instance(bundled, *parts)
+            if bundled in self._defaults:
+                complete(instance, self._defaults[bundled])
+            return instance
         (member,) = parts
         if tag == _FLAGS_TAG:
             return bundled(member)
