@@ -45,7 +45,7 @@ class Serving(NamedTuple):
 def load_newest(stored: Stored, load: _LoadProgram) -> Serving:
     """Loads the object with its class; if that fails, with the newest served class that can. Raises as `make_image`."""
     try:
-        return _load_as(load(stored.program), stored.version, stored, load, trouble="")
+        return _load_present(stored, load)
     except (CallRefused, InitFailed) as failure:
         trouble = f"{stored.name!r}: {failure.message}"
         stored_version, _ = stored.written_by
@@ -54,6 +54,12 @@ def load_newest(stored: Stored, load: _LoadProgram) -> Serving:
                 with contextlib.suppress(CallRefused, InitFailed):
                     return _load_as(load(program), version, stored, load, trouble=trouble)
         raise
+
+
+def _load_present(stored: Stored, load: _LoadProgram) -> Serving:
+    if stored.fatal_upgrade:
+        raise class_mismatch(stored.fatal_upgrade, outdated=True)
+    return _load_as(load(stored.program), stored.version, stored, load, trouble="")
 
 
 def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadProgram, *, trouble: str) -> Serving:

@@ -88,6 +88,8 @@ class RunRecord:
         self.used_ms = 0
         """When the object was last loaded, called or found busy."""
         self.slow: SlowCall | None = None
+        self.fatal_upgrade = ""
+        """As in `Stored`."""
 
     def is_due(self, now_ms: int) -> bool:
         """Whether an `@at` method should run now."""
@@ -144,6 +146,10 @@ class RunRecord:
     def blame(self, failure: WorkerFailed, now_ms: int) -> None:
         """Marks for refusal what has caused the worker's failure. An `@at` method is retried after `BACKOFF_MS`."""
         key = failure.key
+        if key == MAKING and failure.run and not self.fatal_upgrade and self.obj.may_stay_with_served_class:
+            self.fatal_upgrade = f"its upgrade {failure.why}"
+            self.refusals[key] = CallRefusal(failure.code, self.fatal_upgrade)  # the calls go to the next worker
+            return
         if key == MAKING:  # without an instance, no call can run
             self.refuse_all(failure.code, failure.why, now_ms)
             return
