@@ -39,6 +39,10 @@ class FormerReader:
         self._translated: dict[type, Edit] = {}
         if by_name is not False and not self._is_undecided:
             self._translated = {cls: edit for cls, edit in self._edits.items() if edit.needs_translation}
+        self._origins: dict[type, type] = {}
+        """For each present class that the state has named so far, the class of `writer` that it replaces."""
+        self._active: dict[type, Edit] = {}
+        """The translations into those classes."""
         self._met: dict[Edit, None] = {}
         """The edits of the classes that the state has named so far."""
 
@@ -47,18 +51,36 @@ class FormerReader:
 
         def find_and_note(name: str) -> object:
             found = find(self._nested.get(name, name))
-            if isinstance(found, type) and found in self._edits:
-                self._met[self._edits[found]] = None
+            if isinstance(found, type) and name in self._writer.classes:
+                self._note_class(self._writer.classes[name], found)
             return found
 
         if not self._translated:
             return pickled.loads(data, find_and_note)
         file = io.BytesIO(data)
-        unpickler = _Unpickler(file, find_and_note, self._translated)
+        unpickler = _Unpickler(file, find_and_note, self._active)
         value = unpickler.load()
         while file.tell() < len(data):
             unpickler.load()
         return value
+
+    def _note_class(self, before: type, after: type) -> None:
+        """Notes a stored class. Two that have become one cannot be translated, since their instances look alike."""
+        if before in self._edits:
+            self._met[self._edits[before]] = None
+        first = self._origins.setdefault(after, before)
+        edits = [self._translated[cls] for cls in (first, before) if cls in self._translated]
+        if first is before:
+            if edits:
+                self._active[after] = self._translated[before]
+        elif any(edit.is_misread for edit in edits):
+            raise ValueError(
+                f"the stored {first.__name__} and {before.__name__} cannot both be read as {after.__name__}: keep both"
+                " in this version, and convert them in upgrade()"
+            )
+        else:  # `pickle` alone reads both correctly, or fails
+            self._translated.pop(first, None)
+            self._active.pop(after, None)
 
     def rename_private_attributes(self, state: object) -> None:
         """Updates attributes such as `self.__total`, whose stored names contain the former name of their class."""
@@ -72,7 +94,7 @@ class FormerReader:
                     if after in type(value).__mro__ and type(value).__dictoffset__:
                         _replace_prefix(vars(value), old, new)
 
-    def log_notes(self) -> None:
+    def log_notes(self, stored_digest: str) -> None:
         """Logs how each doubtful edit was read, unless this worker has done so for another object."""
         for edit in self._met:
             note = edit.note
@@ -80,6 +102,11 @@ class FormerReader:
                 note = (
                     f"warning: the stored values of {edit.name} have moved, and upgrade() has got them in their old"
                     " places: pass by_name=True to @replicated, or by_name=False if upgrade() moves them itself"
+                )
+            elif edit.is_misread and edit.before in self._translated and stored_digest != self._writer.digest:
+                note = (
+                    f"warning: the class that stored {edit.name} was not kept, so its values are read by the names"
+                    " that they had in a later version"
                 )
             if note and not edit.is_logged:
                 edit.is_logged = True

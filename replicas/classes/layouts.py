@@ -126,6 +126,7 @@ class EnumEdit(Edit):
 
     def __init__(self, before: Any, after: Any, *, is_automatic: bool) -> None:
         super().__init__(before, after)
+        self._moved = [name for name in self._moved if not _is_alias(before, name)]
         self.is_misread = self.needs_translation = is_automatic and bool(self._moved)
         self.note = self._describe_renamings()
         self.breaks_calls = bool(self._moved or self.note)
@@ -159,7 +160,7 @@ class EnumEdit(Edit):
 
 @lru_cache(_PAIRS_CACHED)
 def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
-    """The edits that affect stored or sent instances, by the class that `new` has."""
+    """The edits that affect stored or sent instances, by the class that `old` has."""
     edits: list[Edit] = []
     for name, before in old.classes.items():
         after = new.classes.get(name)
@@ -171,7 +172,7 @@ def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
                 edits.append(EnumEdit(before, after, is_automatic=is_automatic))
         elif Form.OWN not in {_form(before), _form(after)}:
             edits.append(RecordEdit(before, after))
-    return {edit.after: edit for edit in edits if edit.needs_translation or edit.breaks_calls or edit.note}
+    return {edit.before: edit for edit in edits if edit.needs_translation or edit.breaks_calls or edit.note}
 
 
 def misread_in_calls(old: LoadedProgram, new: LoadedProgram) -> list[str]:
@@ -205,6 +206,13 @@ def _class_sources(program: LoadedProgram) -> Iterator[tuple[str, str]]:
             path = f"{owner}.{node.name}"
             yield path, ast.dump(node)
             pending += [(path, inner) for inner in node.body]
+
+
+def _is_alias(enum: Any, name: str) -> bool:
+    """Whether the name stands for another member, or for a combination of flags."""
+    member = enum[name]
+    bits = [flag.value for flag in enum if flag in member] if isinstance(member, Flag) else []
+    return member.name != name or (len(bits) > 1 and sum(bits) == member.value)
 
 
 def _may_accept(enum: Any, value: object) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import sys
 from collections.abc import Callable
 from functools import lru_cache
 from inspect import Parameter
@@ -78,6 +79,10 @@ def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadPro
     callers[own_prefix] = loaded
     writer = _load_former(stored.writer, load)
     image = make_image(loaded, version, stored, writer)
+    if stored.writer and writer is None:
+        stored_version, _ = stored.written_by
+        name = f"version {stored_version} of {loaded.cls.__name__}"
+        sys.stderr.write(f"warning: {name} no longer loads, so stored values have stayed in their old places\n")
     misread = misread_in_calls(writer, loaded) if writer else []
     refusal = trouble or f"version {version} of {loaded.cls.__name__} does not serve this program's version"
     return Serving(image, version, _VersionedMethods(loaded, callers, own_prefix, refusal), trouble, misread)
@@ -94,8 +99,8 @@ def _load_former(program: bytes, load: _LoadProgram) -> LoadedProgram | None:
 @lru_cache(4 * SERVED_VERSIONS_MAX)
 def _change_of_interface(old: LoadedProgram, new: LoadedProgram) -> str:
     """Names a change by which arguments or results would be misread, if there is one. Many travel by position."""
-    for cls, edit in edits_between(old, new).items():
-        if edit.breaks_calls and cls not in new.cls.__mro__:
+    for edit in edits_between(old, new).values():
+        if edit.breaks_calls and edit.after not in new.cls.__mro__:
             return f"the fields or members of {edit.name} have changed"
     for name, function in inspect.getmembers_static(old.cls, inspect.isfunction):
         successor = inspect.getattr_static(new.cls, name, None)

@@ -157,10 +157,8 @@ def test_record_in_set_from_old_program_gains_new_fields_before_it_is_hashed(sho
 @pytest.mark.parametrize(("base", "before", "after"), [("Flag", "A | B", "A | B | C"), ("Enum", "A", "C")])
 def test_enum_with_new_last_member_and_changed_alias_serves(shop, base, before, after):
     edits = [
-        (
-            "@replicated",
-            f"import enum\nclass Tag(enum.{base}):\n    A = enum.auto(); B = enum.auto(); USUAL = {before}\n@replicated",
-        ),
+        ("@replicated", f"class Tag(enum.{base}): A = enum.auto(); B = enum.auto(); USUAL = {before}\n@replicated"),
+        ("from collections", "import enum\nfrom collections"),
         method("def tag(self): return self.items.setdefault(0, Tag.USUAL).value"),
     ]
     old = shop("version=1", *edits)
