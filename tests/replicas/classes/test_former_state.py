@@ -119,3 +119,9 @@ def test_merged_classes_with_different_fields_in_one_object_are_refused(shop):
     with pytest.raises(ClassMismatch, match="the stored Item and Draft"):
         shop(MERGED).price("tea")
     assert (old.price("tea"), old.price("rum")) == (250, 900)
+
+
+def test_upgrade_is_warned_if_slots_become_attrs_class(shop, capsys):
+    shop("", ("frozen=True, ", "")).add("tea", 250)
+    shop("version=2", ("@dataclass(frozen=True, slots=True)", "import attrs\n@attrs.define"), KEEPS).price("tea")
+    assert "the stored values of Item have moved" in capsys.readouterr().err
