@@ -89,7 +89,9 @@ class RecordEdit(Edit):
         is_positional = self.old_form in _POSITIONAL
         is_ambiguous = bool(self.gone and self.added)
         if is_converted:
-            self.is_misread = not forms.isdisjoint({*_POSITIONAL, Form.PYDANTIC})
+            # attrs takes the pair in which slots are stored for the values of its first two fields.
+            is_taken_for_fields = self.old_form is Form.SLOTS and self.new_form is Form.ATTRS
+            self.is_misread = not forms.isdisjoint({*_POSITIONAL, Form.PYDANTIC}) or is_taken_for_fields
         else:
             self.is_misread = is_positional and bool(self._moved)
         is_rigid = self.old_form not in {Form.DICT, Form.PYDANTIC}
