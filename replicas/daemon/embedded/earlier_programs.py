@@ -17,14 +17,14 @@ from dthreading._system.portable_processes import TICKS_PER_SECOND
 from dthreading._system.processes import find, is_alive, pid_space
 from dthreading._system.start_directory import BEGAN_S
 from replicas.machine.core import Machine
+from replicas.machine.lifetimes import is_process
 from replicas.machine.log_commands import Finish, Reset
 from replicas.machine.sessions import Session
-from replicas.objects.owners import UNUSED_US_MAX, is_process
 
 __all__ = ["endings", "is_of_other_boot"]
 
-AGO_MS_MAX: Final = UNUSED_US_MAX // 1000 // 2
-"""How far a run's end is dated back. A surviving fork must have time to return before the objects are overdue."""
+AGO_MS_MAX: Final = 12 * 3600 * 1000
+"""How far a run's end is dated back: half of UNUSED_US_MAX, so that a surviving fork has time to return."""
 
 
 def is_of_other_boot(space: bytes, our_space: bytes) -> bool:
