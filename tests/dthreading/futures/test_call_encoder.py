@@ -115,3 +115,15 @@ def test_call_names_script_that_only_its_shared_callable_needs(calls, monkeypatc
     (body,) = pickle.loads(pickle.dumps(bodies))
     assert values.script_needed_by(body) == "report"
     assert values.script_needed_by(encode_item((abs, "not__main__"))) is None
+
+
+def test_callable_that_keeps_changing_is_shared_again_after_full_batch(calls, monkeypatch):
+    monkeypatch.setattr(_call_encoder, "UNPACKED_BYTES_MAX", 3_100_000)
+    table = Table()
+
+    def count_result(_):
+        table.calls += 1
+
+    for row in range(22):
+        submit(calls, table, row).add_done_callback(count_result)
+    assert len(run_all(calls)) <= 4

@@ -239,3 +239,18 @@ def test_error_of_initargs_that_cannot_be_sent_names_mp_context(argument, error)
     with pytest.raises(error) as caught, Executor(1, initializer=id, initargs=[argument]) as pool:
         pool.submit(int).result()
     assert "mp_context=" in str(caught.value)
+
+
+def test_kill_workers_in_callback_cancels_next_call(tmp_path):
+    with Executor(1) as pool:
+        first, second = pool.submit(functions.wait_for, tmp_path / "end"), pool.submit(int)
+        first.add_done_callback(lambda _: pool.kill_workers())
+        (tmp_path / "end").touch()
+    assert second.cancelled()
+
+
+@pytest.mark.parametrize("method", ["kill_workers", "terminate_workers"])
+def test_added_method_does_not_hide_that_of_later_base(method):
+    mixin = type("Mixin", (), {method: lambda _, reason: reason})
+    pool = type("Pool", (Executor, mixin), {})(1)
+    assert getattr(pool, method)("its own") == "its own"
