@@ -31,6 +31,9 @@ _INITARGS_ADVICE: Final = (
     ' locks and queues, or one that forks, as in mp_context=multiprocessing.get_context("fork")'
 )
 
+_ADDED_METHODS: Final = ("kill_workers", "terminate_workers")
+"""Release 0.5.0 lacked these, so a subclass may inherit its own from a base that follows `Executor`."""
+
 
 class Executor(concurrent.futures.Executor):
     """Runs each call at least once, in a process of this machine or of any `dthreading worker NAME`.
@@ -49,6 +52,14 @@ class Executor(concurrent.futures.Executor):
     """
 
     __module__ = "dthreading.futures"
+
+    def __init_subclass__(cls, /, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        later_bases = cls.__mro__[cls.__mro__.index(Executor) + 1 :]
+        for name in _ADDED_METHODS:
+            inherited = [vars(base)[name] for base in later_bases if name in vars(base)]
+            if inherited and getattr(cls, name) is getattr(Executor, name):
+                setattr(cls, name, inherited[0])
 
     def __init__(
         self,
