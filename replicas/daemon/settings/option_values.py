@@ -30,7 +30,6 @@ class OptionValues(TypedDict, total=False):
     data_dir: str
     memory: bool
     database: str
-    database_config: str  # not an option: see `Options.database_config`
     refuse_old_clients: bool
     secret_file: str
     linger: float
