@@ -21,7 +21,15 @@ import logging
 from typing import Final, NamedTuple
 
 from dthreading.errors import GroupUnreachable, LimitExceeded, LockLost, ObjectGone, OutcomeUnknown
-from dthreading.futures._messages import RAISED, BatchReport, CallAttempt, CallBatch, encode_error
+from dthreading.futures._messages import (
+    RAISED,
+    BatchReport,
+    CallAttempt,
+    CallBatch,
+    EncodedCall,
+    SplitCall,
+    encode_error,
+)
 from dthreading.queue import Queue, ShutDown
 
 RETRY_S: Final = 0.5
@@ -59,9 +67,19 @@ class AddressedBatch(NamedTuple):
 
     def as_item(self) -> tuple[object, ...]:
         address, batch, owner = self
-        if owner or batch.lost_attempts:
-            address += b"\n" + json.dumps({"owner": owner, "lost_attempts": batch.lost_attempts}).encode()
+        fields = {"owner": owner, "lost_attempts": batch.lost_attempts, "shared_bytes": _shared_bytes(batch.calls)}
+        if any(fields.values()):
+            address += b"\n" + json.dumps(fields).encode()
         return address, batch.number, batch.calls, batch.time_limit, batch.folder
+
+
+def _shared_bytes(calls: list[EncodedCall]) -> int:
+    """Returns the length of the start that all calls share; 0 if there is none, or only one call."""
+    first, *others = calls
+    if not others or not isinstance(first, SplitCall):
+        return 0
+    is_shared = all(isinstance(call, SplitCall) and call.start == first.start for call in others)
+    return len(first.start) if is_shared else 0
 
 
 def parse_item(item: object) -> AddressedBatch | None:
@@ -73,6 +91,9 @@ def parse_item(item: object) -> AddressedBatch | None:
                 return AddressedBatch(address, batch)
             address, _, line = address.rpartition(b"\n")
             fields = json.loads(line)
+            if shared_bytes := fields["shared_bytes"]:  # so that the runner's pipe also carries the callable only once
+                start = calls[0][:shared_bytes]
+                batch = batch._replace(calls=[SplitCall(start, call[shared_bytes:]) for call in calls])
             attempts = tuple(CallAttempt(*attempt) for attempt in fields["lost_attempts"])
             return AddressedBatch(address, batch._replace(lost_attempts=attempts), fields["owner"])
         case _:
