@@ -143,3 +143,12 @@ async def test_transaction_may_outlive_holds_of_task_that_started_it(data):
     released.set_result(None)
     await task
     assert await data["n"] == 1
+
+
+@pytest.mark.parametrize("step", ["expect", "set"])
+async def test_error_for_value_without_await_names_transaction(data, step):
+    value = data.get("n")
+    with pytest.raises(TypeError, match=r"cannot be used in a transaction.*`await`"):
+        async with Transaction() as t:
+            getattr(t, step)(data, "n", value)
+    assert await value is None

@@ -7,7 +7,7 @@ import asyncio
 
 import pytest
 
-from dthreading.errors import ClassMismatch
+from dthreading.errors import ClassMismatch, ObjectMismatch
 from dthreading.objects import awaited
 from tests.replicas.classes.deploys import REORDERED, method
 
@@ -38,7 +38,7 @@ def test_renamed_field_is_logged_once_for_all_objects(shop, capsys):
     for name in "ab":
         shop("", called=name).add("tea", 250)
     assert [shop("", ("price", "cost"), called=name).cost("tea") for name in "ab"] == [250, 250]
-    assert capsys.readouterr().err == "in Item, the stored price is read as cost\n"
+    assert capsys.readouterr().err == "warning: in Item, the stored price is read as cost\n"
 
 
 def test_object_that_has_skipped_versions_is_read_as_its_writer_stored_it(shop):
@@ -125,3 +125,34 @@ def test_upgrade_is_warned_if_slots_become_attrs_class(shop, capsys):
     shop("", ("frozen=True, ", "")).add("tea", 250)
     shop("version=2", ("@dataclass(frozen=True, slots=True)", "import attrs\n@attrs.define"), KEEPS).price("tea")
     assert "the stored values of Item have moved" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("old", "stored"), [("count", "count"), ("__count", "_Shop__count")])
+def test_renamed_attribute_is_logged_once_for_all_objects(shop, capsys, old, stored):
+    for name in "ab":
+        shop("", ("items = {}", f"items = {{}}; self.{old} = 1"), called=name).add("tea", 250)
+    assert [shop("", ("items = {}", "items = {}; self.total = 0"), called=name).total for name in "ab"] == [0, 0]
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith(f"warning: Shop no longer sets the stored {stored}, and takes total from __init__")
+
+
+def test_added_attribute_is_not_logged_beside_those_set_after_init(shop, capsys):
+    opens = method("def open(self): self.is_open = True")
+    old = shop("", opens)
+    old.open()
+    assert shop("", opens, ("items = {}", "items = {}; self.total = 0")).total == 0
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("target", ["shop.Item.price", "shop.Shop.items", "shop.Shop.Size.BIG"])
+def test_renamed_refuses_field_attribute_and_member(shop, target):
+    edits = [("@replicated", "import enum\n@replicated"), method("class Size(enum.Enum): BIG = 1")]
+    assert shop("renamed={'shop.Size': 'shop.Shop.Size'}", *edits).items == {}
+    with pytest.raises(TypeError, match=f"renamed= takes classes and modules, and {target} is neither"):
+        shop(f"renamed={{'shop.Item.old': {target!r}}}", *edits)
+
+
+def test_error_for_renamed_replicated_class_names_the_option(shop):
+    shop("").add("tea", 250)
+    with pytest.raises(ObjectMismatch, match=r'pass renamed=\{"shop.Shop"'):
+        shop("", ("Shop", "Store")).price("tea")

@@ -161,3 +161,67 @@ def test_previous_release_starts_embedded_group_after_edit(
         for tree, text, names, result in steps:
             programs(text, *names, script="shop", **revisions.environment(tree)).ends(says=(result,), complains=None)
             end_embedded(home)
+
+
+@pytest.fixture
+def embedded(tmp_path: Path) -> Iterator[tuple[Path, Programs]]:
+    with (
+        temporary_home() as home,
+        Programs(unconfigured_environment(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs,
+    ):
+        yield home, programs
+
+
+def test_renamed_field_is_warning_of_leader_and_of_program(embedded: tuple[Path, Programs]) -> None:
+    home, programs = embedded
+    text = SHOP.format(fields="sku price", version=1)
+    warning = "the stored price is read as cost"
+    programs(text, "a", script="shop").ends(says=("250",))
+    programs(text.replace("price", "cost"), "a", script="shop").ends(says=("500",), complains=warning)
+    end_embedded(home)
+    (line,) = (
+        line
+        for log in home.rglob("*log")
+        if log.is_file()
+        for line in log.read_bytes().splitlines()
+        if warning.encode() in line
+    )
+    assert b"WARNING" in line
+
+
+def test_error_for_other_text_of_served_version_says_what_is_served(embedded: tuple[Path, Programs]) -> None:
+    _, programs = embedded
+    first = SHOP.format(fields="sku price", version=1)
+    programs(first, "a", script="shop").ends(says=("250",))
+    programs(first.replace("version=1", "version=2, serves=1"), "a", script="shop").ends(says=("500",))
+    programs(first.replace("tea", "rum"), "a", script="shop").ends(1, complains="any other text needs version=3")
+
+
+VALIDATED = """
+    from decimal import Decimal
+    from pydantic import Field
+    from pydantic.dataclasses import dataclass
+    from dthreading.objects import named, replicated
+
+    @dataclass
+    class Item:
+        price: Decimal = Field(gt=0)
+        tags: list[str] = Field(default_factory=list)
+
+    @replicated
+    class Shop:
+        def __init__(self):
+            self.items = []
+        def add(self, item):
+            self.items += [item, Item("2.5")]
+            return self.items
+
+    say(sum(item.price for item in named("shop", Shop).add(Item("1"))))
+"""
+
+
+def test_pydantic_dataclass_converts_its_fields_in_worker(embedded: tuple[Path, Programs]) -> None:
+    pytest.importorskip("pydantic")
+    _, programs = embedded
+    programs(VALIDATED, script="shop").ends(says=("3.5",))
+    programs(VALIDATED.replace("2.5", "4.5"), script="shop").ends(says=("9.0",))
