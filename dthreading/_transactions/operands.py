@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from typing import Any, Final
 
 from dthreading._client.containers import type_codes
@@ -13,12 +14,13 @@ from dthreading._client.proxies.proxy import Proxy
 from dthreading._transactions.step_list import check_size
 from dthreading.errors import LimitExceeded
 from dthreading.wire.limits import KEY_BYTES_MAX
+from dthreading.wire.pickles import UNSENDABLE
 from dthreading.wire.sizes import known_size
 from dthreading.wire.values import Serializer, encode_item
 
 __all__ = [
-    "check_fits", "check_kind", "encode_amount", "encode_expected", "encode_key", "encode_value", "proxy_for_puts",
-    "queue_proxy",
+    "check_fits", "check_kind", "encode_amount", "encode_copy", "encode_expected", "encode_key", "encode_value",
+    "proxy_for_puts", "queue_proxy",
 ]  # fmt: skip
 
 _QUEUES: Final = ("Queue", "LifoQueue", "PriorityQueue")
@@ -57,8 +59,19 @@ def encode_value(container: Any, value: object) -> bytes:
     """Returns the bytes of a value for `set`."""
     if isinstance(value, Node) and not value._node_is_local():
         raise TypeError("edits of this value are written at once, outside the transaction: read it with d[key].copy()")
+    return encode_copy(container, value)
+
+
+def encode_copy(container: Any, value: object) -> bytes:
+    """Returns the bytes of a value for `append`, which may also be a part of another container."""
     check_fits(value, container._proxy_serializer)
-    encoded: bytes = container._proxy_encode_value(value)
+    try:
+        encoded: bytes = container._proxy_encode_value(value)
+    except TypeError as error:
+        if UNSENDABLE in str(error):
+            hint = "; is an `await` missing?" if isinstance(value, Awaitable) else ""
+            error.args = (str(error).replace(UNSENDABLE, "cannot be used in a transaction") + hint,)
+        raise
     return encoded
 
 

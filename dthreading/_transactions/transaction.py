@@ -119,8 +119,7 @@ class Transaction:
     def append(self, container: ListBase[V], value: V) -> None:
         """Append `value` to the List `container`."""
         operands.check_kind(container, ("List",))
-        operands.check_fits(value, container._proxy_serializer)
-        self._record(container, verbs.APPEND, container._proxy_encode_value(value))
+        self._record(container, verbs.APPEND, operands.encode_copy(container, value))
 
     def put(self, queue: AnyQueue[V], item: V, delay: Duration | None = None) -> None:
         """Put `item` into `queue`. With a `delay`, it becomes available so many seconds later.
