@@ -11,6 +11,7 @@ from __future__ import annotations
 import _thread
 import contextlib
 import os
+import re
 import warnings
 from hashlib import blake2b
 from typing import ClassVar, Final, NamedTuple, NoReturn
@@ -26,7 +27,7 @@ from dthreading.objects import registration
 from dthreading.objects.class_info import ClassInfo
 from dthreading.wire.classes.equal_arguments import are_equal
 from dthreading.wire.classes.marks import signature_of
-from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
+from dthreading.wire.classes.program import RATE_LIMITER, READY, TAKES_OVER
 from dthreading.wire.messages import Lifetime
 
 __all__ = ["AttachingProxy"]
@@ -63,6 +64,13 @@ def _stored_arguments(refused: Target, suffix: str = "") -> bytes | None:
     except (ObjectMismatch, TypeError):  # TypeError: a replica of an earlier release does not know the operation
         return None
     return encoded
+
+
+def _suggest_renamed(mismatch: ObjectMismatch) -> None:
+    """Extends the message if it names two users' classes. The group's own wording is replicated state, and is fixed."""
+    classes = re.search(r" is a ([^\s(]+\.\w+), not a \S+$", str(mismatch))
+    if classes and READY not in classes[0]:
+        mismatch.args = (f'{mismatch} (if it was renamed, pass renamed={{"{classes[1]}": ...}} to @replicated)',)
 
 
 class AttachingProxy(Proxy):
@@ -190,6 +198,7 @@ class AttachingProxy(Proxy):
         object warns, and moves to a name that ends in a digest of its arguments.
         """
         refused = _AttachArguments._make(former.arguments)
+        _suggest_renamed(mismatch)
         suffix = refused.name_suffix()
         is_unnamed = bool(self._proxy_named.attribute)  # it is named after its place in a module
         has_moved = former.name.endswith(suffix)

@@ -166,7 +166,10 @@ def other_constants(old: Definition, new: Definition) -> str:
 def _refusal_reason(old: Definition, new: Definition, *, replaces: bool) -> str | None:
     """Returns why `new` may not replace `old`, or None if it may."""
     if old.version > new.version:
-        return f"the group has version {old.version} of {old.name}, and this is version {new.version}"
+        why = f"the group has version {old.version} of {old.name}, and this is version {new.version}"
+        if new.version in old.options.serves:  # never before FORMER_CLASSES_SINCE
+            why += f", which it serves as that was last added: any other text needs version={old.version + 1}"
+        return why
     if old.version == new.version and old.digest != new.digest and not replaces:
         return (
             f"the group has another text of version {old.version} of {old.name}: a changed class has a higher"
