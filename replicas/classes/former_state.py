@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import io
 import pickle
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, ClassVar
 
 from dthreading.wire.classes import pickled
@@ -94,23 +93,22 @@ class FormerReader:
                     if after in type(value).__mro__ and type(value).__dictoffset__:
                         _replace_prefix(vars(value), old, new)
 
-    def log_notes(self, stored_digest: str) -> None:
-        """Logs how each doubtful edit was read, unless this worker has done so for another object."""
+    def warnings(self, stored_digest: str) -> Iterator[str]:
+        """Yields how each doubtful edit was read."""
         for edit in self._met:
             note = edit.note
             if self._is_undecided and edit.is_misread:
                 note = (
-                    f"warning: the stored values of {edit.name} have moved, and upgrade() has got them in their old"
+                    f"the stored values of {edit.name} have moved, and upgrade() has got them in their old"
                     " places: pass by_name=True to @replicated, or by_name=False if upgrade() moves them itself"
                 )
             elif edit.is_misread and edit.before in self._translated and stored_digest != self._writer.digest:
                 note = (
-                    f"warning: the class that stored {edit.name} was not kept, so its values are read by the names"
+                    f"the class that stored {edit.name} was not kept, so its values are read by the names"
                     " that they had in a later version"
                 )
-            if note and not edit.is_logged:
-                edit.is_logged = True
-                sys.stderr.write(f"{note}\n")
+            if note:
+                yield note
 
     def hint(self) -> str:
         """An ending for the message of a failure that `by_name=True` might prevent; else an empty string."""

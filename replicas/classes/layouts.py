@@ -68,8 +68,6 @@ class Edit:
         self.gone = [name for name in self._old if name not in self._new]
         self.added = [name for name in self._new if name not in self._old]
         self._moved = [name for name, place in self._old.items() if self._new.get(name, place) != place]
-        self.is_logged = False
-        """Set when this worker has logged how the edit is read."""
 
     def _describe_renamings(self) -> str:
         added = {self._new[name]: name for name in self.added}

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import sys
 from collections.abc import Callable
 from functools import lru_cache
 from inspect import Parameter
@@ -82,7 +81,7 @@ def _load_as(loaded: LoadedProgram, version: int, stored: Stored, load: _LoadPro
     if stored.writer and writer is None:
         stored_version, _ = stored.written_by
         name = f"version {stored_version} of {loaded.cls.__name__}"
-        sys.stderr.write(f"warning: {name} no longer loads, so stored values have stayed in their old places\n")
+        image.warnings.append(f"{name} no longer loads, so stored values have stayed in their old places")
     misread = misread_in_calls(writer, loaded) if writer else []
     refusal = trouble or f"version {version} of {loaded.cls.__name__} does not serve this program's version"
     return Serving(image, version, _VersionedMethods(loaded, callers, own_prefix, refusal), trouble, misread)

@@ -40,7 +40,7 @@ class FakeReplica:
         self.loop, self.folder = loop, folder
         self.messages: list[Done | WorkerFailed] = []
         self.slow_ms: list[int] = []
-        self.workers = Workers(loop, lambda: self)
+        self.workers = Workers(loop, lambda: self, send=lambda *_: None)
 
     def call(self, method: str, *values: Any) -> None:
         """Starts a worker with one object, and sends it the call `KEY`."""
