@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
+from collections.abc import Iterator
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -12,6 +14,7 @@ import pytest
 from dthreading.wire.messages import MoveOn
 from replicas.daemon import lifecycle
 from replicas.daemon.process.loop import Loop
+from replicas.daemon.process.stop_signals import on_hangup
 from tests.cluster import Cluster
 
 
@@ -56,3 +59,31 @@ def test_signal_stops_single_replica_cleanly(one: Cluster, number: int) -> None:
 
 def test_simultaneous_stop_of_all_replicas_exits_cleanly(three: Cluster) -> None:
     assert three.stop() == [0, 0, 0]
+
+
+@pytest.fixture
+def default_sighup() -> Iterator[None]:
+    """Undoes nohup, under which the tests may run."""
+    former = signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    yield
+    signal.signal(signal.SIGHUP, former)
+
+
+@pytest.mark.usefixtures("default_sighup")
+@pytest.mark.parametrize(("signals", "code"), [([signal.SIGHUP], -signal.SIGHUP), ([signal.SIGTERM, signal.SIGHUP], 0)])
+def test_sighup_is_a_failure_for_supervisors_unless_sigterm_came_too(signals: list[int], code: int) -> None:
+    with Cluster(1, memory=True) as cluster:
+        node = cluster.leader()
+        for number in signal.SIGSTOP, *signals, signal.SIGCONT:
+            node.process.send_signal(number)
+        assert node.process.wait(60) == code
+        assert "stopped" in node.log_text()
+
+
+@pytest.mark.usefixtures("default_sighup")
+def test_sighup_does_not_stop_first_process_of_container(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = Mock()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getpid", lambda: 1)
+        on_hangup(loop, Mock())
+    loop.add_signal_handler.assert_not_called()

@@ -285,3 +285,32 @@ def test_run_ends_when_program_and_replica_die_together(laptop):
     first.kill()
     kill(replica)
     assert laptop.start(crawler, "0").finish() == "True False"
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows cannot fork")
+@pytest.mark.parametrize("use", ["pass", "len(unnamed)"], ids=["no session", "session"])
+def test_daemon_keeps_run_when_its_parent_and_replica_die_together(laptop, tmp_path, use):
+    go = tmp_path / "go"
+    service = laptop.write(f"""
+        unnamed = dthreading.Set()
+        unnamed.add(1)
+        if os.fork():
+            time.sleep(600)
+        os.setsid()
+        {use}
+        print("forked")
+        while not os.path.exists(sys.argv[1]):
+            time.sleep(0.05)
+        print(f"size {{len(unnamed)}}")
+        """)
+    parent = laptop.start(service, str(go))
+    try:
+        parent.wait_for("forked")
+        replica = laptop.replica()
+        replica.suspend()
+        parent.kill()
+        kill(replica)
+    finally:
+        go.touch()
+    until(lambda: "size" in parent.output)
+    assert "size 1" in parent.output

@@ -13,6 +13,7 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import Dict, LimitExceeded, List, Namespace, Set, Transaction, objects
+from dthreading._client.containers.many_keys import ManyKeys
 from dthreading.futures._call_encoder import CallEncoder
 from dthreading.objects.ready import Counter, Stack
 from dthreading.queue import PriorityQueue, Queue, SimpleQueue
@@ -130,3 +131,17 @@ def test_array_that_pickle_writes_directly_round_trips(order):
     copy, data = decode_item(encode_item((matrix, bytearray(100_000))))
     assert np.array_equal(copy, matrix)
     assert data == bytearray(100_000)
+
+
+def test_oversized_key_among_many_is_missing():
+    cache = ManyKeys(name="cache")
+    cache["key"] = b"value"
+    keys = ["x" * SIZE, "key"]
+    assert cache.get_many(keys) == {"key": b"value"}
+    cache.delete_many(keys)
+    assert not cache
+
+
+def test_repeated_bytes_count_once_in_item_that_only_pickle_can_encode():
+    item = ["file\udcff", *[bytes(SIZE // 50)] * 60]
+    assert decode_item(encode_item(item)) == item
