@@ -13,7 +13,7 @@ class ExitCode(IntEnum):
     """What the end of the process means, for supervisors and scripts."""
 
     STOPPED = 0
-    """Asked to stop (SIGTERM, SIGINT, SIGHUP, or an embedded group that nobody uses), and stopped cleanly."""
+    """Asked to stop (SIGTERM, SIGINT, or an embedded group that nobody uses), and stopped cleanly."""
     FAILED = 1
     """An internal error; the log has the details. Restarting is safe."""
     REFUSED = 2

@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
 from typing import Final
 
-__all__ = ["blocking_signals", "ignore_stop_signals", "on_hangup", "on_stop_signals"]
+__all__ = ["blocking_signals", "die_of_hangup", "ignore_stop_signals", "on_hangup", "on_stop_signals"]
 
 if sys.platform == "win32":
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
@@ -30,9 +31,17 @@ def on_stop_signals(loop: asyncio.AbstractEventLoop, action: Callable[[], object
 
 
 def on_hangup(loop: asyncio.AbstractEventLoop, action: Callable[[], object]) -> None:
-    """Makes the loop call `action` for SIGHUP, unless that is ignored, as under nohup."""
-    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+    """Makes the loop call `action` for SIGHUP, unless that is ignored, as under nohup or in process 1."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN and os.getpid() != 1:
         loop.add_signal_handler(signal.SIGHUP, action)
+
+
+def die_of_hangup() -> None:
+    """Ends the process as an unhandled SIGHUP would. A supervisor may not restart one that exits with 0."""
+    if sys.platform != "win32":
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
+        signal.raise_signal(signal.SIGHUP)
 
 
 def ignore_stop_signals() -> None:
