@@ -11,6 +11,7 @@ An item's first byte says how the rest was made:
 from __future__ import annotations
 
 import pickle
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -88,7 +89,7 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
         body = _pack_or_pickle(item)
     elif (scalars := _plain_scalars(item)) is not None:
         if sum(map(length_hint, scalars)) > _UNMEASURED_LENGTH_MAX:
-            check_item_size(sum(map(size_of, scalars)))
+            check_item_size(_least_size(scalars))
         body = _pack_or_pickle(item)
     else:
         body = PICKLED + pickles.dump(item)
@@ -197,6 +198,13 @@ def _plain_scalars(item: Any) -> Sequence[object] | None:
         return elements
     walk = _PlainWalk()
     return walk.scalars if walk.visit(item, NESTING_MAX) else None
+
+
+def _least_size(scalars: Sequence[object]) -> int:
+    """A lower bound of a plain container's size. With a lone surrogate it is pickled, and each object counts once."""
+    if any(type(text) is str and not text.isascii() and re.search("[\ud800-\udfff]", text) for text in scalars):
+        return known_size(*scalars)
+    return sum(map(size_of, scalars))
 
 
 class _PlainWalk:
