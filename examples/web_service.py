@@ -34,6 +34,7 @@ def nightly_job(fence: int | None) -> None:
 
 async def run_nightly() -> None:
     """Run the job in the worker that holds the lock. If that worker exits or dies, another one takes over."""
+    # The other workers wait here for ever, so exempt this lock from DthreadingStuckLock: see docs/metrics.md.
     lock = asyncio.Lock(name="nightly job")
     while True:
         with contextlib.suppress(LockLost):  # this worker's lease expired, so it waits for the lock again
