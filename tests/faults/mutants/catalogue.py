@@ -55,6 +55,7 @@ SIMULATIONS: Final = {
     "transport": ("guests",),
     "naming": (),  # no simulation has name servers
     "private": (),  # simulated clients have only shared objects
+    "request_log": (),  # no simulation runs operators' commands
     "page": (),  # no simulation has browsers
     "reused_reads": (),  # no simulation has an embedded group
     "journal": (),  # no simulation has an embedded group

@@ -7,9 +7,10 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
+from dthreading.wire.versions import REQUEST_LOG_SINCE
 from replicas.objects.kinds.lock import Ownable
 from replicas.replica.output import ReplicaOutput
-from tests.replicas.replica.harness import TTL_MS, Group
+from tests.replicas.replica.harness import TTL_MS, Group, other_than
 
 HOLDER, FOLLOWER, OPERATOR = 1, 2, 9
 
@@ -133,3 +134,37 @@ def test_request_is_logged_and_answered_without_other_replicas() -> None:
     replica._queries.ask(OPERATOR, wire.Query(1, "record", ("backup", "", "", "ada")), replica.machine, None, 0, output)
     assert output.notices == ["backup was requested: ada"]
     assert output.to_clients == [(OPERATOR, wire.QueryAnswer(1, True))]
+
+
+RECORD = wire.Query(1, "record", ("backup", "", "", "ada"))
+
+
+def records(group: Group) -> dict[int, int]:
+    """How often each replica has logged `RECORD`."""
+    return {
+        number: sum(output.notices.count("backup was requested: ada") for output in outputs)
+        for number, outputs in group.outputs.items()
+    }
+
+
+def test_request_is_logged_once_by_every_member_across_change_of_leader() -> None:
+    group = Group(version=REQUEST_LOG_SINCE)
+    leader = group.leader()
+    group.isolate(leader)
+    group.send(other_than(leader), OPERATOR, RECORD)
+    group.pass_ms(5000)
+    group.cut.clear()
+    group.pass_ms(5000)
+    assert records(group) == {1: 1, 2: 1, 3: 1}
+    group.send(other_than(leader), OPERATOR, RECORD)
+    group.pass_ms(1000)
+    assert records(group) == {1: 2, 2: 2, 3: 2}
+
+
+def test_request_adds_no_entry_to_log_of_older_machine_version() -> None:
+    group = Group(1, version=REQUEST_LOG_SINCE - 1, on_demand=True)
+    replica = group.replicas[group.leader()]
+    applied = replica.machine.applied
+    group.send(1, OPERATOR, RECORD)
+    assert records(group) == {1: 1}
+    assert replica.machine.applied == applied
