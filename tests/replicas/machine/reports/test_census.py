@@ -128,3 +128,15 @@ def test_line_at_lock_is_labelled_acquire_whatever_call_is_first(bench: Bench, a
     ann.attach("RLock", "a").acquire(True, 1)
     bob.attach("RLock", "a").parked("acquire_restore", 1, 2)
     assert [line.call for line in counted(bench).wait_queues] == ["RLock.acquire"]
+
+
+def test_busiest_lists_stuck_lock_before_idle_workers(bench: Bench, ann: Client, bob: Client) -> None:
+    """An alert that exempts standbys by name sees only these lines."""
+    jobs = ann.attach("Queue", "jobs", 0, False)
+    for _ in range(2):
+        jobs.parked("get", True)
+    ann.attach("Lock", "export").acquire(True, 1)
+    bob.attach("Lock", "export").parked("acquire", True, 1)
+    first = counted(bench)
+    assert [line.owner.name for line in first.busiest(1)] == ["jobs"]
+    assert [line.owner.name for line in counted(bench, first, 300.0).busiest(1)] == ["export"]
