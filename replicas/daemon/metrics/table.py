@@ -94,7 +94,7 @@ METRICS: Final = (
     _gauge("backlog_unserved_seconds", "the longest time for which a queue has had items and no consumer"),
     _gauge("backlog_stalled_seconds", "the longest time for which busy consumers have taken no waiting item"),
     _gauge("oldest_block_seconds", "the age of the oldest open task() block"),
-    _gauge("object_line", "with --metrics-names: the 20 longest lines", _OBJECT),
+    _gauge("object_line", "with --metrics-names: the 20 stuck or longest lines", _OBJECT),
     _gauge("object_stands_still_seconds", "how long those lines have not moved", _OBJECT),
     _gauge("object_held", "1 for each holder of those objects", (*_OBJECT, "program")),
     _gauge("object_queued_items", "with --metrics-names: the 20 fullest queues", _OBJECT),
