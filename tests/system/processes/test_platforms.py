@@ -24,6 +24,8 @@ def system(request: pytest.FixtureRequest, start: Programs, tmp_path: Path) -> s
     start.environment.update(
         PYTHONPATH=str(PLAYED), PLAYED_SYSTEM=request.param, HOME=str(tmp_path), DTHREADING_NAMING="auto"
     )
+    if request.param == "Windows":
+        start.environment["USERNAME"] = "user"  # which `getpass` reads there
     return request.param
 
 
