@@ -45,6 +45,7 @@ def edited(head: str, field: str, folder: Path, count: int = 2, upgrade: str = "
 
 
 @pytest.mark.parametrize("kind", RECORDS)
+@pytest.mark.deep  # needs the `dev` extra
 def test_each_record_gains_its_own_default(kind: str, tmp_path: Path) -> None:
     if kind == "pydantic":
         pytest.importorskip("pydantic")

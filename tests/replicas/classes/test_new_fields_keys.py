@@ -33,6 +33,7 @@ RECORDS = {
 
 @pytest.mark.parametrize("count", [2, 600])
 @pytest.mark.parametrize("kind", RECORDS)
+@pytest.mark.deep  # needs the `dev` extra
 def test_hashed_record_is_found_after_new_field(kind: str, count: int, tmp_path: Path) -> None:
     if kind == "pydantic":
         pytest.importorskip("pydantic")

@@ -27,7 +27,8 @@ KNOWN: set[bytes] = set()
 
 
 @pytest.mark.timeout(600 + STATES // 100)
-@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.deep) for part in range(1, PARTS))])
+@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.deep
 def test_no_crash_state_loses_acknowledged_records(part: int) -> None:
     """The search covers each prefix of the operations, subsets of the unsynced ones, torn sectors, and crashes during
     recovery. oracle.py says which results are allowed.

@@ -133,6 +133,7 @@ def test_replica_outside_container_detects_container_exit(group: Group, start: P
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
+@pytest.mark.deep
 def test_stopped_holder_keeps_uncontended_lock(group: Group, start: Programs, kind: str) -> None:
     """It keeps the same fence, and another of its threads keeps waiting."""
     holder = start(

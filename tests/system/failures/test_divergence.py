@@ -46,6 +46,7 @@ def members(cluster: Cluster) -> dict[int, Any]:
     return {row["replica"]: row for row in json.loads(cluster.members("list", "--json").stdout)["members"]}
 
 
+@pytest.mark.deep
 def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> None:
     leader = cluster.leader()
     victim = next(node for node in cluster.nodes if node is not leader)

@@ -135,6 +135,7 @@ def test_job_of_a_pool_writes_its_inserted_objects_before_its_result(start: Prog
     start(program, options=QUIET).ends(says=("""{"{'log': ['pool']}"}""", """{"{'log': ['executor']}"}"""))
 
 
+@pytest.mark.deep  # needs the `dev` extra
 def test_django_cache_begins_anew_after_it_was_deleted(group: Group, start: Programs) -> None:
     pytest.importorskip("django")
     site = start(

@@ -98,6 +98,7 @@ def test_acquire_interrupted_at_any_line_does_not_leak_lock(
 
 
 @pytest.mark.parametrize("first", [True, False], ids=["the first call", "a later call"])
+@pytest.mark.deep
 def test_condition_wait_interrupted_at_any_line_tracks_lock(
     fake: Fake, make_client: Callable[..., Client], first: bool
 ) -> None:

@@ -214,6 +214,7 @@ def test_awaited_read_lets_other_tasks_run_and_can_be_cancelled(name):
     assert not round_trips(lambda: asyncio.run(main()))
 
 
+@pytest.mark.deep  # needs the `dev` extra
 def test_loop_of_reads_lets_other_greenlets_run():
     pytest.importorskip("gevent")
     with program("""

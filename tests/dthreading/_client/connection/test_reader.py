@@ -454,6 +454,7 @@ class Pair:
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(("first", "second"))), ids="-".join)
+@pytest.mark.deep
 def test_reader_interrupted_at_any_line_loses_no_other_reply(
     fake: Fake, make_client: MakeClient, order: tuple[str, str]
 ) -> None:

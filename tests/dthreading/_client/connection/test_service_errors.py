@@ -25,6 +25,7 @@ SETTINGS = """
 
 
 @pytest.mark.parametrize("effect", ["side_effect=AssertionError('none of that here')", "return_value=0"])
+@pytest.mark.deep
 def test_call_works_or_raises_when_stdlib_is_patched(run: Any, effect: str) -> None:
     program = run(f"""{SETTINGS}
         for name in (
@@ -174,6 +175,7 @@ def test_session_survives_closing_all_descriptors(fake: Fake, run: Any, closing:
 
 @pytest.mark.parametrize("cookie", ["link.SO_COOKIE", 9999], ids=["this kernel", "one without cookies"])
 @pytest.mark.parametrize("sort", ["file", "socket"])
+@pytest.mark.deep
 def test_reused_descriptor_number_is_not_touched(run: Any, sort: str, cookie: object) -> None:
     program = run(f"""
         from dthreading._client.connection import link

@@ -207,6 +207,7 @@ def test_missing_is_asked_only_by_indexing():
     assert groups == {"admins": ["ann"]}
 
 
+@pytest.mark.deep  # needs the `dev` extra
 def test_dict_is_a_cache_for_cachetools():
     cachetools, asked = pytest.importorskip("cachetools"), []
     price = cachetools.cached(Dict(), key=cachetools.keys.typedkey)(lambda thing, **_: asked.append(thing))

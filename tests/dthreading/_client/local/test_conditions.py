@@ -251,6 +251,7 @@ def test_naming_lock_with_condition_waiters_raises(late_group, background):
 
 
 @pytest.mark.parametrize("held", [False, True])
+@pytest.mark.deep
 def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_group, background):
     """Each waiter is notified once, whether it waits locally or in the group by then."""
     lock = type(condition._lock)

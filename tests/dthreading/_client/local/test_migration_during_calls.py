@@ -73,6 +73,7 @@ def waits_for_us(thread):
 
 
 @pytest.mark.parametrize(("make", "call"), CALLS.values(), ids=CALLS)
+@pytest.mark.deep
 def test_migration_at_any_line_of_call_keeps_result_and_state(make, call, late_group, background):
     """With the same result, and the same in it after that."""
     other = make()

@@ -196,6 +196,7 @@ for kind in (queue.Queue, queue.LifoQueue, queue.PriorityQueue, queue.SimpleQueu
 
 
 @pytest.mark.parametrize(("module", "function"), [("gevent.monkey", "patch_all"), ("eventlet", "monkey_patch")])
+@pytest.mark.deep  # needs the `dev` extra
 def test_private_queues_work_with_green_threads(module, function):
     if importlib.util.find_spec(module.partition(".")[0]) is None:
         pytest.skip("it is not installed")

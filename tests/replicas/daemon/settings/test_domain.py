@@ -17,6 +17,7 @@ def test_dns_listen_defaults_to_replica_host() -> None:
     assert parse(["--memory"], {}).dns is None
 
 
+@pytest.mark.deep  # needs the `dev` extra
 def test_route53_disables_name_server_unless_dns_listen_is_set() -> None:
     options = parse(["--memory", "--route53", "locks.example.org"], {})
     assert options.dns == DomainOptions("locks.example.org", None, "locks.example.org")
