@@ -13,7 +13,7 @@ from dthreading._client.containers.base import Container
 from dthreading._client.primitives.keepable import Keepable
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing import local
-from tests.system.situations import cancellations, in_flight, interrupts, processes, trials, variations
+from tests.system.situations import bound_methods, cancellations, in_flight, interrupts, processes, trials, variations
 from tests.system.situations.table import Subject, Use, construct
 
 
@@ -116,6 +116,7 @@ SITUATIONS = [
     Situation("lost_hold", in_process(variations.check_hold_lost), holders_only),
     Situation("subclass", each_use(variations.check_subclass)),
     Situation("pickle", each_use(variations.check_pickled)),
+    Situation("bound_before_move", each_use(bound_methods.check_bound_before_move), bound_methods.why_no_move),
     Situation("temporary", each_use(variations.check_temporary), shared_only),
     Situation("unnamed", each_use(variations.check_unnamed), why_not_unnamed),
     Situation("longest_name", in_process(variations.check_longest_name), shared_only),
