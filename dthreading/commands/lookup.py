@@ -15,8 +15,9 @@ from pathlib import Path
 from dthreading._client.settings.config import Settings
 from dthreading._client.settings.projects import shown
 from dthreading._system.modules.project_root import project_of
+from dthreading._system.suggestions import did_you_mean
 from dthreading.commands.failures import CommandRefused
-from dthreading.commands.phrases import did_you_mean, place_of
+from dthreading.commands.phrases import place_of
 from dthreading.commands.queries import NoAnswer, ask_one, best_answer
 from dthreading.wire.admin.answers import ObjectName, ShownObject
 from dthreading.wire.admin.status import ReplicaStatus

@@ -3,9 +3,7 @@
 
 from __future__ import annotations
 
-import difflib
 import time
-from collections.abc import Iterable
 from typing import Final
 
 from dthreading.commands.printing import escaped
@@ -16,7 +14,6 @@ __all__ = [
     "claim_state",
     "counted",
     "described",
-    "did_you_mean",
     "duration_cell",
     "duration_of",
     "moment_of",
@@ -29,17 +26,6 @@ _UNITS: Final = ((86400, "days"), (3600, "h"), (60, "min"))
 
 _NEVER_S: Final = 2**34
 """This time (in the year 2514) or a later one stands for "never", and may be beyond what the system can format."""
-
-
-def did_you_mean(name: str, names: Iterable[str]) -> str:
-    """A "did you mean" suffix for an error about `name`; "" if none of `names` is close."""
-    by_lower = {candidate.lower(): candidate for candidate in names}
-    near = difflib.get_close_matches(name.lower(), by_lower, n=1)
-    if not near:  # try the names that contain it, the shortest first
-        near = sorted((candidate for candidate in by_lower if name.lower() in candidate), key=len)
-    if not near:
-        return ""
-    return f"; did you mean {by_lower[near[0]]!r}?"
 
 
 def counted(count: int, singular: str, plural: str = "") -> str:

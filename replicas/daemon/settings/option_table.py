@@ -15,6 +15,7 @@ from typing import Any, Final, NoReturn
 
 from dthreading._system.completion import add_completion
 from dthreading._system.spellings import NOT_A_PATH, address_of, addresses_of, flag_of, is_secret, seconds_of, unquoted
+from dthreading._system.suggestions import SuggestingParser
 from dthreading._system.toml_files import folder_of, read_settings
 from replicas import __version__
 from replicas.daemon.process.exits import EXIT_CODES_HELP
@@ -160,7 +161,13 @@ _FLAG: Final = OptionType.FLAG
 _LIST: Final = OptionType.LIST
 _MS: Final = OptionType.MILLISECONDS
 
-OPTIONS: Final = (
+_GENERAL: Final = (
+    Option("config", _FILE, "FILE", "read options from this TOML file", in_file=False),
+    Option("embedded", _DIR, "DIR", argparse.SUPPRESS, in_file=False),
+    Option("idle-exit", _SECONDS, "SECONDS", argparse.SUPPRESS, in_file=False),
+)  # fmt: skip
+
+_GROUP: Final = (
     Option(
         "listen", _ADDR, "ADDRESS",
         f"where to listen: HOST:PORT or unix:/PATH (default {DEFAULT_LISTEN}, or this machine's address in --cluster)",
@@ -170,12 +177,31 @@ OPTIONS: Final = (
     Option("cluster", _LIST, "A,B,C", "form a group of these 1, 3, 5 or 7 replicas; give all of them the same list"),
     Option("join", _LIST, "A,B", "join a running group, given the address of at least one member"),
     Option("replace", _ADDR, "MEMBER", "with --join: replace this member (id or address)"),
-    Option("data-dir", _DIR, "DIR", "the directory for the replica's log and snapshots"),
+    Option("zone", _TEXT, "NAME", "this replica's rack or data centre; status warns if one zone has a majority"),
+)  # fmt: skip
+
+_STORAGE: Final = (
+    Option(
+        "data-dir", _DIR, "DIR",
+        "the directory for the replica's log and snapshots (default ~/.local/state/dthreading/server)",
+    ),
     Option("memory", _FLAG, "", "keep nothing on disk, so a replica that stops loses its data"),
     Option("database", _TEXT, "URL", "keep the log and snapshots in this PostgreSQL database instead of on disk"),
-    Option("config", _FILE, "FILE", "read options from this TOML file", in_file=False),
-    Option("refuse-old-clients", _FLAG, "", "has no effect: the handshake of version 0.1.0 is always refused"),
-    Option("secret-file", _FILE, "FILE", "the file with the group's secret, which is created if it is missing"),
+)  # fmt: skip
+
+_SECURITY: Final = (
+    Option(
+        "secret-file", _FILE, "FILE",
+        "the file with the group's secret, which is created if it is missing (default ~/.config/dthreading/secret)",
+    ),
+    Option("tls-cert", _FILE, "FILE", "this replica's certificate (PEM), in place of the secret"),
+    Option("tls-key", _FILE, "FILE", "the key of --tls-cert (PEM), if it is in a separate file"),
+    Option("tls-ca", _FILE, "FILE", "the certificate (PEM) of the authority that signs all the others"),
+    Option("tls-names", _FILE, "FILE", "with --tls-ca: the file that assigns rights to certificates"),
+    Option("refuse-old-clients", _FLAG, "", argparse.SUPPRESS),  # has no effect, but existing units may pass it
+)  # fmt: skip
+
+_LIMITS: Final = (
     Option(
         "linger", _SECONDS, "SECONDS",
         f"how long unnamed objects outlast their last process (default {LINGER_S:g})",
@@ -185,10 +211,6 @@ OPTIONS: Final = (
         f"how often the leader tells the others that it is alive (default {HEARTBEAT_MS})",
     ),
     Option("election-ms", _MS, "MS", f"how long a leader may be silent before it is replaced (default {ELECTION_MS})"),
-    Option("tls-cert", _FILE, "FILE", "this replica's certificate (PEM), in place of the secret"),
-    Option("tls-key", _FILE, "FILE", "the key of --tls-cert (PEM), if it is in a separate file"),
-    Option("tls-ca", _FILE, "FILE", "the certificate (PEM) of the authority that signs all the others"),
-    Option("tls-names", _FILE, "FILE", "with --tls-ca: the file that assigns rights to certificates"),
     Option("connections-max", _INT, "N", f"the most connections at a time (default {CONNECTIONS_MAX})"),
     Option(
         "calls-per-second-max", _INT, "N",
@@ -198,15 +220,24 @@ OPTIONS: Final = (
         "queued-mb-max", _INT, "MB",
         f"the most data in a namespace's queues and containers; one process gets half (default {QUEUED_MB_MAX})",
     ),
-    Option("zone", _TEXT, "NAME", "this replica's rack or data centre; status warns if one zone has a majority"),
+    Option("lease", _SECONDS, "SECONDS", argparse.SUPPRESS, alias_of="linger"),
+)  # fmt: skip
+
+_DNS: Final = (
     Option("domain", _TEXT, "NAME", "answer DNS queries for this name with the members' addresses"),
     Option("dns-listen", _ADDR, "ADDRESS", "with --domain: where to answer DNS queries (default port 53 of --listen)"),
     Option("route53", _TEXT, "ZONE", "with --domain: publish the records in this Route 53 zone instead"),
+)  # fmt: skip
+
+_MONITORING: Final = (
     Option("metrics", _ADDR, "HOST:PORT", "serve /metrics, /healthz and /readyz here, without authentication"),
     Option("metrics-names", _FLAG, "", "with --metrics: name the busiest objects and their holders"),
     Option("page", _ADDR, "HOST:PORT", "serve the live page, which `dthreading page` opens"),
     Option("log-level", _TEXT, "LEVEL", "debug, info, warning or error (default info)"),
     Option("log-json", _FLAG, "", "write each log message as a line of JSON"),
+)  # fmt: skip
+
+_MAINTENANCE: Final = (
     Option("check", _DIR, "DIR", "check this data directory for damage, and exit", in_file=False),
     Option(
         "recover-unsafe", _DIR, "DIR",
@@ -216,38 +247,52 @@ OPTIONS: Final = (
     Option("restore", _FILE, "FILE", "make a new group from this backup, and exit", in_file=False),
     Option("print-schema", _FLAG, "", "print the SQL that creates the tables of --database, and exit", in_file=False),
     Option("yes", _FLAG, "", "with --recover-unsafe: do not ask for confirmation", in_file=False),
-    Option("lease", _SECONDS, "SECONDS", argparse.SUPPRESS, alias_of="linger"),
-    Option("embedded", _DIR, "DIR", argparse.SUPPRESS, in_file=False),
-    Option("idle-exit", _SECONDS, "SECONDS", argparse.SUPPRESS, in_file=False),
 )  # fmt: skip
-"""All options, in the order in which `--help` lists them."""
+
+_SECTIONS: Final = {
+    "configuration file": _GENERAL,
+    "addresses and members": _GROUP,
+    "storage": _STORAGE,
+    "security": _SECURITY,
+    "timing and limits": _LIMITS,
+    "discovery through DNS": _DNS,
+    "monitoring": _MONITORING,
+    "maintenance": _MAINTENANCE,
+}
+"""The options under each heading of `--help`."""
+
+OPTIONS: Final = tuple(option for section in _SECTIONS.values() for option in section)
 
 
-class _Parser(argparse.ArgumentParser):
+class _Parser(SuggestingParser):
     """An argument parser that raises BadOptions instead of exiting."""
 
     def error(self, message: str) -> NoReturn:
-        raise BadOptions(f"{message}; `dthreading-server --help` lists the options")
+        separator = "" if message.endswith("?") else ";"
+        raise BadOptions(f"{message}{separator} `dthreading-server --help` lists the options")
 
 
 def parser() -> argparse.ArgumentParser:
     """Builds the command line's parser. Options that are left out are None, so that the TOML file can set them."""
     result = _Parser(
         prog="dthreading-server",
+        usage="%(prog)s [OPTIONS]",
         description="One replica of a dthreading group. Without options: a durable group of one on loopback.\n"
         "`dthreading-server install OPTIONS` makes it a service, and `uninstall` takes that back; both have --help.",
         epilog=f"{EXIT_CODES_HELP}\nThe manual came with the package: `dthreading docs operations` is about replicas.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )
-    for option in OPTIONS:
-        if option.kind is OptionType.FLAG:
-            result.add_argument(f"--{option.name}", action="store_true", default=None, help=option.help)
-        else:
-            parse = functools.partial(option.parse, f"--{option.name}")
-            result.add_argument(
-                f"--{option.name}", dest=option.key, type=parse, metavar=option.metavar, help=option.help
-            )
+    for heading, options in _SECTIONS.items():
+        section = result.add_argument_group(heading)
+        for option in options:
+            if option.kind is OptionType.FLAG:
+                section.add_argument(f"--{option.name}", action="store_true", default=None, help=option.help)
+            else:
+                parse = functools.partial(option.parse, f"--{option.name}")
+                section.add_argument(
+                    f"--{option.name}", dest=option.key, type=parse, metavar=option.metavar, help=option.help
+                )
     add_completion(result)
     result.add_argument("--version", action="version", version=f"dthreading-server {__version__}")
     return result

@@ -173,3 +173,25 @@ def test_command_imports_no_other_subcommand(name: str) -> None:
     loaded = subprocess.check_output([sys.executable, "-c", program, name, "--help"], text=True).split()
     imported = [each for each, (module, _) in cli._SUBCOMMANDS.items() if f"dthreading.commands.{module}" in loaded]
     assert imported == [name]
+
+
+def test_help_lists_each_subcommand_once_under_a_heading() -> None:
+    text = cli.make_parser().format_help()
+    assert re.findall(r"^  ([a-z][a-z-]+)  ", text, re.MULTILINE) == list(cli._SUBCOMMANDS)
+    assert "running programs:\n  lock " in text
+    assert "positional arguments" not in text
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ("stauts", "'stauts'; did you mean 'status'?"),
+        ("members remvoe 2", "did you mean 'remove'?"),
+        ("status --severs=a:1", "--severs; did you mean '--servers'?"),
+        ("xyzzy", "choose from"),
+    ],
+)
+def test_mistyped_word_is_refused_with_the_nearest_name(words: str, said: str, capsys) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        cli.main(words.split())
+    assert said in capsys.readouterr().err

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from dthreading.wire.auth.keys import default_secret_path
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, OptionType, parser
 from replicas.daemon.settings.option_values import OptionValues
-from replicas.daemon.settings.options import parse
+from replicas.daemon.settings.options import default_data_dir, parse
 
 
 @pytest.mark.parametrize(
@@ -82,3 +83,11 @@ def test_linger_and_its_former_name_are_one_option(key: str, flag: str, tmp_path
     file.write_text(f"{key} = 3")
     assert parse(["--config", str(file)], {}).linger_s == 3
     assert parse(["--config", str(file), flag, "4"], {}).linger_s == 4
+
+
+def test_help_shows_default_paths_under_their_headings(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "200")
+    monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
+    sections = {text.partition(":")[0]: text for text in parser().format_help().split("\n\n")}
+    for heading, path in ("storage", default_data_dir({})), ("security", Path(default_secret_path())):
+        assert f"(default ~/{path.relative_to(Path.home()).as_posix()})" in sections[heading]
