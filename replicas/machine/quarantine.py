@@ -63,11 +63,14 @@ def evict(state: MachineState, obj: Replicated, fault: Refused) -> None:
         waiters += [waiter for waiter in session.waits.values() if _waits_outside(waiter, obj)]
     queued = [(waiter, waiter.queue) for waiter in waiters]
     for waiter, queue in queued:
+        refusal = fault
+        if waiter.twins and fault is GONE:  # the client cannot know which of its objects is meant
+            refusal = Refused(GONE.code, f"{obj.kind} {obj.name!r} was deleted while the call waited for it")
         state.touch(waiter.owner)
         if queue is not None:
             state.touch(queue.owner)
             waiter.leave()
-        state.refuse(waiter, fault)
+        state.refuse(waiter, refusal)
     # The hooks run last, so that none grants anything to a waiter that is about to be refused.
     for waiter, queue in queued:
         run_hook(state, waiter.owner, waiter.owner.abandoned, waiter, queue)
