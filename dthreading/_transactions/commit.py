@@ -3,24 +3,20 @@
 
 from __future__ import annotations
 
-import weakref
-from collections.abc import Callable
 from queue import Full
-from typing import Any, Final
+from typing import Any
 
 from dthreading._client.containers.nested_values import nested
+from dthreading._client.proxies import joint_calls
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.queues.items import Timer
 from dthreading._client.queues.tasks import Block
-from dthreading._client.session.calls import CALL, CALL_GUARDED, Request, Target
+from dthreading._client.session.calls import CALL, CALL_GUARDED, Request
 from dthreading._transactions.step_list import StepList
 from dthreading.errors import ProtocolError
 from dthreading.wire.kinds import transactions as wire
 
-__all__ = ["TransactionCommit", "observers"]
-
-observers: Final[list[weakref.ref[Callable[[list[Target]], None]]]] = []
-"""Functions that get the objects of each transaction before it is sent. Each `History` that watches objects has one."""
+__all__ = ["TransactionCommit"]
 
 
 class TransactionCommit:
@@ -43,9 +39,7 @@ class TransactionCommit:
         """The object that the next call goes to, and the only one at which it can wait."""
         self._passed: set[int] = set()
         """The indexes of the objects that have had room."""
-        for reference in observers.copy():
-            if (observer := reference()) is not None:
-                observer([participant.target for participant in steps.participants])
+        joint_calls.announce(wire.TRANSACT, [participant.target for participant in steps.participants])
 
     def next_call(self, caller: int) -> tuple[Request, float | None]:
         """Returns the next request and its timeout. `caller` is the token of the thread or task."""

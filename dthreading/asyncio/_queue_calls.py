@@ -17,7 +17,7 @@ from dthreading.asyncio._shared import AsyncProxy
 from dthreading.asyncio.task_holds import NO_SESSION, NOBODY, TaskGrant, running_task
 from dthreading.errors import from_wire
 
-__all__ = ["TakenItems", "TaskCalls", "count_unfinished"]
+__all__ = ["TakenItems", "TaskCalls", "call_with_timeout", "count_unfinished"]
 
 
 class TaskCalls(Calls):
@@ -54,7 +54,7 @@ class TaskCalls(Calls):
             return event_loops.call_blocking(request)
         if seconds is None:
             return await event_loops.await_call(request)
-        return await _call_with_timeout(request, seconds)
+        return await call_with_timeout(request, seconds)
 
     def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
         request = self._shared._proxy_request(operation, calls.GIVE_BACK, *arguments)
@@ -68,7 +68,7 @@ class TaskCalls(Calls):
         self._shared._proxy_granted.forget(TaskGrant(self._task, self._ticket, session))
 
 
-async def _call_with_timeout(request: Request, seconds: float) -> Answer:
+async def call_with_timeout(request: Request, seconds: float) -> Answer:
     """Awaits the answer for `seconds`, and then withdraws the call.
 
     Unlike a cancellation, the timeout waits for the final answer, which says how many items were put.

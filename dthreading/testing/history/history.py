@@ -26,7 +26,7 @@ from dthreading.testing.history.journal import read_journal
 from dthreading.testing.history.linearizability import CONFIGURATIONS_MAX, Finding, Verdict, search
 from dthreading.testing.history.merging import assign_positions, renumber
 from dthreading.testing.history.models import MODELS
-from dthreading.testing.history.recorded import SESSION_ENDED, TRANSACTION, Call, from_plain, from_row, to_plain, to_row
+from dthreading.testing.history.recorded import SESSION_ENDED, UNCHECKABLE, Call, from_plain, from_row, to_plain, to_row
 from dthreading.testing.history.recording import Recording
 from dthreading.testing.history.report import describe
 
@@ -42,9 +42,10 @@ VERSION: Final = 1
 
 
 class Undecided(Exception):
-    """The history is neither explained nor refuted: a transaction has used one of its objects, or the search gave up.
+    """The history is neither explained nor refuted.
 
-    In the second case, shorten it, or allow more configurations.
+    Either a transaction or `task_from` has used one of its objects, or the search gave up. In the second case, shorten
+    the history, or allow more configurations.
     """
 
 
@@ -92,7 +93,7 @@ class History(Recording):
 
         Raises:
             AssertionError: no order explains the answers. The message shows the shortest prefix that has no such order.
-            Undecided: a transaction has used one of the objects, or the search was given up.
+            Undecided: a transaction or `task_from` has used one of the objects, or the search was given up.
 
         """
         self._check_fences()
@@ -103,8 +104,9 @@ class History(Recording):
                 raise AssertionError(describe(name, self.objects[name], calls, finding))
             if finding.verdict is Verdict.UNDECIDED:
                 undecided.append(f"{name} ({len(calls)} calls)")
-        if used := sorted({call.object for call in self.calls if call.operation == TRANSACTION}):
-            raise Undecided(f"a History cannot check a transaction, and one has used {', '.join(used)}")
+        for mark, cause in UNCHECKABLE.items():
+            if used := sorted({call.object for call in self.calls if call.operation == mark}):
+                raise Undecided(f"a History cannot check {cause}, and one has used {', '.join(used)}")
         if undecided:
             raise Undecided(f"no verdict within {configurations_max} configurations on {', '.join(undecided)}")
 
@@ -117,7 +119,7 @@ class History(Recording):
         """
         kind, arguments = self.objects[name]
         calls = self.calls_of(name)
-        if any(call.operation == TRANSACTION for call in calls):
+        if any(call.operation in UNCHECKABLE for call in calls):
             return calls, Finding(Verdict.UNDECIDED, configurations=0)
         return calls, search(MODELS[kind](*arguments), calls, most=configurations_max, settled=settled)
 

@@ -19,7 +19,9 @@ from typing import Any, Final, NamedTuple
 
 __all__ = [
     "SESSION_ENDED",
+    "TASK_FROM",
     "TRANSACTION",
+    "UNCHECKABLE",
     "UNDO",
     "Call",
     "Declaration",
@@ -36,7 +38,10 @@ SESSION_ENDED: Final = "session ended"
 """The operation for the end of a session. Like the expiry of a lease, it may take effect at any later moment."""
 
 TRANSACTION: Final = "used in a transaction"
-"""The operation that marks an object which cannot be checked, since the models know only calls of a single object."""
+TASK_FROM: Final = "used in task_from"
+
+UNCHECKABLE: Final = {TRANSACTION: "a transaction", TASK_FROM: "a call of task_from"}
+"""The operations that mark an object as uncheckable, with the cause. The models know only calls of a single object."""
 
 UNDO: Final = "undo"
 """The operation that gives back whatever an abandoned call was granted."""

@@ -114,7 +114,8 @@ def _is_stuck(entry: ShownObject) -> bool:
         return False
     # All kinds of locks show a fence. At other objects, such as semaphores, only an acquire waits for the holders.
     is_lock = "fence" in entry
-    return is_lock or "acquire" in first["operation"]
+    method, _, _arguments = first["operation"].partition("(")
+    return is_lock or "acquire" in method
 
 
 def _overview_object(entry: ShownObject, waiters: list[ShownParty]) -> OverviewObject:

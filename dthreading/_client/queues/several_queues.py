@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`task_from`: a `with task()` block whose item comes from the first of several queues that has one.
+
+One call names all queues, and the group takes exactly one item. From its answer on, the block is an ordinary one of
+that item's queue, its *source*.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Final, TypeVar
+
+from dthreading._client.proxies import joint_calls
+from dthreading._client.queues import gets as queue_gets
+from dthreading._client.queues import items as queue_items
+from dthreading._client.queues.items import Calls, Timer
+from dthreading._client.queues.shared import Queue
+from dthreading._client.queues.task_statement import TaskBlock
+from dthreading._client.queues.tasks import Block, is_inside_block_of
+from dthreading._client.session.calls import ANY_SESSION, Answer, CallPolicy, Request, Target
+from dthreading.errors import LimitExceeded
+from dthreading.wire.kinds.several_queues import GET_FIRST, QUEUES_MAX
+
+__all__ = ["SeveralQueues", "check_queues", "task_from"]
+
+T = TypeVar("T")
+
+_ORIGINAL_TASK: Final = Queue.task
+
+
+def task_from(
+    *queues: Queue[T], block: bool = True, timeout: float | None = None
+) -> AbstractContextManager[tuple[Queue[T], T]]:
+    """As `Queue.task`, for the first of the `queues` that has an item. The block gets that queue and the item.
+
+    If all are empty, it waits at all of them, and takes the first item that arrives. `block` and `timeout` limit that
+    wait, as in `Queue.get`. A private queue becomes shared.
+
+    Raises:
+        Empty: on entry, if there was no item in time.
+        ShutDown: on entry, if all queues were shut down and are empty.
+        TypeError: a queue is a SimpleQueue, or its class overrides `get`, `_get` or `task`.
+        LimitExceeded: there are more than 64 queues (`QUEUES_MAX`).
+
+    """
+    check_queues(queues, Queue, _overrides_taking)
+    return TaskBlock(SeveralQueues(queues, queues), None, block, timeout)
+
+
+def _overrides_taking(queue: Queue[Any]) -> bool:
+    return queue._proxy_overrides("get", "_get") or type(queue).task is not _ORIGINAL_TASK
+
+
+def check_queues(queues: Sequence[object], cls: type, overrides_taking: Callable[[Any], bool]) -> None:
+    """Checks the arguments of a `task_from` whose queues must be instances of `cls`."""
+    if not queues:
+        raise TypeError("task_from needs at least one queue")
+    if len(queues) > QUEUES_MAX:
+        raise LimitExceeded(f"task_from takes at most {QUEUES_MAX} queues (QUEUES_MAX), not {len(queues)}")
+    for queue in queues:
+        if joint_calls.is_watched(queue):
+            raise TypeError("a History cannot check a call of task_from: do not watch the queues that it uses")
+        if not isinstance(queue, cls):
+            given = f"{type(queue).__module__}.{type(queue).__qualname__}".removeprefix("builtins.")
+            raise TypeError(f"each positional argument of this task_from must be a {cls.__module__}.Queue, not {given}")
+        if overrides_taking(queue):
+            raise TypeError(f"{type(queue).__qualname__} overrides how items are taken, which task_from would bypass")
+
+
+class SeveralQueues(Calls):
+    """Makes the calls of one `task_from`, and stands in for the queue of its block.
+
+    Args:
+        queues: as the program has given them.
+        proxies: the same queues as a thread would use them.
+
+    """
+
+    queue: Any
+
+    def __init__(self, queues: Sequence[Any], proxies: Sequence[Any]) -> None:
+        super().__init__(proxies[0])
+        self._queues = queues
+        self._proxies = proxies
+        self._targets: tuple[Target, ...] = ()
+        self.source = queues[0]
+        """The queue that the latest answer has named. `queue` is its proxy, and gets the calls."""
+
+    async def take(self, caller: int, timer: Timer, block: Block) -> list[Any]:
+        """Takes one item for the block, and returns [(source, item)]. `caller` is a thread's or a ticket's token."""
+        for proxy in self._proxies:
+            if not proxy._proxy_resolved:
+                proxy._proxy_resolve()  # which shares a private queue
+        self._targets = tuple([proxy._proxy_target for proxy in self._proxies])
+        joint_calls.announce(GET_FIRST, self._targets)
+        in_block = any(map(is_inside_block_of, self._proxies))
+        arguments = (timer.waits, caller, block.token, in_block)  # the session adds the handles
+        (item,) = await queue_gets.take(self, 1, timer, block, (GET_FIRST, arguments))
+        return [(self.source, item)]
+
+    async def call(
+        self,
+        operation: str,
+        arguments: tuple[object, ...],
+        policy: CallPolicy,
+        seconds: float | None = None,
+        within: int = ANY_SESSION,
+    ) -> Answer:
+        request = Request(self.queue._proxy_target, operation, arguments, policy, within=within)
+        if operation != GET_FIRST:  # it fetches a part of a large item
+            return await self._send(request, seconds)
+        while True:  # repeats only if a handle was refused: a call of that queue raises the reason, or attaches again
+            answer = await self._send(request._replace(target=self.queue._proxy_target, others=self._targets), seconds)
+            if self.note_answer(answer):
+                return answer
+
+    async def _send(self, request: Request, seconds: float | None) -> Answer:
+        """Makes a call of `queue`."""
+        _, operation, arguments, policy, others, within = request
+        answer: Answer = self.queue._proxy_call(operation, arguments, policy, seconds, others=others, within=within)
+        return answer
+
+    def note_answer(self, answer: Answer) -> bool:
+        sizes, _, index = answer.value
+        self.source = self._queues[index]
+        self.queue = self._proxies[index]
+        if sizes:
+            for target in self._targets:
+                target.known = True
+        return bool(sizes)
+
+    # --- what a `TaskBlock` needs of its queue
+
+    def _proxy_get_many(self, max_items: int, timer: Timer, block: Block | None) -> list[Any]:  # noqa: ARG002 - always 1
+        assert block is not None
+        return queue_items.run(self.take, block.owner, timer, block)
+
+    def _proxy_end_block(self, block: Block, *, is_done: bool, needs_answer: bool) -> object:
+        return self.source._proxy_end_block(block, is_done=is_done, needs_answer=needs_answer)

@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`task_from` for coroutines. `_client.queues.several_queues` has the parts that threads use too."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+from queue import Empty
+from typing import Any, TypeVar, cast
+
+from dthreading._client.calls import event_loops
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.queues.items import Timer
+from dthreading._client.queues.several_queues import SeveralQueues, check_queues
+from dthreading._client.queues.tasks import Block
+from dthreading._client.session.calls import Answer, Request
+from dthreading.asyncio._errors import as_asyncio
+from dthreading.asyncio._queue_blocks import AsyncTaskBlock, overrides
+from dthreading.asyncio._queue_calls import TaskCalls, call_with_timeout
+from dthreading.asyncio._shareable import make_shared
+from dthreading.asyncio.classes import Queue
+from dthreading.asyncio.task_holds import new_ticket
+from dthreading.errors import ShutDown
+
+__all__ = ["task_from"]
+
+T = TypeVar("T")
+
+
+def task_from(
+    *queues: Queue[T], block: bool = True, timeout: float | None = None
+) -> AbstractAsyncContextManager[tuple[Queue[T], T]]:
+    """Take one item for an `async with` block, from the first of the `queues` that has one.
+
+    The block gets that queue and the item. `block`, `timeout` and the rest are as for `dthreading.queue.task_from`.
+
+    Raises:
+        QueueEmpty: on entry, if there was no item in time.
+
+    """
+    check_queues(queues, Queue, lambda queue: overrides(queue, "get", "get_nowait", "_get", "task"))
+    for queue in queues:
+        if not queue._proxy_is_shared:
+            make_shared(queue)
+    several: Any = _AsyncSeveralQueues(queues, [queue._proxy for queue in queues])
+    return cast("AbstractAsyncContextManager[tuple[Queue[T], T]]", _TaskFromBlock(several, None, block, timeout))
+
+
+class _AsyncSeveralQueues(SeveralQueues):
+    """Awaits the calls."""
+
+    @property
+    def _proxy(self) -> Any:
+        return self.queue
+
+    async def _send(self, request: Request, seconds: float | None) -> Answer:
+        request = fencing.prepare(request)
+        if seconds is None:
+            return await event_loops.await_call(request)
+        return await call_with_timeout(request, seconds)
+
+    def give_back(self, operation: str, arguments: tuple[object, ...], session: int) -> None:
+        TaskCalls(self.source, suspends=True).give_back(operation, arguments, session)
+
+
+class _TaskFromBlock(AsyncTaskBlock):
+    """The result of `task_from`."""
+
+    async def _take(self, block: Block) -> list[object]:
+        several = cast("_AsyncSeveralQueues", self._queue)
+        ticket = new_ticket()  # referenced during the call, so that its token can be traced to this task
+        try:
+            return await several.take(ticket.token, Timer.of(self._waits, self._timeout), block)
+        except (Empty, ShutDown):
+            with as_asyncio():
+                raise

@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A get at several queues, of which exactly one delivers an item. `wire.kinds.several_queues` has its format.
+
+The call waits among the ordinary getters of each queue, by twins (see `Waiter`).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from dthreading.wire.kinds.several_queues import GET_FIRST, QUEUES_MAX
+from dthreading.wire.kinds.transactions import unpack_numbers
+from dthreading.wire.versions import SEVERAL_QUEUES_SINCE
+from replicas.objects.base import PARKED, Caller, Refused, Waiter
+from replicas.objects.kinds.queues.getters import WantedOfSeveral
+from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.objects.operations import operation
+
+__all__ = ["SelectableQueue"]
+
+NAMES_SHOWN_CHARS_MAX: Final = 200
+"""How long the names in a waiter's title may be together. A listing repeats them for each waiter of each queue."""
+
+
+class SelectableQueue(SimpleQueue):
+    """A queue with tasks, at which a call can wait together with others."""
+
+    @operation(undo=True, since=SEVERAL_QUEUES_SINCE)
+    def get_first(
+        self, call: Caller, handles: bytes, blocking: bool, thread: int, block: int, in_block: bool
+    ) -> object:
+        """Takes one item for a block from the first of these queues that has one, or waits at all of them.
+
+        `in_block` says that the caller is inside a block of one of them. All then treat it as `get_in_block` does.
+        """
+        given = []
+        for index, handle in enumerate(_unpack_handles(handles)):
+            try:
+                queue = self.machine.attached(call.session, handle)
+            except Refused:
+                return b"", b"", index
+            if not isinstance(queue, SelectableQueue) or not block:
+                raise Refused("value", "a get at several queues needs a block, and queues with tasks")
+            given.append(queue)
+        wanted = WantedOfSeveral(1, block, tuple([queue.number for queue in given]), in_block)
+
+        for queue in given:
+            if queue.contents.size:
+                # The call parks even now, so that its acknowledgement or undo reaches the queue of its item.
+                _park(call, [queue], wanted, thread)
+                queue.getters.serve()
+                queue.putters.admit()
+                return PARKED
+        if all(queue.getters.is_drained(call.session, in_block=in_block) for queue in given):
+            raise Refused("shutdown")
+        if not blocking:
+            raise Refused("empty")
+        distinct = list(dict.fromkeys(given))  # two handles may have the same queue
+        _park(call, distinct, wanted, thread)
+        return PARKED
+
+    def title(self, waiter: Waiter) -> str:
+        if waiter.operation.name != GET_FIRST:
+            return super().title(waiter)
+        numbers = dict.fromkeys(WantedOfSeveral(*waiter.payload).queues)
+        shown = []
+        room = NAMES_SHOWN_CHARS_MAX
+        for queue in map(self.machine.numbered, numbers):
+            if queue is None or queue.namespace != self.namespace:
+                continue  # the reader may have no right to another namespace
+            room -= len(repr(queue.name))
+            if room < 0:
+                break
+            shown.append(repr(queue.name))
+        if omitted := len(numbers) - len(shown):
+            shown.append(f"{omitted} not shown")
+        return f"task_from({', '.join(shown)})"
+
+
+def _unpack_handles(packed: bytes) -> list[int]:
+    with suppress(ValueError):
+        handles = unpack_numbers(packed)
+        if 0 < len(handles) <= QUEUES_MAX:
+            return handles
+    raise Refused("limit", f"a call waits at 1 to {QUEUES_MAX} queues (QUEUES_MAX)")
+
+
+def _park(call: Caller, queues: list[SelectableQueue], wanted: WantedOfSeveral, thread: int) -> None:
+    """Adds the call to the getters of each queue, as a call of the first."""
+    first, *others = queues
+    for queue in queues:
+        queue.machine.touch(queue)
+    caller = Caller(first, first.operations[GET_FIRST], call.session, call.call_slot, call.number)
+    caller.park(first.getters, tuple(wanted), thread)
+    waiter = next(reversed(first.getters))
+    for queue in others:
+        waiter.add_twin(queue.getters)
