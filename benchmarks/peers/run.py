@@ -4,19 +4,21 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import fcntl
+import functools
 import importlib
 import json
 import os
 import pkgutil
 import platform
-import shutil
 import signal
 import subprocess
 import sys
 import tempfile
 import time
 import traceback
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,8 +26,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 import adapters
 from harness.floor import floor
+from harness.turns import alternate
 from harness.worker import Pool
-from harness.workloads import UNLOCKED, Workloads, needs
+from harness.workloads import Workloads, needs
 
 ALL = ["W1", "W2", "W3", "W4", "W5", "W6", "W7", "W9"]
 
@@ -81,29 +84,8 @@ class Awake:
             p.wait()
 
 
-class Machine:
-    """The machine-wide benchmark lock, the one `flock LOCK_FILE COMMAND` takes.
-
-    Kept from one system to the next until it has been held for `hold` seconds.
-    """
-
-    def __init__(self, lock_file: str | None, hold: float):
-        self.lock_file, self.hold, self.file, self.since = lock_file, hold, None, 0.0
-
-    def take(self) -> None:
-        if self.lock_file and not self.file:
-            self.file = Path(self.lock_file).open("a")  # noqa: SIM115 - held until it is given back
-            fcntl.flock(self.file, fcntl.LOCK_EX)
-            self.since = time.monotonic()
-
-    def give(self, force: bool = False) -> None:
-        if self.file and (force or time.monotonic() - self.since > self.hold):
-            self.file.close()
-            self.file = None
-
-
 def brief(figures: dict[str, Any]) -> str:
-    return " ".join(f"{k}={v:.4g}" if isinstance(v, float) else f"{k}={v}" for k, v in figures.items())
+    return " ".join(f"{k}={v:.4g}" if isinstance(v, float) else f"{k}={v}" for k, v in figures.items() if k != "turns")
 
 
 def info(system: Any, start_s: float) -> dict[str, Any]:
@@ -118,73 +100,61 @@ def info(system: Any, start_s: float) -> dict[str, Any]:
     }
 
 
-def run_system(
-    name: str, module: str, cls: Any, args: Any, machine: Machine, record: dict[str, Any], save: Any
-) -> None:
-    options = dict(o.split("=", 1) for o in args.opt)
-    workdir = Path(tempfile.mkdtemp(prefix=f"peers-{name}-", dir=args.work_dir))
-    system = cls(workdir, options)
-    pool: Pool | None = None
-    spinners: Awake | None = None
-    record.setdefault("cells", {})
-
-    def measure(cell: str, thunk: Any) -> None:
-        load = os.getloadavg()[0]
+@contextlib.contextmanager
+def started(name: str, module: str, cls: Any, args: Any, record: dict[str, Any]) -> Iterator[Workloads]:
+    """Starts a system and its first client, and stops them afterwards."""
+    with contextlib.ExitStack() as stack:
+        workdir = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"peers-{name}-", dir=args.work_dir)))
+        system = cls(workdir, dict(o.split("=", 1) for o in args.opt))
+        stack.callback(system.stop)
+        began = time.monotonic()
         try:
-            figures = thunk()
-        except Exception as exc:
-            figures = {"error": str(exc).strip().splitlines()[-1][:300] if str(exc) else repr(exc)}
+            system.start()
+        except Exception:
             if args.verbose:
-                traceback.print_exc()
-        figures["load_before"] = round(load, 2)
-        record["cells"][cell] = figures
-        print(f"{name:18} {cell:14} {brief(figures)}", flush=True)
-        save()
-
-    try:
-        unlocked = []
-        machine.take()
-        spinners = Awake(args.awake)
-        t = time.monotonic()
-        system.start()
-        record["info"] = info(system, time.monotonic() - t)
+                for log in sorted(workdir.glob("*.log")):
+                    print(f"--- {log.name}\n" + "\n".join(log.read_text(errors="replace").splitlines()[-15:]))
+            raise
+        record["info"] = info(system, time.monotonic() - began)
         record.pop("failed", None)
         pool = Pool(module, name, system, workdir)
+        stack.callback(pool.stop)
         pool.ensure(1)
         if system.warm_seconds:
             pool.run([[("LockLoop", {"name": f"warm-{i}"})] for i in range(2)], 0.0, system.warm_seconds)
-        work = Workloads(pool, args.seconds)
-        for workload in args.workloads:
-            for cell, thunk in getattr(work, workload)():
-                if args.cells and not any(cell.startswith(c) for c in args.cells):
-                    continue
-                if needs(cell) not in system.features:
-                    record["cells"][cell] = {"unsupported": True}
-                elif cell in UNLOCKED:
-                    unlocked.append((cell, thunk))
-                else:
-                    measure(cell, thunk)
-        spinners.stop()
-        if unlocked:
-            machine.give(force=True)
-        for cell, thunk in unlocked:
-            measure(cell, thunk)
+        yield Workloads(pool, args.seconds)
+
+
+def measure(work: Workloads, cell: str, verbose: bool) -> dict[str, Any]:
+    """One turn of one system, on objects of its own."""
+    cells = getattr(work, cell.partition(" ")[0])()
+    thunk = next((thunk for name, thunk in cells if name == cell), None)
+    if thunk is None or needs(cell) not in work.pool.system.features:
+        return {"unsupported": True}
+    try:
+        return thunk()
     except Exception as exc:
-        record["failed"] = repr(exc)[:500]
-        print(f"{name:18} FAILED {exc!r}", flush=True)
-        if args.verbose:
+        if verbose:
             traceback.print_exc()
-            for log in sorted(workdir.glob("*.log")):
-                print(f"--- {log.name}\n" + "\n".join(log.read_text(errors="replace").splitlines()[-15:]))
+        return {"error": str(exc).strip().splitlines()[-1][:300] if str(exc) else repr(exc)}
     finally:
-        if spinners:
-            spinners.stop()
-        if pool:
-            pool.stop()
-        system.stop()
-        machine.give()
-        shutil.rmtree(workdir, ignore_errors=True)
-        save()
+        if work.pool.system.shrink_pool:  # its idle clients would slow the next system down
+            work.pool.ensure(0)
+
+
+def compare(systems: dict[str, Workloads], args: Any, records: dict[str, Any], save: Any) -> None:
+    """Measures each selected cell on all running systems."""
+    run = time.time_ns()
+    for workload in args.workloads:
+        for cell in dict.fromkeys(cell for work in systems.values() for cell, _ in getattr(work, workload)()):
+            if args.cells and not cell.startswith(tuple(args.cells)):
+                continue
+            measures = {name: functools.partial(measure, work, cell, args.verbose) for name, work in systems.items()}
+            turns = 1 if workload == "W9" else args.turns  # a killed server is not started again
+            for name, figures in alternate(measures, turns).items():
+                records[name]["cells"][cell] = figures | {"run": run}
+                print(f"{name:18} {cell:14} {brief(figures)}", flush=True)
+            save()
 
 
 def main() -> None:
@@ -193,10 +163,10 @@ def main() -> None:
     p.add_argument("--systems", default="", help="comma list, or 'all'; known: " + ", ".join(found))
     p.add_argument("--workloads", default=",".join(ALL), help="comma list out of " + ",".join(ALL))
     p.add_argument("--cells", default="", help="comma list of cell prefixes, such as 'W2 16,W3'")
-    p.add_argument("--seconds", type=float, default=3.0, help="measured seconds in a cell")
+    p.add_argument("--seconds", type=float, default=1.0, help="measured seconds in a turn")
+    p.add_argument("--turns", type=int, default=4, help="how often each system is measured in a cell")
     p.add_argument("--out", default="results.json", help="merged into when it exists")
-    p.add_argument("--lock-file", help="flock this file around each measurement")
-    p.add_argument("--hold", type=float, default=0.0, help="keep that lock for further systems up to this many seconds")
+    p.add_argument("--lock-file", help="flock this file during the run")
     p.add_argument("--work-dir", help="where servers keep their data (default: the temporary directory)")
     p.add_argument("--floor", action="store_true", help="also measure loopback and disk")
     p.add_argument("--floor-dirs", default="", help="comma list of directories for the disk floor")
@@ -220,23 +190,30 @@ def main() -> None:
     results: dict[str, Any] = json.loads(out.read_text()) if out.exists() else {"systems": {}}
     results["machine"] = {"cpus": os.cpu_count(), "python": platform.python_version(), "kernel": platform.release()}
 
-    machine = Machine(args.lock_file, args.hold)
-
     def save() -> None:
         part = out.with_suffix(".part")
         part.write_text(json.dumps(results, indent=1, sort_keys=True))
         part.replace(out)
 
-    if args.floor:
-        directories = [Path(d) for d in args.floor_dirs.split(",") if d] or [Path(tempfile.gettempdir())]
-        machine.take()
-        results["floor"] = floor(directories, args.seconds)
-        for k, v in results["floor"].items():
-            print(f"{'floor':18} {k:28} {brief(v)}", flush=True)
-        save()
-    for name in names:
-        module, cls = found[name]
-        run_system(name, module, cls, args, machine, results["systems"].setdefault(name, {}), save)
+    with contextlib.ExitStack() as stack:
+        stack.callback(save)
+        if args.lock_file:
+            fcntl.flock(stack.enter_context(Path(args.lock_file).open("a")), fcntl.LOCK_EX)
+        if args.floor:
+            directories = [Path(d) for d in args.floor_dirs.split(",") if d] or [Path(tempfile.gettempdir())]
+            results["floor"] = floor(directories, args.seconds)
+            for k, v in results["floor"].items():
+                print(f"{'floor':18} {k:28} {brief(v)}", flush=True)
+        stack.callback(Awake(args.awake).stop)
+        systems = {}
+        for name in names:
+            record = results["systems"].setdefault(name, {"cells": {}})
+            try:
+                systems[name] = stack.enter_context(started(name, *found[name], args, record))
+            except Exception as exc:
+                record["failed"] = repr(exc)[:500]
+                print(f"{name:18} FAILED {exc!r}", flush=True)
+        compare(systems, args, results["systems"], save)
 
 
 if __name__ == "__main__":

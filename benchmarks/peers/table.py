@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Prints results.json: python table.py results.json [--systems a,b] [--subject dthreading] [--markdown]
 
-With --subject, every other column shows the subject's advantage over it:
+With --subject, every other column shows the subject's advantage over it, as the median and range of the turns:
 above 1 the subject is better (more per second, or less time or CPU).
 """
 
@@ -11,6 +11,8 @@ import argparse
 import json
 from pathlib import Path
 from typing import Any
+
+from harness.turns import advantage, two_digits
 
 # (label, cell, key, True where more is better)
 ROWS = [
@@ -77,9 +79,7 @@ def text(v: float | str | None) -> str:
         return ""
     if isinstance(v, str):
         return v
-    if v >= 1000:
-        return f"{v:,.0f}"
-    return f"{v:.3g}" if v < 100 else f"{v:.0f}"
+    return two_digits(v)
 
 
 def main() -> None:
@@ -102,17 +102,10 @@ def main() -> None:
         row = [label]
         for n, v in zip(names, got, strict=False):
             out = text(v)
-            base = got[0]
-            if (
-                args.subject
-                and n != args.subject
-                and isinstance(v, (int, float))
-                and isinstance(base, (int, float))
-                and v
-                and base
-                and key != "overlaps"
-            ):
-                out += f" ({base / v if more else v / base:.3g}x)"
+            if args.subject and n != args.subject:
+                ours, theirs = (systems[each]["cells"].get(cell, {}) for each in (args.subject, n))
+                if ratio := advantage(ours, theirs, key, more_is_better=more):
+                    out += f"; ratio {ratio}"
             row.append(out)
         table.append(row)
     if args.markdown:

@@ -199,7 +199,6 @@ NEEDS = {
     "W7": "barrier",
     "W9": "lock",
 }
-UNLOCKED = {"W9 holder"}  # waits for a timer: no need to keep other measurements out
 
 
 def needs(cell: str) -> str:
