@@ -17,5 +17,5 @@ async def run(commit: TransactionCommit) -> None:
     with as_asyncio():
         while not commit.is_done:
             request, seconds = commit.next_call(ticket.token)
-            answer = await await_change(request, false_is_withdrawn=True, seconds=seconds)
+            answer = await await_change(request, false_is_withdrawn=True, seconds=seconds, raises_unknown=True)
             commit.on_answer(answer.value)

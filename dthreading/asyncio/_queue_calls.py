@@ -79,7 +79,8 @@ async def call_with_timeout(request: Request, seconds: float) -> Answer:
             async with asyncio.timeout(seconds):
                 return await call.answer()
         deferred = event_loops.DeferredCancel()
-        answer = await call.outcome()  # a cancellation does not interrupt this, and is kept in `call.ignored`
+        # A cancellation does not interrupt this, and is kept in `call.ignored`.
+        answer = await call.outcome(is_reported=True)
         if answer is None:  # the call had no effect
             raise from_wire(request.policy.expired, "")  # noqa: TRY301 - handled like the errors of `outcome`
         if call.ignored is not None:

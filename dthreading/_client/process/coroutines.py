@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from dthreading._client.process.stacks import coroutines_of
 
-__all__ = ["after_next_step", "coroutine_function", "is_from_anyio", "is_handling_cancellation", "require_loop"]
+__all__ = ["after_next_step", "coroutine_function", "is_from_anyio", "is_handling", "require_loop"]
 
 F = TypeVar("F", bound="Callable[..., object]")
 
@@ -58,12 +58,12 @@ def after_next_step(task: asyncio.Task[object], callback: Callable[[], None]) ->
         awaited.add_done_callback(lambda _: callback())
 
 
-def is_handling_cancellation(task: asyncio.Task[object]) -> bool:
-    """Whether the task is suspended in a `finally`, an `except` or an `__aexit__` that a cancellation has led to."""
+def is_handling(task: asyncio.Task[object], kind: type[BaseException]) -> bool:
+    """Whether the task is suspended in a `finally`, an `except` or an `__aexit__` that such an error has led to."""
     # Only the garbage collector shows the exception that a suspended coroutine is handling. It also shows the
-    # coroutine's variables, so a task that stores a CancelledError in one counts as handling it.
+    # coroutine's variables, so a task that stores such an error in one counts as handling it.
     referents = gc.get_referents(*coroutines_of(task))
-    return any(issubclass(type(referent), asyncio.CancelledError) for referent in referents)
+    return any(issubclass(type(referent), kind) for referent in referents)
 
 
 def coroutine_function(function: F) -> F:

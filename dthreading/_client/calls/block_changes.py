@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Records which changes of coroutines are in flight inside each `async with` block of a lock, permit or task.
+
+A block that loses its session is cancelled (see `dthreading.asyncio._cancellation`). That must not hide a change which
+may have happened, since a program may repeat the block after `LockLost`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final
+
+from dthreading._client.session.endings import CHANGES
+
+if TYPE_CHECKING:
+    from dthreading._client.session.calls import PendingCall, Request
+
+__all__ = ["BlockChanges", "FencedChange", "change_of"]
+
+_entered: Final[ContextVar[tuple[BlockChanges, ...]]] = ContextVar("dthreading.block_changes", default=())
+"""The blocks that were entered in this context. Those that have ended are dropped when the next one is entered."""
+
+
+class BlockChanges:
+    """The changes of one block of `task`, including those of the tasks that it starts."""
+
+    __slots__ = ("is_awaiting", "is_open", "task", "unreported")
+
+    def __init__(self, task: weakref.ref[asyncio.Task[object]] | None) -> None:
+        self.task = task
+        self.is_open = False
+        self.is_awaiting = False
+        """Whether the block's own task is waiting for the outcome of a change."""
+        self.unreported: set[PendingCall] = set()
+        """The calls in flight, and those whose unknown outcome has not been raised in the block's own task."""
+
+    def enter(self) -> None:
+        """Records the changes that are made in this context, until `is_open` is cleared."""
+        self.is_open = True
+        _entered.set((*_open_blocks(), self))
+
+    def first_unknown(self) -> PendingCall | None:
+        """After the loss of the session, the first unreported change that may have happened."""
+        sent = [call for call in self.unreported.copy() if call.sent]
+        return min(sent, key=lambda call: call.sequence, default=None)
+
+
+class FencedChange:
+    """A change inside these blocks. It is tied to one session, so it has only one attempt."""
+
+    __slots__ = ("_blocks", "_call")
+
+    def __init__(self, blocks: list[BlockChanges]) -> None:
+        self._blocks = blocks
+        self._call: PendingCall | None = None
+
+    def begin(self, call: PendingCall) -> None:
+        """Records the attempt in the blocks."""
+        self._call = call
+        for block in self._blocks:
+            block.unreported.add(call)
+
+    async def wait(self, woken: asyncio.Future[None]) -> None:
+        """Awaits a wake-up, for a task that will then get the outcome if there is one."""
+        own_blocks = self._own_blocks()
+        try:
+            for block in own_blocks:
+                block.is_awaiting = True
+            await woken
+        finally:
+            for block in own_blocks:
+                block.is_awaiting = False
+        if self._call is not None and self._call.completed:
+            for block in own_blocks:
+                block.unreported.discard(self._call)
+
+    def end(self) -> None:
+        """Removes the attempt from the blocks, unless its session has ended before anyone got its answer."""
+        call = self._call
+        if call is None:
+            return
+        has_lost_session = call.session is not None and bool(call.session.why_over)
+        if call.finished or not has_lost_session:
+            for block in self._blocks:
+                block.unreported.discard(call)
+
+    def _own_blocks(self) -> list[BlockChanges]:
+        task = asyncio.current_task()
+        return [block for block in self._blocks if block.task is not None and block.task() is task]
+
+
+def change_of(request: Request) -> FencedChange | None:
+    """A record for a request that is tied to a session; None unless it is a change inside a block."""
+    if request.policy.on_lost is not CHANGES or request.policy.gives_back:
+        return None
+    blocks = _open_blocks()
+    return FencedChange(blocks) if blocks else None
+
+
+def _open_blocks() -> list[BlockChanges]:
+    return [block for block in _entered.get() if block.is_open]
