@@ -223,7 +223,7 @@ def endless_timeout(jobs):
 
 KNOWN = {
     "copied_item": (identity_of_item, False, True),
-    "internals": (lambda jobs: hasattr(jobs, "mutex"), False, True),
+    "internals": (lambda jobs: jobs.queue.append(1), AttributeError, None),
     "priority_order": (tie, (1, {"first": 1}), TypeError),
     "shutdown": (lambda jobs: hasattr(jobs, "shutdown"), True, sys.version_info >= (3, 13)),
     "rounded_maxsize": (rounded_maxsize, 3, 2.5),

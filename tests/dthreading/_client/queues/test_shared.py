@@ -183,32 +183,12 @@ class OwnGet(queue.Queue):
 
 def test_subclass_with_own_storage_raises():
     """The storage is on the servers, and the error says so."""
-    with pytest.raises(TypeError, match="kept by the servers"):
+    with pytest.raises(TypeError, match=r"kept by the servers.*derive it from the standard queue\.Queue"):
         OwnSize()
-    with pytest.raises(AttributeError, match="kept by the servers"):
+    with pytest.raises(AttributeError, match=r"kept by the servers.*derive it from the standard queue\.Queue"):
         OwnStorage()
-    with pytest.raises(TypeError, match="kept by the servers"):
+    with pytest.raises(TypeError, match=r"kept by the servers.*derive it from the standard queue\.Queue"):
         OwnGet().get()
-
-
-@ALL
-@pytest.mark.parametrize("name", ["mutex", "not_empty", "not_full", "all_tasks_done", "queue"])
-def test_private_attribute_error_suggests_public_api(kind, name):
-    """`with q.mutex:` would protect nothing."""
-    q = getattr(queue, kind)()
-    assert not hasattr(q, name)
-    with pytest.raises(AttributeError, match=f"has no '{name}': "):
-        getattr(q, name)
-
-
-def test_clearing_internal_deque_suggests_clear():
-    """`with q.mutex: q.queue.clear()`, as people write it."""
-    q = queue.Queue()
-    q.put("old")
-    with pytest.raises(AttributeError, match=r"clear\(\) empties it"), q.mutex:
-        q.queue.clear()
-    with pytest.raises(AttributeError, match=r"clear\(\) empties it"):
-        q.queue.clear()
 
 
 class Named(queue.Queue):
