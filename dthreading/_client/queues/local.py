@@ -142,6 +142,9 @@ class MonitoredQueue(SharedOnDemand):
             pass
         moved_to(self).task_done(n)
 
+    def _proxy_set_unfinished(self, count: int) -> None:
+        _call_or_follow(self, "_proxy_set_unfinished", self._local.set_unfinished, count)
+
     def join(self) -> None:
         _call_or_follow(self, "join", self._local.join)
 

@@ -2,40 +2,37 @@
 """What a shared queue needs for subclasses that were written for `queue.Queue`.
 
 Such a subclass may override the hooks `_put` and `_get`. In the standard library these run after the wait. Here they
-make the call that waits, so they need its timeout. A subclass that uses the storage or the locks gets an explanation.
+make the call that waits, so they need its timeout. A subclass with its own storage or locks gets an explanation.
 """
 
 import threading
+from collections.abc import Callable
 from typing import Any, Final
 
-__all__ = ["KEPT_BY_SERVERS", "Absent", "HookCall", "hook_calls"]
+__all__ = ["KEPT_BY_SERVERS", "HookCall", "ViewAttribute", "hook_calls"]
 
 KEPT_BY_SERVERS: Final = (
     "the items are kept by the servers, so a subclass cannot keep them itself; it may refuse or wrap items in _put and"
-    " _get, which call those of the base class"
+    " _get, which call those of the base class. If it needs its own storage, derive it from the standard queue.Queue"
 )
 
 
-class Absent:
-    """An attribute of the stdlib's queue that a distributed one cannot have.
+class ViewAttribute:
+    """An undocumented attribute of `queue.Queue`. Reading it calls `view` with the queue; it cannot be assigned."""
 
-    Reading or setting it raises AttributeError, whose message ends with the advice `instead`.
-    """
-
-    def __init__(self, instead: str) -> None:
-        self._instead = instead
+    def __init__(self, view: Callable[[Any], object]) -> None:
+        self._view = view
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
-    def _error(self) -> AttributeError:
-        return AttributeError(f"a distributed queue has no {self._name!r}: {self._instead}")
-
     def __get__(self, proxy: object, owner: type | None = None) -> Any:
-        raise self._error()
+        if proxy is None:
+            raise AttributeError(f"only an instance of a queue has {self._name!r}")
+        return self._view(proxy)
 
     def __set__(self, proxy: object, value: object) -> None:
-        raise self._error()
+        raise AttributeError(f"a distributed queue cannot replace its {self._name!r}: {KEPT_BY_SERVERS}")
 
 
 class HookCall:

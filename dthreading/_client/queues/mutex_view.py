@@ -1,0 +1,222 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`mutex` and the three conditions of `queue.Queue`, which programs use although they are undocumented.
+
+Each is a *view*: it keeps only its queue, and so stays valid when that moves. The mutex of a local queue is the real
+one, and the queue cannot move while it is held. That of a shared queue excludes only the other holders of the same
+proxy's mutex. It stops no put or get, so its holder may make only one kind of *step*, which is atomic by itself.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import _thread
+import enum
+import os
+import sys
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading._client.calls import runtime
+from dthreading._client.local.monitor import Moved
+from dthreading._client.local.monitored import moved_to
+from dthreading._client.proxies.local import Local, sharing
+from dthreading._client.queues.items import Timer
+from dthreading._client.session.calls import JOIN
+
+if TYPE_CHECKING:
+    from dthreading._client.queues.local_contents import LocalContents
+
+__all__ = ["ConditionView", "MutexState", "MutexView", "Step", "TasksDoneView", "local_contents", "note_step"]
+
+NOTIFY_POLL_S: Final = 1.0
+"""How soon a thread that waits for the tasks of a shared queue notices a `notify` in its own process."""
+
+
+class Step(enum.Enum):
+    """What the holder of a shared queue's mutex may do, in the words of the error message."""
+
+    READ_ITEMS = "read its items"
+    READ_SIZE = "read its size"
+    COUNT_TASKS = "count its tasks"
+    CLEAR = "clear its items"
+
+
+class MutexState:
+    """The mutex of one proxy in one process. It is made when the program first uses it."""
+
+    def __init__(self, lock: _thread.LockType, *, was_held_at_fork: bool) -> None:
+        self.lock = lock
+        self.was_held_at_fork = was_held_at_fork
+        self.pid = os.getpid()
+        self.holder: int | None = None
+        """The ident of the thread that holds it."""
+        self.step: Step | None = None
+        self.items: list[Any] | None = None
+        """The items of a shared queue as the holder has first read them."""
+        self.notifications = 0
+        """How often the program has notified `all_tasks_done`."""
+
+    def is_owned(self) -> bool:
+        """Whether the calling thread holds it."""
+        return self.holder == _thread.get_ident() and self.pid == os.getpid()
+
+
+def local_contents(queue: Any) -> LocalContents | None:
+    """Waits for any move to end, and returns the queue's contents; None if it is shared."""
+    while isinstance(queue, Local):
+        contents: LocalContents = queue._local
+        with suppress(Moved):
+            contents.not_empty.raise_if_closed()
+            return contents
+        if moved_to(queue) is not queue:  # the calling thread is in the middle of the move
+            break
+    return None
+
+
+def note_step(queue: Any, step: Step) -> MutexState | None:
+    """If the caller holds the mutex of a shared queue, records the step and returns that mutex.
+
+    Raises:
+        AttributeError: it has made another kind of step since it acquired the mutex.
+
+    """
+    state: MutexState | None = queue._proxy_mutex
+    if state is None or isinstance(queue, Local) or not state.is_owned():
+        return None
+    if state.step is not None and state.step is not step:
+        raise AttributeError(
+            f"a shared queue cannot {state.step.value} and then {step.value} under its mutex, which does not stop puts"
+            " and gets. get_many() takes items and returns them in one step; a dthreading.Lock joins several steps"
+        )
+    state.step = step
+    return state
+
+
+def _state_of(queue: Any) -> MutexState:
+    """The queue's mutex. A forked child gets a new one, since it may lack the thread that holds its parent's."""
+    former: MutexState | None = queue._proxy_mutex
+    if former is not None and former.pid == os.getpid():
+        return former
+    with sharing:
+        if queue._proxy_mutex is former:  # else another thread was faster
+            lock = queue._local.mutex if isinstance(queue, Local) else _thread.allocate_lock()
+            queue._proxy_mutex = MutexState(lock, was_held_at_fork=former is not None and former.holder is not None)
+    return _state_of(queue)
+
+
+class MutexView:
+    """`Queue.mutex`, which has the methods of a lock."""
+
+    def __init__(self, queue: Any) -> None:
+        self._queue = queue
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        while True:
+            contents = local_contents(self._queue)
+            state = _state_of(self._queue)
+            if not state.lock.acquire(blocking, timeout):
+                return False
+            if contents is None or not contents.not_empty.is_closed:
+                break
+            state.lock.release()  # a move has begun meanwhile
+        self._set_holder(state, _thread.get_ident())
+        if contents is not None:
+            contents.release(len(contents.delayed))  # now, so that the items do not change under the holder
+        return True
+
+    def release(self) -> None:
+        state = _state_of(self._queue)
+        if state.holder is not None:
+            self._set_holder(state, None)
+            state.lock.release()
+        elif not state.was_held_at_fork:  # a child may run the end of its parent's `with`
+            raise RuntimeError("release unlocked lock")
+
+    def locked(self) -> bool:
+        return _state_of(self._queue).lock.locked()
+
+    __enter__ = acquire
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def _set_holder(self, state: MutexState, holder: int | None) -> None:
+        if isinstance(self._queue, Local):
+            self._queue._local.holder = holder
+        state.holder = holder
+        state.step = None
+        state.items = None
+
+
+class ConditionView(MutexView):
+    """The condition `name` of a queue. The group wakes the waiters of a shared queue by itself."""
+
+    def __init__(self, queue: Any, name: str) -> None:
+        super().__init__(queue)
+        self._name = name
+
+    def notify(self, n: int = 1) -> None:
+        if not self.locked():
+            raise RuntimeError("cannot notify on un-acquired lock")
+        if isinstance(self._queue, Local):
+            getattr(self._queue._local, self._name).notify(n)
+
+    def notify_all(self) -> None:
+        self.notify(sys.maxsize)
+
+    def wait(self, timeout: float | None = None) -> bool:  # noqa: ARG002 - used by `TasksDoneView`
+        raise AttributeError(f"a distributed queue has no {self._name}.wait: get() and put() wait")
+
+    notifyAll = threading.Condition.notifyAll  # noqa: N815 - the standard library's name
+    wait_for = threading.Condition.wait_for
+
+
+class TasksDoneView(ConditionView):
+    """`Queue.all_tasks_done`, with which programs give `join` a timeout."""
+
+    def __init__(self, queue: Any) -> None:
+        super().__init__(queue, "all_tasks_done")
+
+    def notify(self, n: int = 1) -> None:
+        super().notify(n)
+        _state_of(self._queue).notifications += 1
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Waits until the last task ends or the program notifies. Returns False after `timeout`.
+
+        The mutex of a shared queue does not keep tasks from ending, so there it returns at once if none is left.
+        """
+        state = _state_of(self._queue)
+        if not state.is_owned():
+            raise RuntimeError("cannot wait on un-acquired lock")
+        notifications = state.notifications
+        while isinstance(self._queue, Local):
+            try:
+                self._set_holder(state, None)
+                return bool(self._queue._local.all_tasks_done.wait(timeout))
+            except Moved as moved:
+                timeout = moved.left(timeout)
+            finally:
+                state.lock.release()
+                self.acquire()  # waits for any move to end
+            has_move_failed = isinstance(self._queue, Local)
+            if has_move_failed and (not self._queue.unfinished_tasks or state.notifications != notifications):
+                return True
+        return self._wait_in_group(state, notifications, timeout)
+
+    def _wait_in_group(self, state: MutexState, notifications: int, timeout: float | None) -> bool:
+        """Calls `join` until it succeeds, the time is up, or there have been more than `notifications`."""
+        timer = Timer(None if timeout is None else max(0.0, timeout))
+        self.release()
+        try:
+            while state.notifications == notifications:
+                if timer.is_over:
+                    return False
+                seconds = min(timer.next_timeout() or NOTIFY_POLL_S, NOTIFY_POLL_S)
+                if self._queue._proxy_call("join", (runtime.thread_token(),), JOIN, seconds).value:
+                    break
+            return True
+        finally:
+            self.acquire()
