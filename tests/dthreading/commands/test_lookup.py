@@ -7,7 +7,7 @@ import pytest
 
 from dthreading._client.settings import config
 from dthreading.commands.failures import CommandRefused
-from dthreading.commands.lookup import find_one
+from dthreading.commands.lookup import add_projects, find_one, own_place, preferring
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from tests.dthreading.commands.harness import entry
 
@@ -48,3 +48,12 @@ def test_find_one_does_not_deny_object_that_full_listing_may_lack(find, fake_gro
     fake_group.objects = [entry(f"job {number}") for number in range(OBJECTS_LISTED_MAX)]
     with pytest.raises(CommandRefused, match="too many names contain 'job'"):
         find("job")
+
+
+@pytest.mark.usefixtures("host")
+@pytest.mark.parametrize("namespace", ["shop", __file__], ids=["word", "file"])
+def test_own_place_in_embedded_group_is_configured_namespace(namespace):
+    config.configure(namespace=namespace)
+    entries = [entry("jobs", namespace=namespace), entry("jobs", namespace="mill")]
+    add_projects(config.current(), entries)
+    assert preferring(entries, own_place(config.current())) == entries[:1]

@@ -8,7 +8,8 @@ from unittest import mock
 
 import pytest
 
-from dthreading._client.settings import runner_process
+from dthreading._client.settings import client_file, runner_process
+from tests.client_files import write
 from tests.dthreading._client.settings.process_tree import set_ancestry
 
 
@@ -61,3 +62,33 @@ def test_program_with_another_home_is_outside_the_run_but_sees_its_environment(p
     with process("python -c pass", "python -m unittest", started_with={"HOME": "/home/ada"}, HOME="/elsewhere"):
         assert runner_process.current() == ""
         assert runner_process.environment_of_runner() == {"HOME": "/home/ada"}
+
+
+@pytest.mark.parametrize("ancestors", [(), ("sshd",)])
+def test_remote_xdist_worker_stands_for_its_run(process, ancestors):
+    with process("python -c worker", *ancestors, HOME="/home/ada", PYTEST_XDIST_TESTRUNUID="1"):
+        runner_process.find(os.getpid()).environment["HOME"] = "/home/ada"
+        assert runner_process.current() == "python -c worker"
+
+
+@pytest.fixture
+def configured(tmp_path):
+    """The variables of a user who has a client.toml."""
+    write(tmp_path / "dthreading/client.toml", 'namespace = "production"')
+    return {"XDG_CONFIG_HOME": str(tmp_path)}
+
+
+def test_remote_xdist_worker_that_changes_its_home_ignores_client_file(process, configured):
+    home = {"HOME": "/home/ada"}
+    with process("python -c worker", "sshd", started_with=home, PYTEST_XDIST_TESTRUNUID="1", **configured):
+        assert client_file.files() == []
+
+
+@pytest.mark.parametrize(("source", "warnings"), [("def test_it(): pass", 1), ("unittest.main()", 0)])
+def test_doubtful_script_warns_once_that_it_ignores_client_file(
+    process, configured, tmp_path, caplog, source, warnings
+):
+    write(tmp_path / "test_shop.py", source)
+    with process(f"python {tmp_path}/test_shop.py", "bash", **configured):
+        assert client_file.files() == client_file.files() == []
+    assert caplog.text.count("looks like a file of tests") == warnings

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from dthreading._client.settings import config
 from dthreading.commands.manage import objects
 from dthreading.wire.classes.program import Program
 from tests.dthreading.commands.harness import FIRST
@@ -75,3 +76,11 @@ def test_remove_of_unknown_class_suggests_name(command, fake_group):
     result = command("objects", "remove", "Jobs")
     assert result.code == 2
     assert "did you mean 'shop.Jobs'?" in result.err
+
+
+def test_remove_in_embedded_group_uses_configured_namespace(command, monkeypatch):
+    asked = []
+    monkeypatch.setattr(objects, "_ask", lambda _, *request: asked.append(request) or DONE | {"classes": CLASSES})
+    config.configure(namespace="mill")
+    command("objects", "remove", "shop.Jobs")
+    assert asked[-1] == ("remove", "mill", "shop.Jobs")

@@ -4,6 +4,8 @@
 import json
 import os
 
+import pytest
+
 from dthreading.commands.cli import main
 from tests.client_files import write
 
@@ -31,3 +33,11 @@ def test_config_shows_the_namespaces_of_a_file(host, capsys):
     assert shown["embedded"]
     assert (shown["namespace"], shown["unnamed_namespace"]) == (f"{host.home}/shop", f"{host.home}/shop/tools/job.py")
     assert main(["config", "~/shop/missing.py"]) == 2
+
+
+@pytest.mark.parametrize(("name", "is_test"), [("test_shop.py", True), ("testimonials.py", False)])
+def test_config_guesses_whether_a_file_is_a_test_run(host, capsys, name, is_test):
+    write(host.home / name, "def testimonials_of(customer): pass")
+    assert main(["config", "--json", str(host.home / name)]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert shown["test_run"] == ("(test run " in shown["namespace"]) == is_test
