@@ -130,8 +130,10 @@ def find_failed_queue(settings: Settings, server: str, entry: ShownObject) -> Sh
 
 def own_place(settings: Settings) -> str:
     """The namespace, or the project, in which the command is typed."""
-    if settings.embedded:
+    if settings.by_project:
         return project_of(str(Path.cwd() / "here.py"))  # `project_of` takes a file, which need not exist
+    if settings.embedded:
+        return shown(settings.namespace)  # as in `add_projects`
     return settings.namespace
 
 
