@@ -13,7 +13,14 @@ from typing import Final
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.processes import Process
 
-__all__ = ["has_test_command", "is_runner_command", "runs_test_script", "script_arguments"]
+__all__ = [
+    "doubtful_script",
+    "has_test_command",
+    "is_runner_command",
+    "is_test_file",
+    "runs_test_script",
+    "script_arguments",
+]
 
 COMMANDS: Final = {
     ("-m", "unittest"), ("-m", "unittest.__main__"), ("-m", "doctest"), ("-m", "nose2"),
@@ -74,6 +81,32 @@ def _base_name(argument: str) -> str:
 
 def runs_test_script(process: Process, arguments: list[str]) -> bool:
     """Whether the process was started with a file of tests. `arguments` are its `script_arguments`."""
+    return _is_test_source(*_script_of(process, arguments))
+
+
+def is_test_file(path: str) -> bool:
+    """Whether running that file would count as a test run."""
+    return _is_test_source(path, _text_of(path))
+
+
+def doubtful_script(process: Process, *, is_runner_active: bool) -> str | None:
+    """The name of the process's script, if that counts as a file of tests but may be a program."""
+    name, text = _script_of(process, script_arguments(process.command_line) or [])
+    if not _is_test_source(name, text):
+        return None
+    from dthreading._client.settings.runner_script import only_runs_tests  # noqa: PLC0415 - loaded by now
+
+    if only_runs_tests(text, _stem(name), is_runner_active=is_runner_active):
+        return None
+    return name or "-c"
+
+
+def _stem(path: str) -> str:
+    return os.path.basename(path).removesuffix(".py")
+
+
+def _script_of(process: Process, arguments: list[str]) -> tuple[str, bytes]:
+    """The path and the source of what the process runs. Either may be empty."""
     match arguments:
         case ["-c", code, *_]:
             name = ""
@@ -84,8 +117,8 @@ def runs_test_script(process: Process, arguments: list[str]) -> bool:
         case [name, *_]:
             text = _script_text(process, name)
         case _:
-            return False
-    return _is_test_source(name, text)
+            return "", b""
+    return name, text
 
 
 def _is_test_source(name: str, text: bytes) -> bool:
@@ -93,14 +126,14 @@ def _is_test_source(name: str, text: bytes) -> bool:
     # Most scripts are ruled out by a search for words, which is much faster than parsing them.
     if b"test" not in text.lower():
         return False
-    stem = os.path.basename(name).removesuffix(".py")
+    stem = _stem(name)
     is_named_like_tests = stem.startswith("test") or stem.endswith(("_test", "tests"))
     if not is_named_like_tests and not any(runner in text for runner in (b"unittest", b"pytest", b"doctest")):
         return False
     with loading():
         from dthreading._client.settings.runner_script import runs_tests  # noqa: PLC0415 - `ast` is slow to import
 
-    return runs_tests(text, is_named_like_tests=is_named_like_tests)
+    return runs_tests(text, is_named_like_tests=is_named_like_tests, stem=stem)
 
 
 def _script_text(process: Process, name: str) -> bytes:

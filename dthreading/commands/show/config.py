@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, TypedDict
 
 from dthreading._client.discovery import embedded
-from dthreading._client.settings import client_file, config, projects
+from dthreading._client.settings import client_file, command_lines, config, projects, runner_process
 from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import escaped, print_json, print_table, say
 from dthreading.commands.queries import configure_client
@@ -39,6 +39,9 @@ def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     if arguments.file is not None and not Path(arguments.file).exists():
         raise CommandRefused(f"{arguments.file} does not exist")
+    is_test_run = arguments.file is not None and command_lines.is_test_file(arguments.file)
+    if is_test_run:
+        runner_process.act_as_runner()
     settings = configure_client(arguments)
     shown = _describe_settings(settings)
     named, unnamed = _namespaces(settings, arguments.file)
@@ -46,11 +49,13 @@ def _run(arguments: argparse.Namespace) -> int:
     files = list(client_file.read_all(has_servers=not settings.embedded))
     if arguments.json:
         where = {"group": group, "embedded": settings.embedded, "namespace": named, "unnamed_namespace": unnamed}
-        print_json({"settings": shown, "files": files, **where})
+        print_json({"settings": shown, "files": files, "test_run": is_test_run, **where})
         return 0
     rows = [(key, _format_value(setting["value"]), setting["source"]) for key, setting in shown.items()]
     print_table(("setting", "value", "from"), rows)
     say(f"\nFiles read: {escaped(', '.join(files)) or 'none'}")
+    if is_test_run:
+        say(f"{escaped(arguments.file)} counts as a file of tests, so it ignores the default client.toml files")
     if settings.embedded:
         group += " (embedded: for this user on this host only)"
     say(f"Group: {escaped(group)}")
