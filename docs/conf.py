@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import dthreading
+from dthreading._client.primitives import defaults
 
 project = "dthreading"
 release = dthreading.__version__
@@ -45,10 +46,17 @@ _FRONT_PAGE = f"""<!DOCTYPE html>
 """
 
 
-def _hide_misplaced(*arguments: Any) -> tuple[str | None, str | None]:
-    """Leaves `*misplaced` out of signatures. It exists only to refuse a name that is given by position."""
+def _hide_internals(*arguments: Any) -> tuple[str | None, str | None]:
+    """Shows a signature as its callers see it.
+
+    `*misplaced` exists only to refuse a name that is given by position. The constants of `defaults` stand for ordinary
+    values, and only mark an argument as left out.
+    """
     *_, signature, returns = arguments
-    return signature and re.sub(r"\*misplaced[^,]*", "*", signature), returns
+    if signature:
+        signature = re.sub(r"\*misplaced[^,]*", "*", signature)
+        signature = re.sub(r"\b(ZERO|ONE|NONE)\b", lambda name: repr(getattr(defaults, name[0])), signature)
+    return signature, returns
 
 
 def _keep_first_line(_app: Any, what: str, _name: str, _member: Any, _options: Any, lines: list[str]) -> None:
@@ -70,7 +78,7 @@ def _write_front_page(app: Any, error: Exception | None) -> None:
 
 def setup(app: Any) -> None:
     """Called by Sphinx."""
-    app.connect("autodoc-process-signature", _hide_misplaced)
+    app.connect("autodoc-process-signature", _hide_internals)
     app.connect("autodoc-process-docstring", _keep_first_line, priority=400)  # before napoleon
     app.connect("env-updated", _limit_search)
     app.connect("build-finished", _write_front_page)

@@ -27,7 +27,7 @@ WAIT_S = 1.0
 
 
 def nightly_job(fence: int | None) -> None:
-    """Do the job. The storage it writes to should reject a fence lower than one it has seen: see docs/guarantees.md."""
+    """Do the job. In a database, record the fence before reading, and check it at each write: see docs/locks.md."""
     with Path("nightly.log").open("a") as log:
         log.write(f"{os.getpid()} {fence}\n")
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands of docs/operations.md, run as written, with the test's own addresses and directories."""
+"""The commands of docs/operations.md and docs/members.md, run as written, with the test's own addresses and folders."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import re
 import shlex
 import shutil
 import socket
+import string
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ from tests.addresses import reserved
 from tests.system.programs import until
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+PAGES = "".join((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("operations.md", "members.md"))
 PORT = re.compile(r"127\.0\.0\.1:(\d+)")
 PROGRAMS = {"dthreading": "dthreading.commands", "dthreading-server": "replicas.cli"}
 RUN_S = 60
@@ -28,8 +29,8 @@ RUN_S = 60
 
 def typed(heading: str) -> list[tuple[str, list[str]]]:
     """Return the commands of a section, each with the output that the page shows for it."""
-    _, found, rest = PAGE.partition(f"# {heading}\n")
-    assert found, f"operations.md has no heading {heading!r}"
+    _, found, rest = PAGES.partition(f"# {heading}\n")
+    assert found, f"neither page has the heading {heading!r}"
     text = re.split(r"^##+ ", rest, maxsplit=1, flags=re.MULTILINE)[0]
     commands: list[tuple[str, list[str]]] = []
     for block in re.findall(r"^```console\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
@@ -42,7 +43,7 @@ def typed(heading: str) -> list[tuple[str, list[str]]]:
 
 
 class Terminal:
-    """Runs the page's commands with a temporary folder for /var/lib/dthreading and with free ports."""
+    """Runs the page's commands in a temporary folder, whose `data` stands for /var/lib/dthreading, with free ports."""
 
     def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
         self.folder = folder
@@ -54,7 +55,7 @@ class Terminal:
 
     def here(self, text: str) -> str:
         """Substitute the test's addresses and folders in the page's text."""
-        return PORT.sub(self._ours, text).replace("/var/lib/dthreading", str(self.folder))
+        return PORT.sub(self._ours, text).replace("/var/lib/dthreading", str(self.folder / "data"))
 
     def _ours(self, address: re.Match[str]) -> str:
         if address[0] not in self._addresses:
@@ -63,7 +64,8 @@ class Terminal:
 
     def type(self, command: str, told: str = "") -> str:
         """Run a command and return its standard output, which is empty for a background command."""
-        program, *arguments = shlex.split(self.here(command).removesuffix("&"))
+        line = string.Template(self.here(command)).substitute(self.environment)
+        program, *arguments = shlex.split(line.removesuffix("&"))
         if program == "export":
             name, _, value = arguments[0].partition("=")
             self.environment[name] = value
@@ -71,7 +73,7 @@ class Terminal:
         words = [sys.executable, "-m", PROGRAMS[program], *arguments]
         if command.endswith("&"):
             log = self._stack.enter_context((self.folder / "log").open("a"))
-            process = subprocess.Popen(words, env=self.environment, stdout=log, stderr=log)
+            process = subprocess.Popen(words, cwd=self.folder, env=self.environment, stdout=log, stderr=log)
             self._stack.callback(process.wait, RUN_S)
             self._stack.callback(process.kill)
             self.processes.append(process)
@@ -84,7 +86,14 @@ class Terminal:
 
     def _run(self, words: list[str], told: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            words, env=self.environment, input=told, capture_output=True, text=True, timeout=RUN_S, check=False
+            words,
+            cwd=self.folder,
+            env=self.environment,
+            input=told,
+            capture_output=True,
+            text=True,
+            timeout=RUN_S,
+            check=False,
         )
 
     def until_members(self, *ids: str) -> None:
@@ -120,13 +129,10 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 @pytest.fixture
 def three(terminal: Terminal) -> Terminal:
-    """Start the page's group of three, by running its first command for each replica."""
-    ((first, _),) = typed("Running replicas in production")
-    for number in (1, 2, 3):
-        mine = first.replace("--listen 127.0.0.1:7450", f"--listen 127.0.0.1:{7449 + number}")
-        terminal.type(mine.replace("/dthreading/1", f"/dthreading/{number}") + " &")
-    terminal.type("export DTHREADING_SERVERS=127.0.0.1:7450,127.0.0.1:7451,127.0.0.1:7452")
+    """Start the page's group of three."""
     (terminal.folder / "log").touch()
+    for command, _ in typed("Trying it on one host"):
+        terminal.type(command)
     terminal.type("dthreading members transfer-leader 3")
     return terminal
 
@@ -141,9 +147,10 @@ def test_documented_membership_commands_work(terminal: Terminal) -> None:
 
 def test_documented_recovery_from_lost_disk_and_lost_majority(three: Terminal) -> None:
     """The replica with a lost disk is replaced. Then only the first one is left, and it becomes a group by itself."""
-    replaced, examined, recovered = (command for command, _ in typed("When a disk is lost"))
+    ((replaced, _),) = typed("A replica has lost its disk")
+    (examined, _), (recovered, _) = typed("When a majority is lost")
     three.kill(three.processes[1])
-    shutil.rmtree(three.folder / "2")
+    shutil.rmtree(three.folder / "data" / "2")
     three.type(replaced)
     three.until_members("1", "3", "4")
     for process in three.processes:
@@ -165,13 +172,14 @@ def test_documented_replacement_of_corrupt_replica(three: Terminal) -> None:
 
 
 def test_documented_backup_and_restore(three: Terminal) -> None:
-    (backup, _), (restore, _) = typed("Backup and restore")
+    backup, restore, *starts = (command for command, _ in typed("Backup and restore"))
     assert "group.backup has the group " in three.type(backup)
     for process in three.processes:
         three.kill(process)
     assert "holds a new group of one" in three.type(restore)
-    three.type(restore.replace("--restore /var/lib/dthreading/group.backup ", "") + " &")
-    three.until_members("4")
+    for command in starts:
+        three.type(command)
+    three.until_members("4", "5", "6")
 
 
 def test_documented_inspection_commands_work(three: Terminal) -> None:

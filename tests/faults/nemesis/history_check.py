@@ -25,7 +25,7 @@ UNREACHABLE: Final = "GroupUnreachable"
 """Raised by a non-blocking call when no replica has answered for one lease."""
 
 PROMISED: Final[dict[str, frozenset[str]]] = {
-    # The rows of guarantees.md, section 2. A call that is retried in a new session raises nothing.
+    # The rows of the table in guarantees.md. A call that is retried in a new session raises nothing.
     **dict.fromkeys(("acquire", "get", "join", "locked", "is_set", "qsize", "value"), frozenset()),
     **dict.fromkeys(("release", "notify", "notify_all"), frozenset({"LockLost"})),
     **dict.fromkeys(("put", "set", "clear", "reset", "abort"), frozenset({"OutcomeUnknown"})),

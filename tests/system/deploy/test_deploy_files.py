@@ -107,7 +107,7 @@ def test_replica_sends_systemd_ready_and_watchdog(tmp_path: Path) -> None:
 
 def test_unit_does_not_restart_on_fatal_exit_codes() -> None:
     """These are all documented codes except those after which a restart may help."""
-    table = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+    table = (ROOT / "docs" / "reference.md").read_text(encoding="utf-8")
     codes = re.findall(r"^\| (\d) \| ", table, re.MULTILINE)
     needing = [code for code in codes if code not in {"0", "1", "2"}]
     assert service_of(UNIT)["RestartPreventExitStatus"].split() == needing

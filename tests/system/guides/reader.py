@@ -22,6 +22,7 @@ from tests.system.programs import until
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+FILE_HEADING = re.compile(r"# (\S+\.py)(, continued)?\n")
 END = "end of the command, with status "
 
 
@@ -44,7 +45,7 @@ def steps_of(page: str) -> deque[File | Command]:
     steps: deque[File | Command] = deque()
     for language, text in BLOCK.findall((DOCS / page).read_text(encoding="utf-8")):
         if language == "python":
-            heading = re.match(r"# (\S+\.py)(, continued)?\n", text)
+            heading = FILE_HEADING.match(text)
             assert heading, f"this block does not name its file:\n{text}"
             steps.append(File(heading[1], text, is_continued=bool(heading[2])))
         elif language == "console":

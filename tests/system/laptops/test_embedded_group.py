@@ -59,9 +59,9 @@ def port_of(laptop):
     return int(port)
 
 
-def test_first_program_of_readme_starts_anew_each_time(laptop):
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    program = laptop.write(re.search(r"```python\n(.*?)```", readme, re.DOTALL)[1])
+def test_counting_recipe_starts_anew_each_time(laptop):
+    recipes = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8")
+    program = laptop.write(re.search(r"## Counting each job once.*?```python\n(.*?)```", recipes, re.DOTALL)[1])
     for _ in range(2):
         both = [laptop.start(program), laptop.start(program)]
         assert [one.finish() for one in both] == ["100 jobs done"] * 2

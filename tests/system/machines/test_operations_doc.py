@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From four empty hosts to the first lock, by the very commands of docs/operations.md."""
+"""From four empty hosts to the first lock, by the very commands of docs/operations.md and of the README."""
 
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 
 from dthreading.testing.machines import Machines
+from tests.system.guides.reader import blocks
 from tests.system.machines.group import ROOT, empty, until_well
 
 NAMES = ("one", "two", "three", "four")
@@ -33,6 +35,10 @@ def typed() -> list[tuple[list[str], str, list[str]]]:
     return commands
 
 
+def with_addresses(command: str, machines: Machines) -> str:
+    return re.sub(r"\b(one|two|three):7450", lambda name: f"{machines(name[1]).address}:7450", command)
+
+
 def test_documented_setup_commands_lead_to_working_lock(machines: Machines, tmp_path: Path) -> None:
     for name in NAMES:
         machine = empty(machines, name)
@@ -42,7 +48,7 @@ def test_documented_setup_commands_lead_to_working_lock(machines: Machines, tmp_
         (tmp_path / name).chmod(0o755)
     said = ""
     for hosts, command, shown in typed():
-        text = re.sub(r"\b(one|two|three):7450", lambda name: f"{machines(name[1]).address}:7450", command)
+        text = with_addresses(command, machines)
         for machine in map(machines, hosts):
             if command.startswith("export "):
                 name, _, value = text.removeprefix("export ").partition("=")
@@ -55,3 +61,19 @@ def test_documented_setup_commands_lead_to_working_lock(machines: Machines, tmp_
                 said = machine.run("bash", "-c", text).stdout
                 assert not shown or said.replace(str(machine.folder), "/home/locks").splitlines() == shown
     assert (said.count(" leader "), said.count(" follower ")) == (1, 2)
+
+
+def test_three_commands_of_readme_share_its_first_lock(machines: Machines) -> None:
+    one, two, three, four = (empty(machines, name) for name in NAMES)
+    (block,) = [text for text in blocks("../README.md", "console") if "--cluster" in text]
+    secret, serve, use = (with_addresses(line.removeprefix("$ "), machines) for line in block.splitlines())
+    one.run("bash", "-c", secret)
+    for machine in two, three, four:
+        shutil.copytree(one.folder / ".config", machine.folder / ".config", dirs_exist_ok=True)
+    for machine in one, two, three:
+        machine.start("bash", "-c", serve)
+    for machine in one, four:
+        machine.run("bash", "-c", use)
+    until_well(four)
+    one.start("python", "-u", "-c", blocks("../README.md", "python")[0]).wait_for("has the lock")
+    assert "is held by" in four.run("bash", "-c", "dthreading why report").stdout

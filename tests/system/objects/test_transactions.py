@@ -174,9 +174,10 @@ def test_object_outside_grant_refuses_whole_transaction(start, group, tmp_path):
     start(OBJECTS + program, pickled, DTHREADING_SECRET_FILE=str(grant)).ends(says=("refused 0",), complains=None)
 
 
-def test_first_program_of_readme_is_exact_after_kill(start, group, tmp_path):
-    script = tmp_path / "first.py"
-    script.write_text(blocks(ROOT / "README.md", "python")[0]["text"], encoding="utf-8")
+def test_counting_recipe_is_exact_after_kill(start, group, tmp_path):
+    script = tmp_path / "counting.py"
+    (recipe,) = [block for block in blocks(ROOT / "docs" / "recipes.md", "python") if block["file"] == script.name]
+    script.write_text(recipe["text"], encoding="utf-8")
     victim, survivor = start.run([str(script)]), start.run([str(script)])
 
     def is_half_done():

@@ -22,7 +22,7 @@ from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
 
 PAGE = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
-QUOTED = re.findall(r"^\| `([^|]+)` \|", PAGE, re.MULTILINE)
+QUOTED = re.findall(r"^\| `([^|]+)` \|", PAGE.partition("| message |")[2], re.MULTILINE)
 THREE = "127.0.0.1:7450,127.0.0.1:7451,127.0.0.1:7452"
 
 NAMELESS = """

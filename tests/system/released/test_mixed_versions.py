@@ -383,6 +383,8 @@ PAGES = (
         f"docs/{name}.md"
         for name in ("data", "errors", "guarantees", "primitives", "queues", "reference", "swap", "testing")
     ),
+    "docs/containers.md",
+    "docs/harness.md",
 )
 """The pages that have programs, in one release or another."""
 

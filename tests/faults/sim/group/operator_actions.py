@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Operator actions: each kind is a generator of commands, drawn from the group's state when it starts.
 
-They follow docs/operations.md: a learner is started before it is added, a machine is stopped once its removal is
+They follow docs/members.md: a learner is started before it is added, a machine is stopped once its removal is
 reported, and no member is removed while another has lost its data. Some operators forget to stop the machine.
 """
 

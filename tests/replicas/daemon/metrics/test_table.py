@@ -34,7 +34,7 @@ def test_every_problem_kind_has_alert_and_documentation() -> None:
     (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
     queries = " ".join(rule["expr"] for rule in group["rules"])
     assert set(re.findall(r'kind="(\w+)"', queries)) == set(problems.ProblemKind)
-    assert [row[0] for row in rows("operations.md", "Problems that a replica reports")] == [
+    assert [row[0] for row in rows("troubleshooting.md", "Problems that a replica reports")] == [
         code(kind) for kind in problems.ProblemKind
     ]
 

@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The README's programs work as written. `tests/system/machines` runs its commands for several hosts."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.system.guides.reader import Reader
+from tests.system.programs import until
+
+PAGE = "../README.md"
+pytestmark = pytest.mark.deep
+
+
+def test_readme_runs_from_start_to_end(reader: Reader) -> None:
+    for command in ("pip install", "make demo", "make test"):
+        reader.take_command(command)
+
+    first, second, kill = (reader.take_command(words) for words in ("first.py", "first.py", "kill -9"))
+    reader.run("export PYTHONUNBUFFERED=1")  # a terminal shows each line at once
+    reader.replacements["4101"] = reader.run(f"{{ {first.line}\n}} >first.log; echo $!")
+    reader.wait_for("first.log", reader.replaced(first.output))
+    reader.replacements["4107"] = reader.run(f"{{ {second.line}\n}} >second.log; echo $!")
+    until(lambda: "in Lock.acquire" in reader.run("dthreading why report"))
+    assert reader.read("second.log") == ""
+    reader.run(kill.line)
+    reader.wait_for("second.log", reader.replaced(kill.output))
+
+    for command in ("dthreading secret", "dthreading-server", "dthreading use"):
+        reader.take_command(command)
+    reader.follow()
+    assert "Traceback" not in reader.errors()
