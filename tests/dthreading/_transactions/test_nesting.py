@@ -47,7 +47,7 @@ def test_hold_that_was_released_and_acquired_again_is_refused(data, kind):
 
 def test_wait_of_a_condition_after_a_step_is_refused(data):
     condition = HOLDS["Condition"]()
-    with condition, pytest.raises(RuntimeError, match="released"), Transaction() as t:
+    with condition, pytest.raises(RuntimeError, match=r"released.*wait first"), Transaction() as t:
         t.set(data, "key", 1), condition.wait(0)
     assert not data
 

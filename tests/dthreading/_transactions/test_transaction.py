@@ -197,14 +197,17 @@ def test_refused_transaction_changes_nothing_and_returns_job(data, jobs, case):
     error, step = REFUSED[case]
     data.update(text="a", row={})
 
+    t = Transaction(finish=jobs, timeout=0)
+
     def work():
-        with jobs.task(), Transaction(finish=jobs, timeout=0) as t:
+        with jobs.task(), t:
             t.set(data, "new", 1)
             t.put(jobs, "c")
             step(t, data)
 
     with pytest.raises(error, match="transaction"):
         work()
+    assert t.committed is False
     assert (data, jobs.peek(9)) == ({"text": "a", "row": {}}, ["a", "b"])
 
 

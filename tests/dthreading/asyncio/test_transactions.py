@@ -81,6 +81,21 @@ async def test_cancellation_after_commit_is_deferred(data, granted):
     assert (events, await data["n"]) == (["committed"], 2)
 
 
+@pytest.mark.parametrize("has_room", [False, True])
+async def test_committed_is_known_after_cancellation(granted, has_room):
+    out, t = asyncio.Queue(1, name="out"), Transaction()
+    await out.put("first")
+
+    async def work():
+        async with t:
+            t.put(out, "item")
+
+    task = await granted(work(), then=out.get_nowait if has_room else out.qsize)
+    task.cancel()
+    await asyncio.wait([task])
+    assert t.committed is has_room
+
+
 async def test_session_lost_during_wait_raises_outcome_unknown(group, other, granted):
     with other:
         data, out = asyncio.Dict(name="data"), asyncio.Queue(1, name="out")

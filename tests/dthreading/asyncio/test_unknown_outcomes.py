@@ -189,6 +189,7 @@ async def test_programs_own_cancellation_gives_way_only_to_transaction(process, 
     task = asyncio.create_task(lose_during(process, CHANGES[change], hold, cancel))
     with pytest.raises(OutcomeUnknown if change == "transaction" else asyncio.CancelledError):
         await task
+    assert process.transaction.committed is (None if change == "transaction" else False)
 
 
 @pytest.mark.parametrize(
