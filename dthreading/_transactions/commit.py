@@ -4,19 +4,27 @@
 from __future__ import annotations
 
 from queue import Full
-from typing import Any
 
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.proxies import joint_calls
 from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.holding.direct_changes import DirectChanges
 from dthreading._client.queues.items import Timer
 from dthreading._client.queues.tasks import Block
-from dthreading._client.session.calls import CALL, CALL_GUARDED, Request
+from dthreading._client.session.calls import CALL, CALL_GUARDED, NO_SESSION, Answer, Request
+from dthreading._transactions import mistakes
 from dthreading._transactions.step_list import StepList
-from dthreading.errors import ProtocolError
+from dthreading.errors import Conflict, DThreadingError, InternalError, OutcomeUnknown, ProtocolError, ShutDown
 from dthreading.wire.kinds import transactions as wire
 
-__all__ = ["TransactionCommit"]
+__all__ = ["Outcome", "TransactionCommit"]
+
+
+class Outcome:
+    """What remains of a commit, so that a transaction does not keep its values and objects alive."""
+
+    has_happened: bool | None = False
+    """None from the start of a call until it is known what that has done."""
 
 
 class TransactionCommit:
@@ -26,11 +34,16 @@ class TransactionCommit:
         steps: at least one.
         block: the `with task()` block that they finish, if any.
         timer: limits the wait for room.
+        direct: what the block has changed by other means.
+        outcome: is kept up to date.
 
     """
 
-    def __init__(self, steps: StepList, block: Block | None, timer: Timer) -> None:
-        self.is_done = False
+    def __init__(
+        self, steps: StepList, block: Block | None, timer: Timer, direct: DirectChanges, outcome: Outcome
+    ) -> None:
+        self.outcome = outcome
+        self._direct = direct
         self._steps = steps
         self._block = block
         self._timer = timer
@@ -52,13 +65,24 @@ class TransactionCommit:
         targets = tuple([participant.target for participant in participants])
         policy = CALL_GUARDED if waits else CALL
         request = fencing.prepare(Request(self._called.target, wire.TRANSACT, arguments, policy, targets))
+        self.outcome.has_happened = None
         return request, self._timer.next_timeout() if waits else None
 
-    def on_answer(self, answer: Any) -> None:
-        """Sets `is_done`, raises Conflict or Full, or prepares for the next call."""
-        match answer:
+    def on_error(self, error: Exception) -> None:
+        """Notes the error of a call. Any but a refusal may come from a signal handler, and says nothing of the call."""
+        if isinstance(error, OutcomeUnknown | InternalError | ProtocolError):
+            return
+        if isinstance(error, DThreadingError | ShutDown | TypeError):
+            self.outcome.has_happened = False
+
+    def on_answer(self, answer: Answer) -> None:
+        """Notes the success, raises Conflict or Full, or prepares for the next call."""
+        self.outcome.has_happened = answer.value is True
+        match answer.value:
             case True:
                 self._note_success()
+            case False if answer.session == NO_SESSION:  # Full, as for a `put` with a timeout
+                raise Full("the transaction did not happen: the group was unreachable, or did not answer in time")
             case False:
                 raise Full(f"the transaction did not happen: it got no room in {self._called.target} in time")
             case wire.WAIT_AT, index:
@@ -67,15 +91,23 @@ class TransactionCommit:
             case wire.UNUSABLE, index:
                 self._called = self._steps.participants[index]
             case wire.DIFFERS, differences:
-                for position, stored in differences:
-                    self._steps.compare(position, stored)
+                self._compare(differences)
             case _:
+                self.outcome.has_happened = None
                 raise ProtocolError("the group has sent an invalid answer to a transaction")
 
+    def _compare(self, differences: tuple[tuple[int, bytes | None], ...]) -> None:
+        try:
+            for position, stored in differences:
+                self._steps.compare(position, stored)
+        except Conflict:
+            mistakes.check_edits(self._steps, self._direct, has_conflict=True)
+            raise
+
     def _note_success(self) -> None:
-        self.is_done = True
         if self._block is not None:
             self._block.note_finished()
         for participant in self._steps.participants:
             participant.target.known = True
             nested.release(participant.proxy, participant.written)
+        mistakes.check_edits(self._steps, self._direct, has_conflict=False)

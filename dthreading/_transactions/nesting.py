@@ -30,10 +30,13 @@ class NestingCheck:
         """Raises RuntimeError if any of that has ended."""
         lasting = set(fencing.own_holds()) if self._holds else set()
         if released := [hold for hold in self._holds if not hold.is_among(lasting)]:
-            label = min(hold.label for hold in released)
+            first = min(released, key=lambda hold: hold.label)
+            advice = "Write the transaction last: `with lock, Transaction() as t:`"
+            if any(hold.record == first.record for hold in lasting):
+                advice = "Condition.wait() releases its lock too: wait first, and then read and record the steps"
             raise RuntimeError(
-                f"the transaction did not happen: {label} was held at one of its steps, and released before its end."
-                " Write the transaction last: `with lock, Transaction() as t:`"
+                f"the transaction did not happen: {first.label} was held at one of its steps, and released before its"
+                f" end. {advice}"
             )
         for block in self._blocks.difference(self._outer_blocks):
             if block.record is not None and not block.is_open:  # the blocks of a private queue have no record

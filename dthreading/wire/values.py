@@ -73,8 +73,8 @@ class Serializer(Protocol):
         """The item that `dumps` made these bytes of."""
 
 
-def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
-    """The item as bytes.
+def encode_item(item: object, serializer: Serializer | None = None, stop_bytes: int | None = None) -> bytes:
+    """The item as bytes. `stop_bytes` is for `pickles.dump`.
 
     Raises:
         TypeError: the item cannot be serialized; nothing was sent.
@@ -92,7 +92,7 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
             check_item_size(_least_size(scalars))
         body = _pack_or_pickle(item)
     else:
-        body = PICKLED + pickles.dump(item)
+        body = PICKLED + pickles.dump(item, stop_bytes)
     if len(body) > LARGE_ITEM_BYTES_MAX:
         raise too_large(len(body))
     return body

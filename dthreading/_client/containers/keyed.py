@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from dthreading._client.containers import steps, turns, values
+from dthreading._client.containers import missing_keys, steps, turns, values
 from dthreading._client.containers.base import MISSING, Container
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Row, Steps
@@ -45,7 +45,10 @@ class Keyed(Container):
 
     def _proxy_lookup(self, key: object, default: object = MISSING) -> Steps[Any]:
         """The key's value, or else `default`. Here and below, a default of MISSING makes that case a KeyError."""
-        value = yield from self._proxy_get(self._proxy_key(key))
+        encoded = self._proxy_key(key)
+        value = yield from self._proxy_get(encoded)
+        if missing_keys.watched:
+            missing_keys.note_get(self._proxy_target, encoded, is_missing=value is MISSING)
         if value is MISSING:
             return _default_for(key, default)
         return value

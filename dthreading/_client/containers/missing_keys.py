@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Warns of a loop whose transaction expects the default that `get` has returned, and so conflicts for ever.
+
+A conflict counts only if `get` has missed the key since the previous one. So a loop that waits for a key to appear, or
+that loses a race for it, gets no warning.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dthreading._client.containers.nested_values import copies
+from dthreading._client.session.calls import Target
+
+__all__ = ["forget", "note_conflict", "note_get", "watched"]
+
+REPETITIONS_BEFORE_WARNING: Final = 9
+"""A few may be chance: several threads find the key, another misses it, and then the former have their conflicts."""
+
+WATCHED_MAX: Final = 1000
+"""The most keys that are watched. Then all are forgotten, which only delays a warning."""
+
+
+class _Loop:
+    """What has happened since an expectation first failed on a missing key."""
+
+    repetitions = 0
+    has_got_default = False
+
+
+watched: Final[dict[tuple[str, str, bytes], _Loop]] = {}
+"""By namespace, container and key. Callers test whether it is empty, to save a call."""
+
+
+def note_get(target: Target, key: bytes, *, is_missing: bool) -> None:
+    """Notes the result of `get`."""
+    if not is_missing:
+        forget(target, key)
+    elif (loop := watched.get((target.namespace, target.name, key))) is not None:
+        loop.has_got_default = True
+
+
+def forget(target: Target, key: bytes) -> None:
+    """Stops watching a key that exists, or for which the program uses `expect_missing`."""
+    watched.pop((target.namespace, target.name, key), None)
+
+
+def note_conflict(target: Target, key: bytes) -> None:
+    """Notes that a transaction has expected a value under a missing key."""
+    if len(watched) >= WATCHED_MAX:
+        watched.clear()
+    loop = watched.setdefault((target.namespace, target.name, key), _Loop())
+    if not loop.has_got_default:
+        return
+    loop.has_got_default = False
+    loop.repetitions += 1
+    if loop.repetitions == REPETITIONS_BEFORE_WARNING:
+        copies.warn(
+            f"a transaction keeps expecting a value under a key that {target} does not have. A missing key equals no"
+            " value, not even the default of get(): use expect_missing()"
+        )

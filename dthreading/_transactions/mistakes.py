@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Warns of changes that a program has probably meant to be part of its transaction, and that have happened at once.
+
+A warning is only logged if the program may be correct, since `-W error` would turn it into an exception.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dthreading._client.containers.nested_values import copies
+from dthreading._client.process import notices
+from dthreading._client.proxies.holding.direct_changes import DirectChanges
+from dthreading._transactions.step_list import StepList
+
+__all__ = ["check_edits", "check_has_steps"]
+
+_EDITED: Final = (
+    "a transaction's block has edited a dict, list or set inside a value that it expects. That is written at once, on"
+    " every attempt: read the value with copy.deepcopy()"
+)
+
+
+def check_has_steps(steps: StepList, direct: DirectChanges) -> None:
+    """Warns of a block that only makes direct changes, as under Django's `atomic()`."""
+    if direct.has_changes and not steps.has_own_steps:
+        notices.report(
+            "a transaction has no steps, and its block has changed a container or queue directly, which happens at once"
+            " and is never undone. Write `with Transaction() as t:`, and use t.set(), t.increment() or t.put()"
+        )
+
+
+def check_edits(steps: StepList, direct: DirectChanges, *, has_conflict: bool) -> None:
+    """Warns if the block has edited an expected value, as it can through a tuple or a shallow copy."""
+    if not any(steps.expects(target, key) for target, key in direct.edited.copy()):
+        return
+    if has_conflict:
+        copies.warn(_EDITED)
+    else:
+        notices.report(_EDITED)
