@@ -25,6 +25,7 @@ __all__ = [
     "pack_numbers",
     "pack_strings",
     "spelled",
+    "string_count",
     "string_lengths",
     "strings_at",
     "unpack_numbers",
@@ -96,9 +97,14 @@ def unpack_strings(packed: bytes, count_max: int) -> list[bytes]:
     return strings_at(packed, index=0, count=len(lengths), bytes_before=0)
 
 
+def string_count(packed: bytes) -> int:
+    """The number of strings that a batch claims to have."""
+    return int.from_bytes(packed[:_LENGTH_BYTES])
+
+
 def string_lengths(packed: bytes, count_max: int) -> tuple[int, ...]:
     """Validates a batch, and returns the lengths of its strings. Raises ValueError like `unpack_strings`."""
-    count = int.from_bytes(packed[:_LENGTH_BYTES])
+    count = string_count(packed)
     first = _LENGTH_BYTES * (count + 1)
     if count > count_max or first > len(packed):
         raise ValueError("a batch has too many elements, or is cut short")
@@ -110,7 +116,7 @@ def string_lengths(packed: bytes, count_max: int) -> tuple[int, ...]:
 
 def strings_at(packed: bytes, index: int, count: int, bytes_before: int) -> list[bytes]:
     """`count` strings of a valid batch, from `index` on. `bytes_before` is the sum of the earlier ones' lengths."""
-    total = int.from_bytes(packed[:_LENGTH_BYTES])
+    total = string_count(packed)
     first = _LENGTH_BYTES * (total + 1) + bytes_before
     lengths = struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES * (index + 1))
     return [packed[start:stop] for start, stop in pairwise(accumulate(lengths, initial=first))]

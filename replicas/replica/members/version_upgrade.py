@@ -16,19 +16,23 @@ from typing import Final
 
 from dthreading.wire.classes.equal_arguments import have_same_values
 from dthreading.wire.classes.program import RATE_LIMITER
+from dthreading.wire.kinds.transactions import TRANSACT
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.messages import Attach, Call, ToReplica
 from dthreading.wire.versions import (
     CLASSES_SINCE,
     EMBEDDED_VERSION,
     EQUAL_ARGUMENTS_SINCE,
+    FAIR_TRANSACTIONS_SINCE,
     MACHINE_VERSION,
     OPTIONAL_READS,
     WORKERS_SINCE,
 )
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
+from replicas.machine.sessions import objects_of
 from replicas.objects import KINDS
+from replicas.objects.kinds.containers.container import Container
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
@@ -69,6 +73,15 @@ def _may_have_equal_arguments(attach: Attach, machine: Machine) -> bool:
     return False
 
 
+def _may_starve(transaction: Call, machine: Machine) -> bool:
+    """Whether a transaction has several containers, of which one is busy."""
+    session = machine.sessions.get(transaction.session)
+    if session is None:
+        return False
+    containers = {obj for obj in objects_of(session, transaction) if isinstance(obj, Container)}
+    return len(containers) > 1 and any(container.is_busy for container in containers)
+
+
 class VersionUpgrade:
     """One replica's part in an upgrade: a follower reports its versions, and a leader proposes the change."""
 
@@ -89,6 +102,9 @@ class VersionUpgrade:
         # Every message comes here, and class patterns would take several times as long.
         if type(message) is Call:
             name = message.operation
+            if name == TRANSACT and self.wanted < FAIR_TRANSACTIONS_SINCE and _may_starve(message, machine):
+                self.demand(FAIR_TRANSACTIONS_SINCE)
+                self.advance(machine, output)
         elif type(message) is Attach:
             name = message.kind
             if self.wanted < EQUAL_ARGUMENTS_SINCE and _may_have_equal_arguments(message, machine):

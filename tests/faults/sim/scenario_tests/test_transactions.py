@@ -17,6 +17,7 @@ EVENTS = {
     "transaction: an expectation was not met",
     "transaction: another queue was full",
     "transaction: it has timed out",
+    "transaction: it has waited for a container",
     "transaction: it has waited for room",
     "transaction: its block was lost",
 }

@@ -62,11 +62,14 @@ class Waiting:
     data: Any = None
     ballot_in_force: tuple[int, ...] = ()
     """The ballot in force when it began to wait."""
+    further_lines: tuple[list[Waiting], ...] = ()
+    """The wait queues of other objects in which it also stands."""
 
     def leave(self) -> None:
-        """Remove it from its wait queue."""
+        """Remove it from its wait queues."""
         assert self.line is not None
-        self.line.remove(self)
+        for line in (self.line, *self.further_lines):
+            line.remove(self)
         self.line = None
 
 

@@ -50,6 +50,7 @@ class Dict(Transactional):
         self.turns: dict[bytes | None, list[int]] = {}
         """By key, the ticks that are left, and the version with which the turn began."""
         self.rewriter = self.tick_us = 0
+        self.is_replaying = False
         self.admits(self.arguments)
         self.arguments = ()
 
@@ -150,6 +151,20 @@ class Dict(Transactional):
     def is_busy(self) -> bool:
         return bool(self.rewriter)
 
+    def waits_for_busy(self, caller: Caller, arguments: tuple[Any, ...], models: list[Transactional]) -> bool:
+        containers = [model for model in models if isinstance(model, Dict)]
+        if self.reference.machine_version < 8 or not any(model.is_busy() for model in containers):
+            return False
+        # With several, the result would depend on the order in which a `Time` entry wakes them: see test_deferrals.py.
+        (busy,) = [model for model in containers if model.is_busy()]
+        self.saw("it has waited for a container")
+        busy._defer(caller, arguments)
+        waiting = busy.deferred[-1]
+        waiting.further_lines = tuple(model.deferred for model in containers if model is not busy)
+        for line in waiting.further_lines:
+            line.append(waiting)
+        return True
+
     def stored(self, key: bytes) -> bytes | None:
         found = self._find(key)
         return found and found.value
@@ -218,10 +233,12 @@ class Dict(Transactional):
                     self.reference.seen.append("container: a turn has timed out")
                     self._pass_on(key)
             self.tick_us = now_us + TICK_US if self.turns else 0
+        self.is_replaying = True
         for waiting in [*self.deferred]:
-            if not self._defers(waiting.caller, waiting.data):
+            if waiting.owner is self and not self._defers(waiting.caller, waiting.data):
                 waiting.leave()
                 self.replay([waiting])
+        self.is_replaying = False
 
     # --- turns
 
@@ -264,11 +281,22 @@ class Dict(Transactional):
         waiting.leave()
         return self.refused(waiting, "runtime")
 
+    def _defers_new(self, caller: Caller, arguments: tuple[Any, ...]) -> bool:
+        if self.reference.machine_version >= 8:
+            if caller.operation == verbs.TRANSACT:
+                return False  # `waits_for_busy` decides
+            if caller.operation == "whole_turn" and self.deferred:
+                return True
+        return self._defers(caller, arguments)
+
+    def _defer(self, caller: Caller, arguments: tuple[Any, ...]) -> None:
+        self.reference.seen.append("container: a write waits for a rewrite")
+        self.reference.said.append((*caller[:3], int(Status.PARKED), None))
+        self.park(caller, self.deferred, 0, arguments)
+
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
-        if self._defers(caller, arguments):
-            self.reference.seen.append("container: a write waits for a rewrite")
-            self.reference.said.append((*caller[:3], int(Status.PARKED), None))
-            self.park(caller, self.deferred, 0, arguments)
+        if not self.is_replaying and self._defers_new(caller, arguments):
+            self._defer(caller, arguments)
             return WAITS
         uses_turn = self.rewriter and caller.operation in {"splice", "revise", "discard"}
         answer = super().call(caller, arguments)

@@ -7,7 +7,7 @@ from typing import Any
 
 from dthreading.wire.codec import unpack
 from dthreading.wire.kinds.transactions import DIFFERS, EXPECT, OMITTED, UNUSABLE, WAIT_AT, unpack_numbers
-from tests.faults.sim.checkers.models.base import Caller, Model, Raises, Waiting
+from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
 
 Steps = list[tuple[Any, ...]]
 """The verbs and arguments of one object's steps, without the expectations."""
@@ -32,6 +32,10 @@ class Transactional(Model):
         """Return whether it defers writes."""
         return False
 
+    def waits_for_busy(self, caller: Caller, arguments: tuple[Any, ...], models: list[Transactional]) -> bool:
+        """Park the transaction if this is a container and one of its objects is busy. Return whether it waits."""
+        return False
+
     def line_for(self, steps: Steps) -> list[Waiting] | None:
         """Return where to wait for room, if the steps need room and there is none."""
         return None
@@ -44,6 +48,8 @@ class Transactional(Model):
                 models.append(self.reference.meant(caller.session, handle))
             except Raises:
                 return UNUSABLE, index
+        if self.waits_for_busy(caller, arguments, models):
+            return WAITS
         if differences := _differences(models, unpack(packed)):
             self.saw("an expectation was not met")
             return DIFFERS, differences
