@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rows of queues. The state of one is its size and the number of its unfinished tasks."""
 
+from unittest.mock import ANY
+
 from dthreading import asyncio, queue
 from tests.system.situations.rows.locks import BRIEF_S, async_block, block, fail
 from tests.system.situations.table import Row, Stopped, Use
@@ -153,7 +155,28 @@ def put_soon(jobs):
     return jobs.put(1, delay=BRIEF_S)
 
 
+def task_from_row(label, module, counts, block, item_of, empty, **options):
+    """The queue as the second of two, of which the first stays empty."""
+
+    def task(jobs, **limits):
+        return module.task_from(module.Queue(name="always empty"), jobs, **limits)
+
+    uses = [
+        Use(lambda x: item_of(task(x)), given=put_one, returns=(ANY, 1), leaves=(0, 0)),
+        Use(lambda x: item_of(task(x)), meanwhile=put_one, returns=(ANY, 1), leaves=(0, 0), partly=[(1, 1)]),
+        Use(lambda x: block(task(x), fail), given=put_one, raises=KeyError),
+        Use(lambda x: item_of(task(x, timeout=BRIEF_S)), raises=empty),
+        Use(lambda x: item_of(task(x, block=False)), raises=empty),
+    ]
+    exempt = {"subclass": "a subclass that overrides `get` is refused", "bound_before_move": "it is not a method"}
+    return Row(label, module.Queue, counts, uses, exempt=exempt, **options)
+
+
 ROWS = [
+    task_from_row("task_from", queue, counts, block, item_of, queue.Empty),
+    task_from_row(
+        "asyncio.task_from", asyncio, counts_of_tasks, async_block, awaited_item_of, asyncio.QueueEmpty, is_async=True
+    ),
     Row("Queue.delay", queue.Queue, counts, delaying_uses(block, queue.Empty), keywords={"retry_delay": YEAR_S}),
     Row(
         "asyncio.Queue.delay",

@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from dthreading.wire.kinds.deliveries import retry_delay_us
-from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, Caller, Raises, Waiting, all_arguments
+from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, WAITS, Caller, Raises, Waiting, all_arguments
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
 
@@ -46,12 +46,28 @@ class Replacement:
     at_us: int | None = None
 
 
+@dataclass(eq=False, slots=True)
+class WaitingAtSeveral(Waiting):
+    """A `get_first`, which is among the getters of all its queues."""
+
+    queues: Sequence[SimpleQueue] = ()
+    in_block: bool = False
+
+    def leave(self) -> None:
+        for queue in dict.fromkeys(self.queues):
+            queue.getters.remove(self)
+        self.line = None
+
+    def has_ended(self) -> bool:
+        return all(queue._has_ended_for(self.caller, in_block=self.in_block) for queue in self.queues)
+
+
 class SimpleQueue(Transactional):
     """A FIFO queue. An item whose delivery is unconfirmed is requeued when its getter's session ends."""
 
     kind = "SimpleQueue"
     reads = ("qsize", "state")
-    undoable = frozenset({"get", "get_many", "get_in_block", "offer", "offer_later"})
+    undoable = frozenset({"get", "get_many", "get_in_block", "get_first", "offer", "offer_later"})
     counts: ClassVar[bool] = False
     """Whether tasks are counted."""
 
@@ -205,9 +221,34 @@ class SimpleQueue(Transactional):
 
     do_get_in_block = do_get_many
 
-    def _has_ended_for(self, getter: Caller) -> bool:
+    def do_get_first(
+        self, caller: Caller, handles: bytes, blocking: bool, thread: int, block: int, in_block: bool
+    ) -> Any:
+        if self.reference.machine_version < 8:
+            raise Raises("type")
+        queues: list[Any] = []
+        for index, handle in enumerate(verbs.unpack_numbers(handles)):
+            try:
+                queues.append(self.reference.meant(caller.session, handle))
+            except Raises:
+                return b"", b"", index
+        waiting = WaitingAtSeveral(caller, self, self.getters, thread, (1, block), queues=queues, in_block=in_block)
+        source = next((queue for queue in queues if queue._size()), None)
+        if waiting.has_ended():
+            raise Raises("shutdown")
+        if source is None and not blocking:
+            raise Raises("empty")
+        for queue in dict.fromkeys(queues):
+            queue.getters.append(waiting)
+        self.reference.waits(waiting)
+        if source is not None:
+            source._serve()
+            source._let_in()
+        return WAITS
+
+    def _has_ended_for(self, getter: Caller, *, in_block: bool = False) -> bool:
         """Return whether no item can reach that getter any more."""
-        waits_for_blocks = self.reference.machine_version >= 5 and getter.operation != "get_in_block"
+        waits_for_blocks = self.reference.machine_version >= 5 and getter.operation != "get_in_block" and not in_block
         if any(handed.block and handed.session == getter.session for handed in self.handed):
             has_flags = self.reference.sessions[getter.session].handle_top >= 1 << 40
             waits_for_blocks &= has_flags or getter.session in self.reference.lifetimes.process  # else it is of 0.3.0
@@ -215,7 +256,13 @@ class SimpleQueue(Transactional):
         return self.over and not self._occupied() and not may_return
 
     def _end_getters(self) -> None:
-        for waiting in [waiting for waiting in self.getters if self._has_ended_for(waiting.caller)]:
+        for waiting in list(self.getters):
+            if isinstance(waiting, WaitingAtSeveral):
+                if not waiting.has_ended():
+                    continue
+                self.reference.seen.append("several queues: the last was drained during a wait")
+            elif not self._has_ended_for(waiting.caller):
+                continue
             waiting.leave()
             self.refused(waiting, "shutdown")
 
@@ -401,10 +448,14 @@ class SimpleQueue(Transactional):
             self._give(self._next_items(min(most, share)))
 
     def _give(self, items: list[Any]) -> None:
-        waiting = self.first(self.getters)
-        assert waiting is not None
+        waiting = self.getters[0]
+        waiting.leave()
         _, block = waiting.data
-        self.told(waiting, self._hand(waiting.caller, waiting.thread, block, items))
+        answer = self._hand(waiting.caller, waiting.thread, block, items)
+        if isinstance(waiting, WaitingAtSeveral):
+            waiting.owner = self
+            answer = (*answer, waiting.queues.index(self))
+        self.told(waiting, answer)
 
     def _let_in(self) -> None:
         while not self._is_full() and self.putters:
