@@ -36,7 +36,8 @@ def main() -> int:
         if arguments.group != "none":
             hook.install(arguments.package)
         leave_room()
-        code = int(pytest.main(["-p", "no:cacheprovider", *arguments.pytest]))
+        # In an editable installation, our plugin can no longer be imported.
+        code = int(pytest.main(["-p", "no:cacheprovider", "-p", "no:dthreading", *arguments.pytest]))
         close()
     print("swapped imports:", "; ".join(hook.swapped) or "NONE, so nothing was tested")
     return code if hook.swapped or arguments.group == "none" else 2
