@@ -42,7 +42,7 @@ class ItemsView(Sequence[Any]):
 
     def __init__(self, queue: Any) -> None:
         call = hook_calls.innermost
-        if call is not None and call.queue is queue and queue._proxy_overrides("_put", "_get"):
+        if call is not None and queue._proxy_overrides("_put", "_get") and call.queue is queue:
             # The standard library runs these hooks under the mutex. Here they would race with other callers.
             raise AttributeError(f"a distributed queue has no 'queue' in _put and _get: {KEPT_BY_SERVERS}")
         self._queue = queue
@@ -87,8 +87,8 @@ class ItemsView(Sequence[Any]):
         """`_shared_items` for the holder of the mutex; None for other callers."""
         return self._shared_items() if note_step(self._queue, Step.READ_ITEMS) else None
 
-    def copy(self) -> Any:
-        items = self._read()
+    def copy(self) -> Sequence[Any]:
+        items: Sequence[Any] = self._read()
         self._queue._proxy_was_listed = True
         return items
 
@@ -117,7 +117,7 @@ class ItemsView(Sequence[Any]):
     def count(self, value: Any) -> int:
         return int(self._read().count(value))
 
-    def index(self, *arguments: Any) -> int:  # type: ignore[override]  # positional, as for a deque
+    def index(self, *arguments: Any) -> int:
         return int(self._read().index(*arguments))
 
     def __iter__(self) -> Iterator[Any]:

@@ -202,7 +202,7 @@ class TasksDoneView(ConditionView):
                 state.lock.release()
                 self.acquire()  # waits for any move to end
             has_move_failed = isinstance(self._queue, Local)
-            if has_move_failed and (not self._queue.unfinished_tasks or state.notifications != notifications):
+            if has_move_failed and (not self._queue._local.unfinished or state.notifications != notifications):
                 return True
         return self._wait_in_group(state, notifications, timeout)
 

@@ -345,3 +345,45 @@ def test_wait_returns_child_whose_put_starts_embedded_group(start: Programs, tmp
         program.ends(says=("True 2 set()",))
     finally:
         end_embedded(tmp_path)
+
+
+def test_methods_bound_before_fork_reach_the_shared_objects(start: Programs) -> None:
+    program = start("""
+        from dthreading.queue import Queue, SimpleQueue
+        kinds = threading.Lock, threading.Event, threading.Semaphore, Queue, SimpleQueue
+        lock, event, permits, jobs, notes = (kind(private=True) for kind in kinds)
+        in_child = lock.acquire, lock.release, event.set, permits.release
+        puts = jobs.put, notes.put
+        in_parent = lock.acquire, event.is_set, permits.acquire, permits.acquire, jobs.get, notes.get
+        if not os.fork():
+            for method in in_child:
+                method()
+            for put in puts:
+                put(1)
+            os._exit(0)
+        os.wait()
+        say(*(method() for method in in_parent))
+    """)
+    program.ends(says=("True True True True 1 1",))
+
+
+def test_fork_under_queue_mutex_gives_child_its_own_and_refused_pop_moves_nothing(start_lender: Start) -> None:
+    """A pool of connections tries to empty its queue in the child."""
+    program = start_lender("""
+        from dthreading.queue import LifoQueue
+        pool, jobs = LifoQueue(private=True), LifoQueue(private=True)
+        pool.put(connection := [])
+        jobs.put(1)
+        with jobs.mutex:
+            child = os.fork()
+        if not child:
+            try:
+                pool.queue.pop()
+            except AttributeError:
+                with jobs.mutex:
+                    say(jobs.queue)
+            os._exit(0)
+        os.waitpid(child, 0)
+        say(pool.queue.pop() is connection)
+    """)
+    program.ends(says=("[1]", "True"))
