@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import dthreading
-from dthreading._client.primitives import defaults
 
 project = "dthreading"
 release = dthreading.__version__
@@ -22,7 +21,6 @@ napoleon_numpy_docstring = False
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
 autodoc_default_options = {"members": True, "inherited-members": True}
-autodoc_preserve_defaults = True
 python_maximum_signature_line_length = 100
 toc_object_entries_show_parents = "hide"
 add_module_names = False
@@ -49,13 +47,13 @@ _FRONT_PAGE = f"""<!DOCTYPE html>
 def _hide_internals(*arguments: Any) -> tuple[str | None, str | None]:
     """Shows a signature as its callers see it.
 
-    `*misplaced` exists only to refuse a name that is given by position. The constants of `defaults` stand for ordinary
-    values, and only mark an argument as left out.
+    `*misplaced` exists only to refuse a name that is given by position. A sentinel that marks an argument as left out
+    becomes `...`, as in a stub file.
     """
     *_, signature, returns = arguments
     if signature:
         signature = re.sub(r"\*misplaced[^,]*", "*", signature)
-        signature = re.sub(r"\b(ZERO|ONE|NONE)\b", lambda name: repr(getattr(defaults, name[0])), signature)
+        signature = signature.replace("<object object>", "...")
     return signature, returns
 
 
