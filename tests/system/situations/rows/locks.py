@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rows of locks, conditions, semaphores, events and barriers."""
 
+import functools
 import inspect
 import warnings
 from unittest.mock import ANY
@@ -116,6 +117,59 @@ def semaphore_uses(block, body):
     return [*acquirable(1, 0, block, body), *contended(block, 1), Use(lambda x: x.resize(3), leaves=3)]
 
 
+def take_two(semaphore):
+    return semaphore.acquire(n=2)
+
+
+def several_uses(block, body):
+    """The uses of two permits together, out of three."""
+    return [
+        Use(take_two, returns=True, leaves=1, stopped=UNDONE),
+        Use(lambda x: x.acquire(timeout=BRIEF_S, n=2), holding=take_two, returns=False),
+        Use(lambda x: x.acquire(n=4), raises=ValueError),
+        Use(lambda x: x.release(2), holding=take_two, returns=ANY, leaves=3),
+        Use(lambda x: block(x.within(n=2), fail), raises=KeyError),
+        Use(lambda x: block(x.within(0, n=2)), holding=take_two, raises=dthreading.Busy),
+        Use(lambda x: x.within(LONG_S, n=2)(body)(), returns=0),
+        Use(take_two, holding=take_two, meanwhile=lambda x: x.release(2), returns=True, partly=[3]),
+    ]
+
+
+def unowned_uses(block):
+    """The uses of three permits that belong to no process."""
+    return [
+        Use(acquire, returns=True, leaves=2, stopped=UNDONE),
+        Use(lambda x: x.release(), given=acquire, returns=ANY, leaves=3),
+        Use(lambda x: block(x.within(n=2)), returns=0),
+        Use(take_two, given=take_two, meanwhile=lambda x: x.release(2), returns=True, partly=[3]),
+    ]
+
+
+SIGNALS = [
+    Use(acquire, given=lambda x: x.release(), returns=True, leaves=0, stopped=UNDONE),
+    Use(acquire, meanwhile=lambda x: x.release(), returns=True, partly=[1]),
+]
+
+
+def semaphore_variants(label, cls, state, block, body, *, is_async):
+    """The rows for several permits, for permits without an owner, and for a semaphore that begins at 0."""
+    row = functools.partial(Row, is_async=is_async)
+    counter = {"kept": "a counter is never kept"}
+    return [
+        row(f"{label}.n", cls, state, several_uses(block, body), arguments=[3], hold=lambda x: x.within(n=2)),
+        row(
+            f"{label}.unowned",
+            cls,
+            state,
+            unowned_uses(block),
+            arguments=[3],
+            keywords={"owned": False},
+            exempt=counter,
+        ),
+        row(f"{label}.zero", cls, state, SIGNALS, arguments=[0], exempt=counter),
+    ]
+
+
 def nested_blocks(lock):
     with lock, lock:
         return 0
@@ -195,6 +249,7 @@ ROWS = [
         [*SEMAPHORE, Use(lambda x: x.release(), raises=ValueError)],
         hold=itself,
     ),
+    *semaphore_variants("Semaphore", dthreading.Semaphore, free_permits, block, zero, is_async=False),
     Row(
         "Event",
         dthreading.Event,
@@ -256,6 +311,9 @@ ROWS = [
         [*ASYNC_SEMAPHORE, Use(lambda x: x.release(), raises=ValueError)],
         is_async=True,
         hold=itself,
+    ),
+    *semaphore_variants(
+        "asyncio.Semaphore", asyncio.Semaphore, free_permits_of_tasks, async_block, async_zero, is_async=True
     ),
     Row("asyncio.Event", asyncio.Event, lambda x: x.is_set(), EVENT, is_async=True),
     Row(

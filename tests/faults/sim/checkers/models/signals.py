@@ -5,7 +5,13 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
+from dthreading.wire.kinds.permits import HOLD, UNOWNED
 from tests.faults.sim.checkers.models.base import Caller, Keepable, Model, Raises, Waiting
+
+
+def _wanted(waiting: Waiting) -> int:
+    """Return how many permits a waiter asks for."""
+    return waiting.data[0] if waiting.caller.operation == "acquire_permits" else 1
 
 
 class Semaphore(Keepable):
@@ -13,7 +19,7 @@ class Semaphore(Keepable):
 
     kind = "Semaphore"
     reads = ("value",)
-    undoable = frozenset({"acquire", "keep"})
+    undoable = frozenset({"acquire", "acquire_permits", "keep"})
     bounded: ClassVar[bool] = False
     has_limit = True
 
@@ -30,6 +36,11 @@ class Semaphore(Keepable):
     @property
     def is_local(self) -> bool:
         return self.keeping is not None
+
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if caller.operation == "acquire_permits" and self.reference.machine_version < 8:
+            raise Raises("type")
+        return super().call(caller, arguments)
 
     def do_keep(self, caller: Caller, token: int) -> Any:
         if self.is_local or not self._may_keep(caller.session) or (self.free and self.waiting):
@@ -49,6 +60,10 @@ class Semaphore(Keepable):
     def limit_changed(self, limit: int) -> None:
         self.free, self.limit = self.free + limit - self.limit, limit
         if not self.is_local:
+            for waiting in [*self.waiting]:
+                if self._is_never_free(_wanted(waiting)):
+                    waiting.leave()
+                    self.refused(waiting, "value")
             self._more(0)
 
     def _keep(self, session: int, token: int) -> int:
@@ -66,16 +81,36 @@ class Semaphore(Keepable):
         while self.taken.get(session, 0) > max(held, 0):
             self._given(session, 1)
             self.free += 1
-        while self.undone:
-            self.undone -= 1
-            self._take_back(session)
+        self._take_back(session, self.undone)
+        self.undone = 0
         self.replay(deferred)
 
     def do_acquire(self, caller: Caller, blocking: bool, thread: int = 0) -> Any:
-        if self.free > 0:
+        if self._is_free(1):
             self._take(caller.session)
             return True
         return self.park(caller, self.waiting, thread) if blocking else False
+
+    def do_acquire_permits(self, caller: Caller, blocking: bool, thread: int, n: int, use: int) -> Any:
+        if use == UNOWNED:
+            self._disown()
+            self._more(0)
+        if self._is_never_free(n):
+            raise Raises("value")
+        if self._is_free(n):
+            self._take(caller.session, n)
+            return (n, use)
+        if not blocking:
+            return False
+        parked = self.park(caller, self.waiting, thread, (n, use))
+        self._more(0)
+        return parked
+
+    def _is_free(self, n: int) -> bool:
+        return self.free >= n and all(waiting.caller.operation == "keep" for waiting in self.waiting)
+
+    def _is_never_free(self, n: int) -> bool:
+        return 0 < self.limit < n and (self.bounded or not self.counts_things)
 
     def do_release(self, caller: Caller, n: int, taken_in: int = 0) -> None:
         giver = taken_in or caller.session
@@ -86,10 +121,10 @@ class Semaphore(Keepable):
         self._given(giver, n)
         self._more(n)
 
-    def _take(self, session: int) -> None:
-        self.free -= 1
+    def _take(self, session: int, n: int = 1) -> None:
+        self.free -= n
         if not self.counts_things:
-            self.taken[session] = self.taken.get(session, 0) + 1
+            self.taken[session] = self.taken.get(session, 0) + n
             self.reference.has(session, self)
 
     def _given(self, session: int, n: int) -> None:
@@ -101,14 +136,17 @@ class Semaphore(Keepable):
             return
         self.reference.has_not(session, self)
         if left < 0:
-            for other in self.taken:
-                self.reference.has_not(other, self)
-            self.taken.clear()
-            self.counts_things = True
+            self._disown()
+
+    def _disown(self) -> None:
+        for session in self.taken:
+            self.reference.has_not(session, self)
+        self.taken.clear()
+        self.counts_things = True
 
     def _more(self, n: int) -> None:
         self.free += n
-        while self.free > 0 and self.waiting:
+        while self.waiting and self.free >= _wanted(self.waiting[0]):
             waiting = self.waiting[0]
             session, keeps = waiting.caller.session, waiting.caller.operation == "keep"
             may_keep = len(self.waiting) == 1 and self._may_keep(session)
@@ -118,22 +156,40 @@ class Semaphore(Keepable):
             if keeps:
                 self.told(waiting, may_keep and self._keep(session, waiting.thread))
             else:
-                self._take(session)
-                self.told(waiting, True)
+                self._take(session, _wanted(waiting))
+                self.told(waiting, waiting.data or True)
+
+    def timed_out(self, waiting: Waiting) -> None:
+        super().timed_out(waiting)
+        self.left(waiting, self.waiting)
+
+    def left(self, waiting: Waiting, line: list[Waiting]) -> None:
+        if waiting.caller.operation == "acquire_permits" and not self.is_local:
+            self._more(0)
+
+    def unheard(self, caller: Caller, value: Any) -> None:
+        if caller.operation == "acquire_permits" and value and value[1] != HOLD:
+            self.reference.seen.append("signal passed on")
+            self.reference.touched.add(self.key)
+            self.taken_back(caller, value)
 
     def taken_back(self, caller: Caller, value: Any) -> None:
         if caller.operation == "keep":
             if self.keeping == (caller.session, value):
                 self._come_back(caller.session, 0)
-        elif value is True and self.is_local:
-            self.undone += 1
-        elif value is True:
-            self._take_back(caller.session)
+        elif value:
+            n = 1 if value is True else value[0]
+            if self.is_local:
+                self.undone += n
+            else:
+                self._take_back(caller.session, n)
 
-    def _take_back(self, session: int) -> None:
-        if not (self.bounded and self.free == self.limit):
-            self._given(session, 1)
-            self._more(1)
+    def _take_back(self, session: int, n: int) -> None:
+        if self.bounded:
+            n = min(n, self.limit - self.free)
+        if n:
+            self._given(session, n)
+            self._more(n)
 
     def ended(self, session: int) -> None:
         if self.keeping is not None and self.keeping[0] == session:

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The warning for a semaphore whose permits have returned at an exit, and which another process then releases."""
+
+from __future__ import annotations
+
+import pytest
+
+from replicas.machine import returned_permits
+from replicas.machine.core import Machine
+from tests.replicas.machine.harness import Bench
+
+
+def acquire_and_exit(bench: Bench, name: str) -> None:
+    client = bench.open()
+    client.attach("Semaphore", name, 2).acquire(True)
+    client.close()
+
+
+def warnings_at_release(bench: Bench, name: str) -> list[str]:
+    bench.open().attach("Semaphore", name, 2).release(1)
+    return [notice.value for _, notice in bench.machine.effects.warnings]
+
+
+def test_foreign_release_after_an_exit_warns_once(bench: Bench) -> None:
+    acquire_and_exit(bench, "spaces")
+    (warning,) = warnings_at_release(bench, "spaces")
+    assert "Semaphore 'spaces'" in warning
+    assert "owned=False" in warning
+    assert not warnings_at_release(bench, "spaces")
+
+
+def test_own_release_after_an_exit_does_not_warn(bench: Bench) -> None:
+    acquire_and_exit(bench, "instances")
+    semaphore = bench.open().attach("Semaphore", "instances", 2)
+    semaphore.acquire(True)
+    semaphore.release(1)
+    assert not bench.machine.effects.warnings
+
+
+def test_foreign_release_for_a_running_process_does_not_warn(bench: Bench) -> None:
+    bench.open().attach("Semaphore", "spaces", 2).acquire(True)
+    assert not warnings_at_release(bench, "spaces")
+
+
+def test_replica_that_cannot_warn_has_the_same_state_and_digest(bench: Bench) -> None:
+    acquire_and_exit(bench, "spaces")
+    restored = Bench(Machine.restore([bench.machine.dump()]))
+    assert warnings_at_release(bench, "spaces")
+    assert not warnings_at_release(restored, "spaces")
+    assert restored.machine.dump() == bench.machine.dump()
+    assert restored.machine.digest == bench.machine.digest
+
+
+def test_oldest_name_is_forgotten(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(returned_permits, "NAMES_MAX", 2)
+    for name in "abac":
+        acquire_and_exit(bench, name)
+    assert [name for name in "abc" if warnings_at_release(bench, name)] == ["a", "c"]
