@@ -7,6 +7,7 @@ duplicate, and a lower one is stale. `index` is the position of a call slot in i
 
 from __future__ import annotations
 
+from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, is_signal
 from dthreading.wire.messages import WITHDRAWN, Acknowledge, Reply, Status, Withdraw
 from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE
 from replicas.machine.quarantine import run_hook
@@ -15,7 +16,7 @@ from replicas.machine.state import MachineState
 from replicas.objects.base import Refused, Waiter
 from replicas.objects.registry import GONE
 
-__all__ = ["begin_call", "on_acknowledge", "on_withdraw"]
+__all__ = ["begin_call", "on_acknowledge", "on_withdraw", "pass_on_signals"]
 
 
 def begin_call(state: MachineState, session: Session, index: int, number: int) -> CallRecord | None:
@@ -110,6 +111,15 @@ def _undo(state: MachineState, session: Session, index: int, call_slot: CallReco
     assert call_slot.operation is not None
     assert call_slot.reply is not None
     run_hook(state, subject, subject.undo, call_slot.operation.name, session.id, index, call_slot.reply.value)
+
+
+def pass_on_signals(state: MachineState, session: Session) -> None:
+    """Takes back the signals that an ending session has been granted, and has not acknowledged."""
+    for index, call_slot in sorted(session.call_slots.items()):
+        if call_slot.operation is None or call_slot.reply is None:
+            continue
+        if call_slot.operation.name == ACQUIRE_PERMITS and is_signal(call_slot.reply.value):
+            _undo(state, session, index, call_slot)
 
 
 def _abandon(state: MachineState, session: Session, waiter: Waiter) -> None:

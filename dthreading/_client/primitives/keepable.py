@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
     from dthreading._client.primitives.kept_locks import Kept
 
-__all__ = ["Keepable"]
+__all__ = ["TIMEOUT_MIN_S", "Keepable"]
 
-_TIMEOUT_MIN_S: Final = 1e-6
-"""What is left of a timeout that has run out in the line. 0 would turn the acquire into a non-blocking one."""
+TIMEOUT_MIN_S: Final = 1e-6
+"""What is left of a timeout that has run out before a call. 0 would turn the acquire into a non-blocking one."""
 
 _new_tuple: Final = tuple.__new__
 """Skips the Python-level `__new__` of a NamedTuple, for the cost of a pair in `benchmarks/latency/kept_locks.py`."""
@@ -94,7 +94,7 @@ class Keepable(WithBlock, Proxy):
                 kept.remove_waiter(waiter)
                 return self.acquire(blocking, timeout)
             if timeout > 0:
-                timeout = max(timeout - (kept.clock() - began), _TIMEOUT_MIN_S)
+                timeout = max(timeout - (kept.clock() - began), TIMEOUT_MIN_S)
             return self._ask_to_acquire(blocking, timeout, functools.partial(kept.remove_waiter, waiter))
         except BaseException:
             if give_way is None:

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Several permits of a semaphore as one lock, which `within(n=...)` acquires and releases."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from dthreading._client.primitives.with_statement import WithBlock
+from dthreading._system.modules.lazy_import import loading
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["SeveralPermits", "check_release_takes_count"]
+
+
+def check_release_takes_count(release: Callable[..., object]) -> None:
+    """Raises TypeError for a subclass's `release` without `n`, with which a block would keep its permits for ever."""
+    if str(getattr(release, "__module__", "")).startswith("dthreading."):
+        return
+    with loading():
+        import inspect  # noqa: PLC0415 - it is slow to import, and only subclasses need it
+
+    try:
+        inspect.signature(release).bind(2)
+    except TypeError:
+        name = getattr(release, "__qualname__", "release")
+        raise TypeError(f"{name} needs a parameter n, to release several permits") from None
+
+
+class SeveralPermits(WithBlock):
+    """`n` permits of a semaphore for threads."""
+
+    __slots__ = ("_n", "_semaphore")
+
+    def __init__(self, semaphore: Any, n: int) -> None:
+        check_release_takes_count(semaphore.release)
+        self._semaphore = semaphore
+        self._n = n
+
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+        """Acquires all of them, or none."""
+        is_acquired: bool = self._semaphore.acquire(blocking, timeout, n=self._n)
+        return is_acquired
+
+    def release(self) -> None:
+        self._semaphore.release(self._n)
+
+    def _for_log(self) -> str:
+        return f"{self._semaphore._for_log()} (n={self._n})"
+
+    def _before_exit(self) -> object:
+        self._semaphore._before_exit()  # raises in a forked child
+        return self._semaphore._proxy_taken.release_count
+
+    def _exit_interrupted(self, before: int | None) -> None:
+        if before in {None, self._semaphore._proxy_taken.release_count}:  # nothing has been released
+            self._release_quietly()

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The methods of asyncio's semaphores once they are shared. As in `_lock_proxies`, a `task` is a task's token."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Coroutine
+from typing import Any
+
+from dthreading._client.calls import event_loops
+from dthreading._client.calls.event_loops import SentCall
+from dthreading._client.primitives.arguments import as_permits, as_several
+from dthreading._client.primitives.permit_calls import PermitCall
+from dthreading._client.process.coroutines import coroutine_function
+from dthreading._client.process.thread_ids import Ticket
+from dthreading._client.proxies.holding.permits_and_tasks import PARENTS
+from dthreading._client.session import calls
+from dthreading._client.session.calls import Request
+from dthreading.asyncio._acquirable import semaphore_timeout
+from dthreading.asyncio._blocks import AsyncWithBlock
+from dthreading.asyncio._lock_proxies import acquire_in_time, begin_release
+from dthreading.asyncio._task_fencing import note_acquiring, note_released
+from dthreading.asyncio.task_holds import NO_FENCE, TaskGrant, new_ticket, task_token
+from dthreading.errors import DThreadingError
+
+__all__ = ["SharedBoundedSemaphore", "SharedSemaphore"]
+
+
+class SharedSemaphore(AsyncWithBlock):
+    """The methods of a shared Semaphore."""
+
+    @coroutine_function
+    def acquire(self, blocking: bool = True, timeout: float | None = None, *, n: int = 1) -> Coroutine[Any, Any, bool]:
+        """Acquire a permit, or `n` together."""
+        seconds = semaphore_timeout(blocking, timeout)
+        n = 1 if n == 1 else as_several(n)
+        task = task_token()
+        grants = self._proxy_granted
+        if not self._proxy._proxy_is_owned:
+            grants.excludes = False
+        if grants.excludes:
+            note_acquiring(grants, task)
+        if seconds:
+            return acquire_in_time(functools.partial(self._proxy_acquire, task, new_ticket(), n), seconds)
+        return self._proxy_acquire(task, new_ticket(), n, waits=seconds is None)
+
+    async def _proxy_acquire(self, task: int, ticket: Ticket, n: int, *, waits: bool) -> bool:
+        """Asks the group, and records the grant as that of `task`. Returns whether there was a grant."""
+        while True:
+            call = PermitCall(self._shared_target, n, ticket.token, waits=waits, owned=self._proxy._proxy_is_owned)
+            try:
+                answer = await event_loops.await_call(self._proxy_request(call.operation, call.policy, *call.arguments))
+            except BaseException as error:
+                self._proxy_return(call.to_return(None))
+                if call.falls_back(error):
+                    continue
+                raise
+            if not answer.value:
+                return False
+            if call.is_usable(answer):
+                self._proxy_granted.note(TaskGrant(task, ticket, answer.session, NO_FENCE, n))
+                return True
+            self._proxy_return(call.to_return(answer))
+
+    def _proxy_return(self, release: Request | None) -> None:
+        """Sends the call of `PermitCall.to_return`, whose errors do not concern the caller of `acquire`."""
+        if release is not None:
+            with contextlib.suppress(DThreadingError, ValueError):  # raised here only if the call has to block
+                event_loops.send_call(release, self)
+
+    def release(self, n: int = 1) -> SentCall:
+        n = 1 if n == 1 else as_several(n)
+        grants = self._proxy_granted
+        task, session = begin_release(grants)
+        released = grants.give_back_permits(task, session, n)
+        if released:
+            try:
+                return self._proxy_release_grants(released, n)
+            finally:
+                for grant in released:
+                    note_released(grants, grant.task)
+        if task == grants.forker:
+            # A forked child must not release its parent's permit. The group refuses, unless the semaphore is a counter.
+            return event_loops.send_call(self._proxy_request("release", calls.GIVE_BACK, n, PARENTS), self)
+        # No task of this process has a permit, so this release may exceed the initial value.
+        return self._proxy_release_unheld(self._proxy_request("release", calls.GIVE_BACK, n))
+
+    def _proxy_release_grants(self, released: list[TaskGrant], n: int) -> SentCall:
+        """Releases `n` permits, of which `released` were on record, by one call for each of their sessions.
+
+        Returns the call for the earliest session, which is the one that may be lost.
+        """
+        counts: dict[int, int] = {}
+        for grant in released:
+            counts[grant.session] = counts.get(grant.session, 0) + grant.permits
+        if surplus := n - sum(counts.values()):
+            latest = max(counts)
+            count = counts.pop(latest) + surplus  # one call, so that a bounded semaphore refuses all or none
+            try:
+                sent = self._proxy_release_unheld(self._proxy_request("release", calls.GIVE_BACK, count, latest))
+            except ValueError:
+                for grant in released:
+                    self._proxy_granted.note(grant)
+                raise
+        for session, count in sorted(counts.items(), reverse=True):
+            sent = event_loops.send_call(self._proxy_request("release", calls.RELEASE_PERMITS, count, session), self)
+        return sent
+
+    def _proxy_release_unheld(self, request: Request) -> SentCall:
+        """Sends a release of more permits than are on record. A bounded semaphore overrides this."""
+        return event_loops.send_call(request, self)
+
+    def resize(self, value: int) -> SentCall:
+        return self._proxy_resize(as_permits(value))
+
+    def locked(self) -> bool:
+        return not self._proxy_read("value")
+
+
+class SharedBoundedSemaphore(SharedSemaphore):
+    """The methods of a shared BoundedSemaphore."""
+
+    def _proxy_release_unheld(self, request: Request) -> SentCall:
+        return event_loops.send_blocking(request)  # only the group knows whether to raise ValueError

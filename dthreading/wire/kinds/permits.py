@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The operation `acquire_permits` of semaphores, which does all that the older `acquire` cannot.
+
+Its arguments are (blocking, thread, n, use). It answers False, or (n, use): the call slot stores only the answer, and
+an undo needs both.
+"""
+
+from typing import Final
+
+__all__ = ["ACQUIRE_PERMITS", "HOLD", "SIGNAL", "UNOWNED", "is_signal"]
+
+ACQUIRE_PERMITS: Final = "acquire_permits"
+
+# The values of `use`.
+HOLD: Final = 0
+"""As `acquire`: the client does not acknowledge the grant."""
+SIGNAL: Final = 1
+"""The client acknowledges the grant at once. If its session ends before that, the permits go to the next waiter."""
+UNOWNED: Final = 2
+"""As `SIGNAL`, and the semaphore becomes a counter, whose permits belong to no session."""
+
+
+def is_signal(answer: object) -> bool:
+    """Whether that answer is a grant which its client has to acknowledge."""
+    match answer:
+        case (_n, use):
+            return bool(use != HOLD)
+    return False
