@@ -11,6 +11,7 @@ end.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import faulthandler
 import os
@@ -31,7 +32,7 @@ from dthreading.objects import named, within
 from dthreading.objects.ready import Counter, Election, Stack
 from dthreading.testing.history import History
 from dthreading.testing.resource import Outdated, Resource
-from tests.faults.nemesis import transactions
+from tests.faults.nemesis import coroutines, transactions
 
 ROUND_S: Final = 9.0
 """How long all clients use the same objects: three leases, so that others meet what a lost session leaves behind."""
@@ -106,6 +107,7 @@ class Client:
         """Work until a line arrives on standard input, then wait for every thread."""
         workers = [plain.Thread(target=self.guarded, args=(self.work,), name=f"worker {n}") for n in range(THREADS)]
         workers.append(plain.Thread(target=self.guarded, args=(self.transact,), name="transactions"))
+        workers.append(plain.Thread(target=self.guarded, args=(self.run_tasks,), name="coroutines"))
         waiter = plain.Thread(target=self.guarded, args=(self.wait_for_rounds,), name="waiter")
         sweeper = plain.Thread(target=self.guarded, args=(self.sweep,), name="sweeper", daemon=True)
         for thread in (*workers, waiter, sweeper):
@@ -164,6 +166,10 @@ class Client:
 
     def transact(self) -> None:
         transactions.run(self.label, self.folder, random.Random(f"{self.seed} {self.label}"), self.ending)
+
+    def run_tasks(self) -> None:
+        rng = random.Random(f"{self.seed} {self.label} tasks")
+        asyncio.run(coroutines.Tasks(self.label, self.folder, rng, self.ending).run())
 
     def work(self) -> None:
         rng = random.Random(f"{self.seed} {self.label} {plain.current_thread().name}")

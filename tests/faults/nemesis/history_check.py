@@ -17,6 +17,7 @@ from dthreading.testing.history.linearizability import Verdict
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call
 from dthreading.testing.history.report import describe
 from dthreading.testing.resource import Resource
+from tests.faults.nemesis import coroutines
 from tests.faults.nemesis.transactions import acknowledged_jobs
 
 OF_THE_GROUP: Final = frozenset({"LockLost", "OutcomeUnknown", "GroupUnreachable", "ObjectGone", "InternalError"})
@@ -54,6 +55,8 @@ class CheckResult:
         self.refused = 0
         self.jobs = 0
         """How many jobs went through the pipeline of transactions."""
+        self.awaited = 0
+        """How many changes of coroutines were checked against what their tasks were told."""
         self.undecided: list[str] = []
         self.faults: list[str] = []
 
@@ -61,7 +64,8 @@ class CheckResult:
         told = ", ".join(f"{count} {what}" for what, count in self.told.most_common()) or "no error of the group"
         return (
             f"{self.calls} calls, {len(self.faults)} faults, {len(self.undecided)} objects undecided, {self.writes}"
-            f" guarded writes and {self.refused} refused, {self.jobs} jobs in transactions; {told}"
+            f" guarded writes and {self.refused} refused, {self.jobs} jobs in transactions, {self.awaited} changes of"
+            f" coroutines; {told}"
         )
 
 
@@ -94,6 +98,10 @@ def check_histories(folder: Path) -> CheckResult:
         except AssertionError as fault:
             result.faults.append(str(fault))
     result.jobs = len(acknowledged_jobs(folder))
+    for report in coroutines.reports(folder):
+        result.awaited += 1
+        if report.result != coroutines.RETURNED:
+            result.told[f"{report.result} by a coroutine's {report.change}"] += 1
     result.faults += [path.read_text() for path in sorted(folder.glob("*.failure"))]
     return result
 

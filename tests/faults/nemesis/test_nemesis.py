@@ -18,7 +18,7 @@ BURNS_S = 30.0
 def test_client_histories_are_valid_under_faults(size: int, tmp_path: Path) -> None:
     """Every result is linearizable and documented, no client is left waiting, and no stale write is accepted.
 
-    The bank keeps its total, and each job of the pipeline counts once.
+    The bank keeps its total, and each job of the pipeline counts once. A coroutine's errors are true.
     """
     fire = Fire(tmp_path, size, tuple(NEMESES), seed=size, machines=have_machines())
     judgement = fire.run(BURNS_S)
@@ -26,3 +26,4 @@ def test_client_histories_are_valid_under_faults(size: int, tmp_path: Path) -> N
     assert judgement.calls > 0
     assert judgement.writes > 0
     assert judgement.jobs > 0
+    assert judgement.awaited > 0

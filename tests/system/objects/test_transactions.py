@@ -84,6 +84,29 @@ def test_each_job_counts_once_after_kills_of_workers_and_leader(any_group, tmp_p
         owner.hears("40 True")
 
 
+def test_timeout_in_outage_does_not_blame_queue(start, tmp_path):
+    program = """
+    import asyncio
+
+    def in_thread(t):
+        with t:
+            t.put(jobs, 1)
+
+    async def in_task(t):
+        async with t:
+            t.put(jobs, 1)
+
+    for commit in in_thread, lambda t: asyncio.run(in_task(t)):
+        t = threading.Transaction(timeout=0.01)
+        try:
+            commit(t)
+        except (queue.Full, asyncio.QueueFull) as error:
+            say("unreachable" in str(error), t.committed)
+    """
+    start.environment.update(DTHREADING_SERVERS=f"unix:{tmp_path}/none", DTHREADING_PATIENCE="0.1")
+    start(OBJECTS + program).ends(says=("True False", "True False"), complains=None)
+
+
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
 def test_kept_lock_is_checked_and_may_pass_to_group_during_transaction(start, kind):
     program = f"""
