@@ -4,6 +4,8 @@
 import asyncio
 import importlib
 import random
+import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from unittest import mock
@@ -125,3 +127,73 @@ def test_address_in_uri_is_refused():
 def test_invalid_timeout_is_refused(timeout):
     with pytest.raises(ValueError, match="positive number"):
         backend.Storage(f"dthreading://?timeout={timeout}")
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("500ms", 0.5), ("2 min", 120), ("1e1", 10)])
+def test_timeout_takes_units(text, seconds):
+    assert backend.Storage(f"dthreading://?timeout={text}")._counts._timeout == seconds
+
+
+@pytest.mark.parametrize("scheme", ["dthreading", "async+dthreading"])
+def test_unknown_options_are_named_in_warnings(scheme, caplog):
+    limits.storage.storage_from_string(f"{scheme}://?timout=1", socket_timeout=1, timeout=1, wrap_exceptions=True)
+    assert [record.args for record in caplog.records] == [("socket_timeout",), ("timout",)]
+
+
+@pytest.fixture
+def outage(monkeypatch):
+    """Returns a context in which calls fail, that many together. The clock of the outage stands still."""
+    monkeypatch.setattr(backend, "monotonic", mock.Mock(return_value=0), raising=False)
+
+    def begin(callers=1):
+        together = threading.Barrier(callers)
+
+        def fail(_, method, *_arguments):
+            if method != "__len__":  # the site's check for a recovery
+                together.wait(60)
+            raise dthreading.GroupUnreachable
+
+        return mock.patch.object(fail_fast.FailFastDict, "call", fail)
+
+    return begin
+
+
+def in_thread(function, *arguments):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+@each_strategy
+def test_site_with_fallback_answers_the_requests_that_meet_an_outage_together(name, outage):
+    app = pytest.importorskip("flask").Flask(__name__)
+    options = {"storage_uri": "dthreading://", "strategy": name, "in_memory_fallback_enabled": True}
+    limiter = pytest.importorskip("flask_limiter").Limiter(lambda: "visitor", app=app, **options)
+    app.get("/")(limiter.limit("10/day")(lambda: "served"))
+    with outage(callers=6), ThreadPoolExecutor(6) as pool:
+        assert set(pool.map(lambda _: app.test_client().get("/").status_code, range(6))) == {200}
+
+
+def test_each_outage_of_a_site_is_raised_once_and_again_after_the_switch(outage, monkeypatch):
+    monkeypatch.setitem(sys.modules, "slowapi", mock.Mock())
+    limiter = strategy("fixed-window")
+    for user in "ab":
+        assert limiter.storage.check()
+        with outage():
+            assert limiter.get_window_stats(LIMIT, user).remaining == 10
+            for _ in range(2):
+                with pytest.raises(dthreading.GroupUnreachable):
+                    limiter.hit(LIMIT, user)
+            assert sum(in_thread(limiter.hit, LIMIT, user) for _ in range(12)) == 10
+            backend.monotonic.return_value += 60
+            with pytest.raises(dthreading.GroupUnreachable):
+                limiter.hit(LIMIT, user)
+            with pytest.raises(dthreading.GroupUnreachable):
+                in_thread(limiter.hit, LIMIT, user)
+
+
+def test_outage_is_raised_to_every_caller_outside_a_site(outage, monkeypatch):
+    monkeypatch.delitem(sys.modules, "flask_limiter", raising=False)
+    limiter = strategy("fixed-window")
+    with outage(callers=3), ThreadPoolExecutor(3) as pool:
+        hits = [pool.submit(limiter.hit, LIMIT) for _ in range(3)]
+    assert {type(hit.exception()) for hit in hits} == {dthreading.GroupUnreachable}

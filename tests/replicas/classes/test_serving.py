@@ -7,7 +7,7 @@ import asyncio
 
 import pytest
 
-from dthreading.errors import ClassMismatch
+from dthreading.errors import ClassMismatch, ProtocolError
 from dthreading.objects import awaited, named, reset
 from tests.replicas.classes.deploys import BROKEN, REORDERED, method
 
@@ -165,3 +165,19 @@ def test_enum_with_new_last_member_and_changed_alias_serves(shop, base, before, 
     value = old.tag()
     new = shop("version=2, serves=1", *edits, (f"USUAL = {before}", f"C = enum.auto(); USUAL = {after}"))
     assert new.tag() == old.tag() == value
+
+
+@pytest.mark.parametrize("outcome", ["return Tier(2)", "return Tier(2), len", "raise KeyError(Tier(2))"])
+def test_enum_member_that_old_program_lacks_is_explained(shop, outcome):
+    tier = "@replicated", "import enum\nclass Tier(enum.Enum):\n    BASIC = 1\n@replicated"
+    promote = method(f"def promote(self): self.add('tea', 1); {outcome}")
+    old = shop("version=1", tier, promote)
+    old.add("tea", 250)
+    new = shop("version=2, serves=1", tier, promote, ("BASIC = 1", "BASIC = 1; GOLD = 2"))
+    assert new.price("tea") == 250
+    explanation = r"Shop.promote\(\) has run.*(Tier.GOLD|valid Tier).*another version"
+    with pytest.raises(ProtocolError, match=explanation):
+        old.promote()
+    assert new.price("tea") == 1
+    with pytest.raises(ProtocolError, match=explanation):
+        asyncio.run(awaited(old).promote())
