@@ -62,6 +62,12 @@ def test_installed_replica_is_restarted_after_sigkill_with_its_data(host: System
     assert "dthreading" not in (host.root / "etc/passwd").read_text()
 
 
+def test_installed_replica_is_restarted_after_sighup(host: SystemdHost) -> None:
+    host.run("dthreading-server", "install")
+    host.run("systemctl", "kill", "--kill-who=main", "--signal=SIGHUP", "dthreading")
+    until(lambda: host.show("NRestarts") == "1" and host.show("SubState") == "running")
+
+
 def test_install_on_first_host_does_not_wait_for_the_others(host: SystemdHost) -> None:
     host.run("dthreading-server", "install", "--cluster", "127.0.0.1:7450,127.0.0.1:7451,127.0.0.1:7452")
     assert "calls wait for the rest of the group" in host.show("StatusText")

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.replicas.daemon.database.postgres import NOBODY, Postgres
+from tests.replicas.daemon.database.postgres import NOBODY, Instance, Postgres
 
 SOCKET = ".s.PGSQL.5432"
 PGBOUNCER = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
@@ -60,11 +60,11 @@ def gateway(postgres: Postgres, *, bytes_per_s: float = float("inf")) -> Iterato
 
 
 @contextlib.contextmanager
-def pooler(postgres: Postgres, settings: str) -> Iterator[str]:
-    """Yields the URL of a PgBouncer with these settings."""
+def pooler(postgres: Postgres, settings: str, instance: Instance | None = None) -> Iterator[str]:
+    """Yields the URL of a PgBouncer with these settings, by default in front of the primary."""
     if PGBOUNCER is None:
         pytest.skip("PgBouncer is not installed")
-    folder = postgres.primary.data
+    folder = (instance or postgres.primary).data
     (folder / "pooler.ini").write_text(
         f"[databases]\npostgres = host={folder} user=postgres\n"
         f"[pgbouncer]\nauth_type = any\nunix_socket_dir = {folder}\nlisten_port = 6432\n{settings}\n"

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import socket
 import ssl
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from replicas.daemon.database.dialing import DatabaseDialer
 from replicas.daemon.database.tables import Tables
 from replicas.daemon.process.exits import FatalError
 from tests.replicas.daemon.database.gateways import pooler
-from tests.replicas.daemon.database.postgres import Postgres
+from tests.replicas.daemon.database.postgres import BlackHole, Postgres
 
 
 @pytest.mark.parametrize("password", ["x/hush", "hush/x", "12/hush", "x@hush", "x@y/hush"])
@@ -102,3 +103,87 @@ def test_connect_timeout_comes_from_url_then_variable(
 ) -> None:
     monkeypatch.setenv("PGCONNECT_TIMEOUT", variable)
     assert DatabaseDialer(f"host=db {url}")._parameters["connect_timeout"] == seconds
+
+
+@pytest.mark.parametrize(
+    ("url", "mistake"),
+    [
+        ("postgresql://me:hush@db/x?schema=a", 'invalid URI query parameter: "schema"'),
+        ("postgresql://me:hush@db/x?options=-ca=b", 'separator "=" in URI query parameter: "options"'),
+        ("hots=db password=hush", 'invalid connection option "hots"'),
+        ("postgresql://me:50%hush@db/x", "percent-encoded"),
+        ('postgresql://me:="hush"%\nhush@db/x', "percent-encoded"),
+        ("postgresql://me:hush@[::1/x", 'matching "]"'),
+        ("postgresql://me:hush@[::1]x/x", "unexpected character"),
+        ("postgresql://me:a/b?hush=c@db/x", "invalid URI query parameter"),
+        ("postgresql://db/x?password=a&hush=b", "invalid URI query parameter"),
+        ("postgresql+psycopg://me:hush@db/x?a=b", "invalid connection option"),
+        ("password=a hush", 'missing "="'),
+        ("password=a hush=b", "invalid connection option"),
+        ("password='hush", "unterminated"),
+    ],
+)
+def test_malformed_url_error_names_the_mistake(url: str, mistake: str) -> None:
+    with pytest.raises(FatalError) as refused:
+        DatabaseDialer(url)
+    assert mistake in str(refused.value)
+    assert "hush" not in str(refused.value)
+
+
+def host_reached(dialer: DatabaseDialer) -> Path:
+    with dialer.connect() as connection:
+        return Path(connection.info.host)
+
+
+@pytest.mark.deep
+def test_failover_behind_poolers_is_followed_only_after_the_promotion(postgres: Postgres) -> None:
+    old, new = postgres.primary, postgres.standby
+    postgres.copy("--write-recovery-conf")
+    new.start()
+    with pooler(postgres, "query_wait_timeout = 3"), pooler(postgres, "", new):
+        dialer = DatabaseDialer(f"host={new.data},{old.data} port=6432 user=postgres connect_timeout=60")
+        assert host_reached(dialer) == old.data
+        old.stop()
+        with pytest.raises(psycopg.OperationalError, match="read-only"):
+            host_reached(dialer)
+        new.promote()
+        assert host_reached(dialer) == new.data
+
+
+@pytest.mark.deep
+def test_read_only_primary_is_not_used(postgres: Postgres) -> None:
+    with pytest.raises(psycopg.OperationalError, match="read-only"):
+        host_reached(DatabaseDialer(f"{postgres.url} options=-cdefault_transaction_read_only=on"))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("source", ["service", "PGSERVICE", "PGHOST"])
+def test_silent_host_outside_the_url_is_tried_last(
+    postgres: Postgres, source: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with BlackHole(postgres, None) as first:
+        hosts = f"{first.host},{postgres.primary.data}"
+        (tmp_path / "services").write_text(f"[locks]\nhost={hosts}\n")
+        monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+        url = "user=postgres connect_timeout=60"
+        if source == "service":
+            url += " service=locks"
+        else:
+            monkeypatch.setenv(source, hosts if source == "PGHOST" else "locks")
+        dialer = DatabaseDialer(url)
+        with dialer.connect() as one, dialer.connect() as two:
+            assert one.info.host == two.info.host == str(first.host)
+            one.fell_silent()
+            two.fell_silent()
+        assert host_reached(dialer) == postgres.primary.data
+
+
+def test_each_address_of_a_name_is_tried_and_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*, hostaddr: str = "", **_: object) -> None:
+        raise psycopg.OperationalError(f"{hostaddr} refuses")
+
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (f"127.0.0.{last}", 1)) for last in (1, 2)]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    monkeypatch.setattr(dialing.DatabaseConnection, "connect", refuse)
+    with pytest.raises(psycopg.OperationalError, match=r"0\.1 refuses.*0\.2 refuses"):
+        DatabaseDialer("host=db").connect()
