@@ -11,20 +11,24 @@ from typing import Any, Final, TypeAlias
 
 import psycopg
 from psycopg import pq
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo
 
 from replicas.daemon.process.exits import ExitCode, FatalError
 
 __all__ = [
+    "ADDRESS_KEYS",
     "ConnectionParameters",
     "connection_parameters",
     "parse_connection_string",
+    "split_by_address",
     "use_system_certificates",
-    "with_rotated_hosts",
 ]
 
 ConnectionParameters: TypeAlias = dict[str, Any]
 """Strings by libpq's keywords. `Any` lets them be unpacked into psycopg's `connect`, which also has other options."""
+
+ADDRESS_KEYS: Final = ("host", "hostaddr", "port")
+"""The parameters that say where a database is. Each may be a list."""
 
 DEFAULTS: Final = {
     "connect_timeout": "2",
@@ -47,6 +51,9 @@ _UNESCAPED_PASSWORD: Final = re.compile(r"postgres(ql)?://[^?]*[/@][^?]*@")
 errors.
 """
 
+_QUOTATION: Final = re.compile(r'((?:(?:missing|separator|matching) "[]=]"|[^"])*+)"(.*)"([^"]*)', re.DOTALL)
+"""Splits a message of libpq around all that it quotes from the connection string."""
+
 
 def parse_connection_string(url: str) -> ConnectionParameters:
     """Returns the parameters that the string itself sets.
@@ -60,30 +67,61 @@ def parse_connection_string(url: str) -> ConnectionParameters:
         raise FatalError(ExitCode.REFUSED, message)
     try:
         return conninfo_to_dict(url)
-    except (psycopg.Error, UnicodeError):  # their text may quote the string
-        message = "--database is not a connection string: write postgresql://USER@HOST/DATABASE"
-        raise FatalError(ExitCode.REFUSED, message) from None
+    except psycopg.Error as error:
+        mistake = _without_secrets(str(error).strip(), url)
+    except UnicodeError:
+        mistake = "invalid UTF-8"
+    message = f"--database is not a connection string ({mistake}): write postgresql://USER@HOST/DATABASE"
+    raise FatalError(ExitCode.REFUSED, message)
+
+
+def _without_secrets(message: str, url: str) -> str:
+    """Removes what libpq's message quotes, unless that is a parameter's name and cannot be a part of a password."""
+    parts = _QUOTATION.fullmatch(message)
+    if parts is None:
+        return message if message.isascii() else "libpq refuses it"  # a translation may have other quotation marks
+    before, quoted, after = parts.groups()
+    before_password, *_ = re.split(r"(?i)pass|pwd", url)
+    after_login = before_password[url.rfind("@") + 1 :]
+    if quoted in re.findall(r"(?:^|[?&\s])([\w-]+)\s*=", after_login):
+        return message
+    return f'{before}"..."{after}'
 
 
 def connection_parameters(url: str) -> ConnectionParameters:
     """Like `parse_connection_string`, but adds our defaults and the parameters that we depend on."""
     explicit = parse_connection_string(url)
-    fixed = {"target_session_attrs": "read-write", "client_encoding": "utf8"}
-    # Our defaults must not override what libpq takes from PGCONNECT_TIMEOUT and PGSERVICE.
-    from_environment = {
-        option.keyword.decode(): os.fsdecode(option.val) for option in pq.Conninfo.get_defaults() if option.val
-    }
-    defaults = {key: from_environment.get(key, value) for key, value in DEFAULTS.items()}
+    # libpq would believe a pooler, which may still announce a promoted standby as read-only. `DatabaseDialer` asks.
+    fixed = {"target_session_attrs": "any", "client_encoding": "utf8"}
+    effective = _effective(explicit)
+    defaults = {key: effective.get(key, value) for key, value in DEFAULTS.items()}
     return {**defaults, **explicit, **fixed}
 
 
-def with_rotated_hosts(parameters: ConnectionParameters) -> ConnectionParameters:
-    """Returns a copy in which the first of the hosts is the last."""
-    rotated = dict(parameters)
-    for key in parameters.keys() & {"host", "hostaddr", "port"}:
-        first, *rest = parameters[key].split(",")
-        rotated[key] = ",".join([*rest, first])
-    return rotated
+def _effective(parameters: ConnectionParameters) -> ConnectionParameters:
+    """The parameters with what libpq adds from a service file and the environment, apart from sslmode and password."""
+    # libpq reads a named service only for a connection. The invalid sslmode ends that before it opens a socket.
+    text = make_conninfo(**parameters | {"sslmode": "invalid", "password": "unused"})
+    connection = pq.PGconn.connect_start(text.encode())
+    try:
+        return {option.keyword.decode(): os.fsdecode(option.val) for option in connection.info if option.val}
+    finally:
+        connection.finish()
+
+
+def split_by_address(parameters: ConnectionParameters) -> list[ConnectionParameters]:
+    """Returns the parameters for each address of each host, in order.
+
+    Raises:
+        OperationalError: no host's name was found, or the hosts do not match the ports.
+        FatalError: a host's name is invalid.
+
+    """
+    addresses = {key: value for key, value in _effective(parameters).items() if key in ADDRESS_KEYS}
+    try:
+        return conninfo_attempts(parameters | addresses)
+    except UnicodeError as error:
+        raise FatalError(ExitCode.REFUSED, f"--database names a host that cannot be looked up: {error}") from None
 
 
 def use_system_certificates() -> None:
