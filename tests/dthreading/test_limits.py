@@ -143,7 +143,7 @@ def test_unknown_options_are_named_in_warnings(scheme, caplog):
 @pytest.fixture
 def outage(monkeypatch):
     """Returns a context in which calls fail, that many together. The clock of the outage stands still."""
-    monkeypatch.setattr(backend, "monotonic", mock.Mock(return_value=0), raising=False)
+    monkeypatch.setattr(backend, "monotonic", mock.Mock(return_value=0))
 
     def begin(callers=1):
         together = threading.Barrier(callers)
