@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgpack
 
 from dthreading.errors import NotPlain, ProtocolError
-from dthreading.wire.classes import arrays, pickled, standard_types
+from dthreading.wire.classes import arrays, frozen_dicts, pickled, standard_types
 from dthreading.wire.classes.field_defaults import complete, field_defaults, parts_of
 from dthreading.wire.classes.instance_parts import filled, state_of
 from dthreading.wire.classes.standard_types import Reader, Tagged, Writer
@@ -112,6 +112,7 @@ class NumPy(Enum):
 
 WRITERS: Final[dict[type, Writer]] = {
     **standard_types.WRITERS,
+    **dict.fromkeys(frozen_dicts.TYPES, lambda value: (frozen_dicts.TAG, dict(value))),
     _Omitted: lambda _: ("omitted",),
     Iterated: lambda value: ("iterator", *value),
 }
@@ -120,6 +121,7 @@ WRITERS: Final[dict[type, Writer]] = {
 _READERS: Final[dict[str, Reader]] = {
     **standard_types.READERS,
     arrays.TAG: arrays.read,
+    frozen_dicts.TAG: frozen_dicts.read,
     "omitted": lambda: OMITTED,
     "iterator": lambda *items: iter(items),
 }
@@ -130,6 +132,7 @@ _DATA_TYPES: Final = frozenset({int, float, str, bytes, list, tuple, *WRITERS})
 
 _TO_BASE: Final[dict[type, Callable[[Any], object]]] = {
     **{base: base for base in (int, float, bytes, list, tuple, dict, set, frozenset, Decimal, Counter, OrderedDict)},
+    **{base: base for base in frozen_dicts.TYPES},
     str: str.__str__,  # `str(value)` would call the subclass's `__str__`
 }
 """The data types whose subclasses can travel, each with the function that converts an instance to the base type."""
@@ -165,8 +168,10 @@ class DataCodec:
 
     # --- writing
 
-    def dumps(self, value: object, *, exactly: bool = False) -> bytes:
+    def dumps(self, value: object, *, exactly: bool = False, portable: bool = False) -> bytes:
         """Encodes `value`. Thread-safe. With `exactly`, refuses a value that would arrive equal but of another type.
+
+        With `portable`, refuses a frozendict, whose tag needs Python 3.15 and release 0.7.0 on the other side.
 
         Raises:
             NotPlain: something in it is not plain data.
@@ -176,7 +181,7 @@ class DataCodec:
         if type(value) in SCALARS or (type(value) is list and SCALARS.issuperset(map(type, value))):
             pack: Callable[[object], bytes] = _pack_flat
         else:
-            pack = _Encoder(self._names, self._numpy, exactly=exactly).pack
+            pack = _Encoder(self._names, self._numpy, exactly=exactly, portable=portable).pack
         try:
             return pack(value)
         except UnicodeEncodeError:
@@ -187,7 +192,7 @@ class DataCodec:
     def dumps_answer(self, value: object) -> bytes:
         """As `dumps`, but falls back to pickle."""
         try:
-            return self.dumps(value, exactly=True)
+            return self.dumps(value, exactly=True, portable=True)
         except NotPlain:
             packed: bytes = msgpack.packb(msgpack.ExtType(_PICKLE, self._pickle(value)))
             return packed
@@ -207,7 +212,7 @@ class DataCodec:
         with contextlib.suppress(NotPlain):
             pickle_attribute[_PICKLED_ERROR_KEY] = self._pickle(error)
         with contextlib.suppress(NotPlain):
-            details = self.dumps([list(error.args), {**vars(error), **pickle_attribute}])
+            details = self.dumps([list(error.args), {**vars(error), **pickle_attribute}], portable=True)
             if len(details) <= bytes_max:
                 return details
         text = _message_of(error)
@@ -299,6 +304,8 @@ class DataCodec:
             return bundled(member)
         if type(bundled) is object:  # a sentinel
             return bundled
+        if not self._is_worker and member not in bundled.__members__:  # the text of a worker's reply is fixed
+            raise ProtocolError(f"the enum member {name}.{member[:_QUOTED_CHARS_MAX]}, which is not known here")
         return bundled[member]
 
 
@@ -331,13 +338,18 @@ def _read_instance(cls: type, attributes: dict[str, object], *rest: Any) -> obje
 class _Encoder:
     """Encodes one value, and tracks the depth of nesting. `names` has the name of each bundled class and sentinel."""
 
-    def __init__(self, names: Mapping[object, str], numpy: NumPy, *, exactly: bool) -> None:
+    def __init__(self, names: Mapping[object, str], numpy: NumPy, *, exactly: bool, portable: bool) -> None:
         self._names = names
         self._numpy = numpy
         self._exactly = exactly
+        self._portable = portable
         self._depth = 0
 
     def pack(self, value: object) -> bytes:
+        if frozen_dicts.TYPES and frozen_dicts.occur_in(value):
+            if self._portable:
+                raise NotPlain("a frozendict is not plain data")
+            value = frozen_dicts.replaced(value, self._convert)
         packed: bytes = msgpack.packb(value, strict_types=True, default=self._convert)
         return packed
 

@@ -67,7 +67,7 @@ def _comparable(value: object) -> object:
     match value:
         case msgpack.ExtType(code=code, data=data):
             if code == _TAGGED:
-                return code, _comparable_tagged(_unpack(data))
+                return _comparable_tagged(_unpack(data))
             if code == _TUPLE:
                 return code, _comparable(_unpack(data))
         case dict():
@@ -83,4 +83,6 @@ def _comparable_tagged(parts: object) -> object:
             return tag, _unordered(members)
         case ["OrderedDict" as tag, dict(entries)]:
             return tag, _comparable([*entries.items()])
-    return _comparable(parts)
+        case ["frozendict", dict(entries)]:  # releases up to 0.6.0 have stored it as a dict
+            return _comparable(entries)
+    return _TAGGED, _comparable(parts)
