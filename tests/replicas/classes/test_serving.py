@@ -178,6 +178,6 @@ def test_enum_member_that_old_program_lacks_is_explained(shop, outcome):
     explanation = r"Shop.promote\(\) has run.*(Tier.GOLD|valid Tier).*another version"
     with pytest.raises(ProtocolError, match=explanation):
         old.promote()
-    assert new.price("tea") == 1
+    assert new.price("tea") == (250 if outcome.startswith("raise") else 1)
     with pytest.raises(ProtocolError, match=explanation):
         asyncio.run(awaited(old).promote())
