@@ -128,7 +128,10 @@ class ProgramModules:
 
 def _compiled(module: str, tree: object) -> CodeType:
     file = f"{module.replace('.', '/')}.py"
-    return compile(ast.Module([syntax_trees.decode_tree(tree)], []), file, "exec", dont_inherit=True, optimize=0)
+    statement = syntax_trees.decode_tree(tree)
+    if isinstance(statement, ast.Import | ast.ImportFrom):  # within `try`, it is eager even with `lazy_imports=all`
+        statement = ast.fix_missing_locations(ast.Try([statement], [], [], [ast.Pass()]))
+    return compile(ast.Module([statement], []), file, "exec", dont_inherit=True, optimize=0)
 
 
 def _ready_made() -> CodeType:

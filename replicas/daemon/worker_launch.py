@@ -99,6 +99,7 @@ def _command_line(environment: tuple[str, ...], files: list[int]) -> list[str]:
 def _worker_variables() -> dict[str, str]:
     """A worker's environment variables. Users' code gets neither the server's settings nor its socket to systemd."""
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("DTHREADING_", "NOTIFY_"))}
+    variables.pop("PYTHON_LAZY_IMPORTS", None)  # `WORKER_SOURCE` must import our code before it removes those paths
     # With a fixed seed, sets of strings iterate in the same order on all replicas.
     return {**variables, "PYTHONHASHSEED": "0"}
 

@@ -29,6 +29,7 @@ from dthreading.objects.bundling.constants import ConstantWriter, call_of
 from dthreading.objects.bundling.draft import Draft, GlobalName
 from dthreading.objects.bundling.filled_tables import filling_statements, is_running_before
 from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS, ModuleAttribute, replaced_attribute
+from dthreading.objects.bundling.lazy_globals import load_submodule, loaded
 from dthreading.objects.bundling.name_clashes import is_nested
 from dthreading.objects.bundling.origins import OBJECTS, PUBLIC_MODULES, has_source, origin_of
 from dthreading.objects.bundling.own_modules import is_own
@@ -86,7 +87,11 @@ class NameBinder:
             why = f"{scope.subject} uses {use.name}, which is not there yet: define it above"
             raise ForwardReference(why, use.line)
         name = GlobalName(scope.module, use.name)
-        value = plain_class(scope.names[use.name])
+        try:
+            value = plain_class(loaded(scope.names[use.name]))
+        except Exception as error:  # a circular import may succeed later
+            why = f"{scope.subject} uses {use.name}, whose lazy import has failed: {error}"
+            raise ForwardReference(why, use.line) from error
         self._draft.used[name] = value
         earlier = self._draft.bound.get(name, value)  # a new name has no conflicting value
         if isinstance(value, ModuleType):  # even if it is bound already, since this use may need other submodules
@@ -287,6 +292,7 @@ class NameBinder:
                 raise Refusal(
                     f"{scope.subject} uses {path}(), and a method cannot call other objects of the group", use.line
                 )
+            load_submodule(module, path)
             name = GlobalName(scope.module, f"${inner}")
             is_new = name not in self._draft.bound and inner not in {*PUBLIC_MODULES, OBJECTS}
             if is_new and inner in sys.modules and not is_own(module, scope.names):

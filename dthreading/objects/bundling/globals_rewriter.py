@@ -11,6 +11,7 @@ import ast
 from types import ModuleType
 from typing import Final, NamedTuple
 
+from dthreading.objects.bundling.lazy_globals import value_of
 from dthreading.objects.bundling.own_modules import is_own
 from dthreading.objects.bundling.statements import assigned_names
 from dthreading.wire.classes.program import READY
@@ -38,7 +39,7 @@ def resolve(node: ast.AST, names: dict[str, object]) -> object:
     """The value of a name or dotted name, such as `shop.Order`; None if it is unknown."""
     match node:
         case ast.Name(id=name):
-            return names.get(name)
+            return value_of(name, names)
         case ast.Attribute(value=owner, attr=name):
             return getattr(resolve(owner, names), name, None)
     return None
@@ -99,10 +100,9 @@ class GlobalsRewriter(ast.NodeTransformer):
 
         Otherwise a method could change the constant for all objects, and the group would not keep that change.
         """
-        is_container = type(self._names.get(node.id)) in CONSTANT_CONTAINERS
         is_constant = node.id.isupper() and node.id not in self._filled
         reads_global = isinstance(node.ctx, ast.Load) and node.id not in self._locals
-        if not (is_container and is_constant and reads_global):
+        if not (is_constant and reads_global and type(self._resolve(node)) in CONSTANT_CONTAINERS):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
 

@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps our own imports eager when Python 3.15 makes all imports lazy, as with `-X lazy_imports=all`.
+
+Our modules register classes and fork hooks, and save functions before gevent patches them. Also, a deferred import
+could run in a signal handler, during a fork, or while the interpreter exits.
+"""
+
+import sys
+
+__all__ = ["install"]
+
+
+def install() -> None:
+    """Adds a filter for lazy imports. The program's own filter, if it has set one, decides on all other modules."""
+    if sys.version_info >= (3, 15):
+        former = sys.get_lazy_imports_filter()
+
+        def may_be_lazy(importer: str | None, name: str, from_names: tuple[str, ...] | None) -> bool:
+            if f"{importer}.".startswith(("dthreading.", "replicas.")):
+                return False
+            return former is None or former(importer, name, from_names)
+
+        sys.set_lazy_imports_filter(may_be_lazy)
