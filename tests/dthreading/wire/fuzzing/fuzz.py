@@ -9,8 +9,7 @@
     --atheris 10 --only peer  ten minutes guided by coverage (pip install atheris first)
 
 A case depends only on its target's name and its seed, so these two reproduce a failure. Only this file sets
-limits and prints. The targets are in stateless_targets.py, stateful_targets.py, extreme_targets.py and
-connection_targets.py.
+limits and prints. The targets are in the `MODULES`.
 """
 
 from __future__ import annotations
@@ -25,12 +24,12 @@ import traceback
 from collections.abc import Callable
 from typing import Any, Self
 
-MODULES = ("stateless_targets", "stateful_targets", "extreme_targets", "connection_targets")
+MODULES = ("stateless_targets", "stateful_targets", "extreme_targets", "connection_targets", "transaction_targets")
 
 SHARES = {
-    "client": 260, "peer": 240, "command": 120, "introduction": 30, "stream": 70, "acceptor": 60, "connector": 10,
+    "client": 240, "peer": 240, "command": 120, "introduction": 30, "stream": 70, "acceptor": 60, "connector": 10,
     "item": 60, "priority": 30, "module": 10, "entry": 40, "clients": 40, "operators": 5, "replicas": 10,
-    "servers": 10, "formation": 5, "doors": 5, "absurd": 20,
+    "servers": 10, "formation": 5, "doors": 5, "absurd": 20, "transactions": 20,
 }  # fmt: skip
 """Of a thousand frames, how many go to each target; those with a state behind them cost ten times as much."""
 
@@ -56,6 +55,9 @@ def load() -> Targets:
 
 def run(targets: Targets, frames: int, seed: int, say: Callable[[str], None] = print) -> int:
     """Tries at least that many frames, and returns the number of cases that failed."""
+    from tests.dthreading.wire.fuzzing.transaction_targets import OUTCOMES  # late, as in `load`
+
+    OUTCOMES.clear()
     total = sum(SHARES[name] for name in targets)
     failed = tried = 0
     say(f"{'target':<13}{'cases':>9}{'frames':>10}{'failed':>8}{'us a frame':>12}")
@@ -78,6 +80,8 @@ def run(targets: Targets, frames: int, seed: int, say: Callable[[str], None] = p
         say(f"{name:<13}{cases:>9}{done:>10}{wrong:>8}{cost_us:>12.0f}")
         failed += wrong
         tried += done
+    for outcome, count in sorted(OUTCOMES.items()):
+        say(f"{count} {outcome}")
     peak_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
     say(f"{tried} frames, {failed} cases failed, seed {seed}, at most {peak_mb} MB of memory in use")
     return failed

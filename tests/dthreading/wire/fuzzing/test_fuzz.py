@@ -57,6 +57,13 @@ def test_decoder_agrees_with_reference_on_raw_bytes(body: bytes, name: str) -> N
     stateless_targets.judge(body, name)
 
 
+def test_fuzzer_reports_that_many_mutated_transactions_are_accepted() -> None:
+    said: list[str] = []
+    assert fuzz.run({"transactions": fuzz.load()["transactions"]}, 200, 0, said.append) == 0
+    (line,) = [line for line in said if line.endswith(" mutated transactions accepted")]
+    assert int(line.split()[0]) > 40
+
+
 def test_same_seed_generates_same_case() -> None:
     """Otherwise a failure could not be reproduced."""
     tables = dict(codec.TAGS)
@@ -167,6 +174,12 @@ def test_fuzzer_finds_missing_value_checks(monkeypatch: pytest.MonkeyPatch) -> N
     with monkeypatch.context() as mutant:
         mutant.setattr("replicas.machine.prechecks._longest", lambda *words: 0)
         assert isinstance(found("absurd"), AssertionError)
+
+
+def test_fuzzer_finds_missing_check_of_a_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without it, an item is stored with a priority that no queue can sort."""
+    monkeypatch.setattr("replicas.objects.kinds.queues.contents.QueueContents.check_priority", lambda _, given: given)
+    assert found("transactions")
 
 
 def test_fuzzer_finds_missing_reply_check(monkeypatch: pytest.MonkeyPatch) -> None:

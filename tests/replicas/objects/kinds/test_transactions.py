@@ -9,7 +9,7 @@ from dthreading.errors import LimitExceeded, LockLost, is_too_old
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.transactions import APPEND, EXPECT, FINISH, INCREMENT, PUT, SET, pack_numbers
-from dthreading.wire.versions import TRANSACTIONS_SINCE
+from dthreading.wire.versions import MACHINE_VERSION, TRANSACTIONS_SINCE
 from replicas.machine.core import Machine
 from replicas.objects.clock import Time
 from tests.replicas.machine.harness import PARKED, Pending, bench_of
@@ -77,6 +77,11 @@ def test_invalid_step_changes_nothing(objects, step):
     with pytest.raises(ValueError):
         objects.transact(WRITE, PUT_OUT, step)
     assert (objects.data.size(), objects.out.qsize()) == (0, 0)
+
+
+def test_time_to_live_with_too_many_digits_breaks_no_object():
+    with pytest.raises(ValueError, match="invalid"):
+        Objects(MACHINE_VERSION).transact((DATA, SET, b"key", b"x", 10**5000))
 
 
 def test_invalid_arguments_are_refused(objects):
