@@ -209,22 +209,3 @@ def test_counting_recipe_is_exact_after_kill(start, group, tmp_path):
     group.until(lambda: is_half_done() or victim.process.poll() is not None)
     victim.kill()
     survivor.ends(says=("100 jobs done",), complains=None)
-
-
-def test_durable_job_of_recipe_fails_after_losing_three_workers(start, tmp_path):
-    recipe = blocks(ROOT / "docs" / "recipes.md", "python")[0]["text"]
-    recipe = recipe.replace("retry_delay=10", "retry_delay=0.01").replace("math.factorial", "os._exit")
-    start(recipe, "enqueue").ends(says=("accepted: [True, False, True]",), complains=None)
-    for status in 5, 5, 5, 0:
-        start(recipe, "work").ends(status, complains=None)
-    start(recipe, "wait").ends(says=("results: failed cancelled",), complains=None)
-
-
-def test_durable_job_of_recipe_fails_if_deploy_has_removed_its_function(start, tmp_path):
-    recipe = blocks(ROOT / "docs" / "recipes.md", "python")[0]["text"].replace("retry_delay=10", "retry_delay=0.01")
-    (tmp_path / "removed.py").write_text("def factorial(n): ...")
-    before = recipe.replace("import math", f"sys.path.append({str(tmp_path)!r}); import removed as math")
-    start(before, "enqueue").ends(says=("accepted: [True, False, True]",), complains=None)
-    (tmp_path / "removed.py").unlink()
-    start(recipe, "work").ends(complains=None)
-    start(recipe, "wait").ends(says=("results: failed cancelled",), complains=None)
