@@ -39,6 +39,7 @@ SIMULATIONS: Final = {
     "queues": ("queues",),
     "delays": ("delays",),
     "queue_endings": ("queue-endings",),
+    "several_queues": ("several-queues",),
     "read_write": ("read-write",),
     "containers": ("containers",),
     "transactions": ("transactions",),

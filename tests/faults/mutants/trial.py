@@ -193,6 +193,12 @@ def _many_keys() -> Callable[[int], Any]:
     return lambda seed: scenario.ManyKeysSimulation(scenario.plan_of(seed)).run()
 
 
+def _several_queues() -> Callable[[int], Any]:
+    """Return a runner for the simulations of `task_from`."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.several_queues")
+    return lambda seed: scenario.SeveralQueuesSimulation(scenario.plan_of(seed)).run()
+
+
 def _runs() -> Callable[[int], Any]:
     """Return a runner for the simulations in which the processes of runs begin, pause and end."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.runs")
@@ -227,6 +233,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "retry-options": _retry_options,
     "rate-limits": _rate_limits,
     "many-keys": _many_keys,
+    "several-queues": _several_queues,
     "runs": _runs,
     "partitions": _partitions,
 }

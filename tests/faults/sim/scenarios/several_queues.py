@@ -142,5 +142,5 @@ class SeveralQueuesSimulation(RollingUpgradeSimulation):
     settings = Limits(machine_version=SEVERAL_QUEUES_SINCE - 1).to_settings()
 
     def run(self) -> None:
-        with mock.patch.object(items, "monotonic", lambda: self.kernel.now_us / 1e6):
+        with mock.patch.object(items, "monotonic", side_effect=lambda: self.kernel.now_us / 1e6):
             super().run()
