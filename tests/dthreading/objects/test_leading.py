@@ -10,7 +10,7 @@ import pytest
 
 import dthreading
 from dthreading.errors import Busy, LockLost
-from dthreading.objects import awaited, named, replicated, when, within
+from dthreading.objects import awaited, named, replicated, reset, when, within
 from dthreading.objects.class_proxy import Shared
 from dthreading.objects.ready import Election
 from tests.dthreading.objects.test_ready import group
@@ -135,6 +135,32 @@ class Counted(Election):
     def resign(self, count=1):
         self.resignations += count
         super().resign()
+
+
+@pytest.mark.parametrize("cls", [Election, Counted])
+def test_fence_rises_after_a_reset(group, cls):
+    election, fences = named("leader", cls), []
+    for _ in range(3):
+        for _ in range(10):
+            fences.append(election.lead())
+            election.resign()
+        reset(election)
+    assert fences[:3] == [1, 2, 3]
+    assert fences == sorted(set(fences))
+    fence, leader = in_thread(election, election.leader)
+    assert leader == ("me", fence)
+    assert named("another", cls).lead() == 1
+
+
+@both
+def test_lost_leadership_is_reported_without_fence_or_traceback(group, election, lead, caplog):
+    with pytest.raises(LockLost, match="the leadership of 'leader'") as raised:
+        lead(election, lambda: group.lose(group.own))
+    with pytest.raises(ZeroDivisionError):
+        lead(election, lambda: group.lose(group.own) or 1 / 0)
+    assert "the leadership of 'leader'" in caplog.text
+    assert "with fence" not in f"{raised.value} {caplog.text}"
+    assert not any(record.exc_info for record in caplog.records)
 
 
 @both

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An election's fence rises through simulated restores, deletions, resets and failovers."""
+
+import random
+
+import pytest
+
+from dthreading.wire.classes.program import ELECTION
+from replicas.daemon.disk.new_group import end_sessions, fence_floor, move_to_new_group
+from replicas.machine.core import Machine
+from replicas.machine.log_commands import Delete
+from replicas.objects import fence_floors
+from replicas.paxos.values import Configuration, EntryKind, encode_configuration
+from tests.replicas.classes.harness import Led
+from tests.scale import SCALE
+
+
+class Group(Led):
+    """A group with one election, and what operators may do to it."""
+
+    def __init__(self, seed=0):
+        super().__init__()
+        self.name, self.rng = ELECTION, random.Random(seed)
+        self.backups = [self.machine.dump()]
+        self.leader = None
+
+    def elect(self):
+        """Ends the present term, and returns the fence of the next."""
+        if self.leader is not None and self.leader.client.id in self.machine.sessions:
+            self.leader.client.close()
+        self.leader = self.attach()
+        fence = self.say(self.leader, "lead", "me")
+        assert self.say(self.leader, "leader") == ("me", fence)
+        self.go_on(0.002)
+        return fence
+
+    def back_up(self):
+        self.backups.append(self.machine.dump())
+
+    def restore(self):
+        self.now_s += 2
+        self.machine = Machine.restore([self.rng.choice(self.backups)])
+        end_sessions(self.machine)
+        move_to_new_group(self.machine, "restored", (), fence_floor(self.machine.fence, int(self.now_s)))
+        self.heard.clear()
+        self.leader = None
+        self.again()
+
+    def delete(self):
+        self.do(Delete("n", "it"))
+
+    def reset(self):
+        self.attach().reset()
+
+
+@pytest.mark.parametrize("seed", range(8 * SCALE))
+def test_fence_rises_through_any_history(seed):
+    group = Group(seed)
+    last = group.elect()
+    for step in range(30):
+        actions = [group.back_up, group.delete, group.reset, group.again]
+        if step >= seed % 8:  # a restored group takes precautions that would hide the lack of others
+            actions += [group.restore] * 2
+        action = group.rng.choice(actions)
+        action()
+        for _ in range(group.rng.randrange(4)):
+            fence = group.elect()
+            assert fence > last, f"after {action.__name__} in step {step}"
+            last = fence
+
+
+@pytest.mark.parametrize("actions", ["delete", "reset", "delete again", "restore"])
+def test_fence_rises_after_a_first_loss(actions):
+    group = Group()
+    assert [group.elect() for _ in range(3)] == [1, 2, 3]
+    for action in actions.split():
+        getattr(group, action)()
+    assert group.elect() > 3
+
+
+def test_fence_rises_when_an_older_backup_replaces_a_twice_restored_group():
+    group = Group()
+    oldest = group.backups
+    group.restore()
+    group.backups = [group.machine.dump()]
+    group.restore()
+    last = group.elect()
+    group.backups = oldest
+    group.restore()
+    assert group.elect() > last
+
+
+def test_terms_count_from_one_after_the_snapshot_of_an_unused_group():
+    group = Group()
+    group.again()
+    assert group.elect() == 1
+
+
+def test_fence_rises_when_more_names_are_discarded_than_recorded(monkeypatch):
+    monkeypatch.setattr(fence_floors, "DISCARDED_MAX", 0)
+    group = Group()
+    group.elect()
+    group.delete()
+    assert group.elect() > 1
+
+
+def test_loaded_election_follows_a_leap_of_fences():
+    group = Group()
+    group.elect()
+    leap = Configuration("test", 2, (), group.machine.settings_above(10**6))
+    group.apply(encode_configuration(leap), EntryKind.CONFIGURATION)
+    group._workers._executor.start_leading(group.machine)  # as a replica does after each configuration
+    assert group.elect() > 10**6
