@@ -29,6 +29,7 @@ from dthreading.wire.admin.problems import ProblemKind, partial_revocations, pro
 from dthreading.wire.admin.status import ReplicaStatus, ShownEvent
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from dthreading.wire.kinds.elections import is_leadership
 
 __all__ = ["is_visible", "listed_objects", "member_problems", "members", "queue_problems", "visible_deadlocks"]
 
@@ -108,6 +109,8 @@ def listed_objects(
 def _is_stuck(entry: ShownObject) -> bool:
     """Whether the object's holders have kept somebody waiting for `STUCK_S`. Waiting at a queue does not count."""
     if not entry["holders"] or not entry["waiters"]:
+        return False
+    if is_leadership(entry["kind"], entry["name"]):  # standbys are meant to wait
         return False
     first = entry["waiters"][0]
     if first["for_s"] < STUCK_S:

@@ -33,7 +33,7 @@ _TRANSACTION_BYTES_PER_UNIT: Final = 2
 
 _BY_INDEX: Final = frozenset({"entry", "store", "remove"})
 """Operations whose first argument may be an index."""
-_BY_ORDER: Final = frozenset({"rows", "cut", CUT_EXTENDED})
+_BY_ORDER: Final = frozenset({"rows", "rows_since", "cut", CUT_EXTENDED})
 """Operations that always address entries by their indexes."""
 _CONDITIONAL: Final = frozenset({"splice", CUT_EXTENDED, "revise", "discard"})
 """Operations whose last argument is the container's version. They may use the turn for the whole container."""

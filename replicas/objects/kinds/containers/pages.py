@@ -6,13 +6,14 @@ it has. An entry that is written between two pages gets a new version, and so ap
 therefore give the state at the time of the last page.
 """
 
+from operator import itemgetter
 from typing import Final, NamedTuple
 
-from dthreading.wire.kinds.containers import pack_numbers, pack_strings
+from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_numbers
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from replicas.objects.kinds.containers.entries import SERIAL_BYTES, ContainerEntries, StoredEntry
 
-__all__ = ["PAGE_BYTES_MAX", "EntryPage", "read_page"]
+__all__ = ["PAGE_BYTES_MAX", "ChangePage", "EntryPage", "read_changes", "read_page"]
 
 PAGE_ROWS_MAX: Final = 32_768
 """The most entries in one page. Other calls wait while a page is made, for some twenty milliseconds."""
@@ -22,6 +23,8 @@ PAGE_BYTES_MAX: Final = ITEM_BYTES_MAX + 4 * 1024 * 1024
 
 _ROW_BYTES: Final = 32
 """The size in a page of a row without its key and value."""
+
+_key_of: Final = itemgetter(1)
 
 
 class EntryPage(NamedTuple):
@@ -37,6 +40,17 @@ class EntryPage(NamedTuple):
     """On the last page, the packed serials of the whole slice, in order. None if more pages follow."""
 
 
+class ChangePage(NamedTuple):
+    """The answer of `Container.rows_since`. `numbers` and `strings` are as in `EntryPage`."""
+
+    version: int
+    """The version up to which the pages so far have all writes."""
+    numbers: bytes
+    strings: bytes
+    remain: bytes | None
+    """On the last page, a byte for each of the reader's entries, which is 0 if that is gone. Otherwise None."""
+
+
 def read_page(container: ContainerEntries, where: slice, after: int, *, with_values: bool) -> EntryPage:
     """Returns the first page of the entries in that slice whose version is above `after`.
 
@@ -50,10 +64,42 @@ def read_page(container: ContainerEntries, where: slice, after: int, *, with_val
     else:
         newer = _scan_newer(container, indexes, after, most)
 
+    numbers, strings, room = _fill_page(newer[:PAGE_ROWS_MAX], with_values=with_values)
+
+    # The order marks the last page. If it does not fit here, the client asks for another page.
+    order = None
+    if len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(indexes):
+        order = pack_numbers(container.order.slice(indexes.start, indexes.stop))
+    return EntryPage(container.version, pack_numbers(numbers), pack_strings(strings), order)
+
+
+def read_changes(mapping: ContainerEntries, prefix: bytes, after: int, known: bytes) -> ChangePage:
+    """Returns the first page of the entries with that prefix whose version is above `after`.
+
+    `known` has the packed serials of the reader's entries. The cost grows with those and with the newer entries only.
+    """
+    first = mapping.by_version.count_below((after + 1,))
+    stop = min(first + PAGE_ROWS_MAX, mapping.order.size)
+    newer = mapping.by_version.slice(first, stop)
+    wanted = [stored for stored in newer if identity_of(_key_of(stored)).startswith(prefix)]
+    numbers, strings, room = _fill_page(wanted, with_values=True)
+    remain = None
+    if room < 0:
+        version = numbers[-1]  # that of the last entry on the page
+    elif stop < mapping.order.size:
+        version, *_ = newer[-1]
+    else:
+        version = mapping.version
+        remain = bytes([mapping.entries.get(serial) is not None for serial in unpack_numbers(known)])
+    return ChangePage(version, pack_numbers(numbers), pack_strings(strings), remain)
+
+
+def _fill_page(entries: list[StoredEntry], *, with_values: bool) -> tuple[list[int], list[bytes], int]:
+    """Returns the numbers and strings of a page, and the room that is left. That is negative unless all entries fit."""
     numbers: list[int] = []
     strings: list[bytes] = []
     room = PAGE_BYTES_MAX
-    for version, key, value, serial, assigned, _ in newer[:PAGE_ROWS_MAX]:
+    for version, key, value, serial, assigned, _ in entries:
         sent_value = b""
         if with_values and len(value) <= ITEM_BYTES_MAX:
             sent_value = value
@@ -62,13 +108,7 @@ def read_page(container: ContainerEntries, where: slice, after: int, *, with_val
             break
         numbers += (serial, assigned, version)
         strings += (key, sent_value)
-
-    # The order marks the last page. If it does not fit here, the client asks for another page.
-    # After a `break` above, `room` is negative.
-    order = None
-    if len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(indexes):
-        order = pack_numbers(container.order.slice(indexes.start, indexes.stop))
-    return EntryPage(container.version, pack_numbers(numbers), pack_strings(strings), order)
+    return numbers, strings, room
 
 
 def _sort_newer(container: ContainerEntries, indexes: range, after: int) -> list[StoredEntry]:

@@ -1,0 +1,235 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`follow`: a loop over the states of a source, for threads and coroutines, through outages and lost sessions."""
+
+# ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, Self, TypeVar, overload
+
+from dthreading._client.calls import runtime
+from dthreading._client.calls.life_cycle import new_wake
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.session.calls import ANY_SESSION, CALL, READ, WAIT_EVENT, PendingCall, Request
+from dthreading._system.modules.lazy_import import loading
+from dthreading._system.platforms import LOCK_WAIT_S
+from dthreading.coordination._sources import Source, source_of
+from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, ObjectMismatch, is_too_old
+from dthreading.wire.versions import FOLLOW_SINCE, too_old
+
+if TYPE_CHECKING:
+    from dthreading._client.containers.mappings import DictBase
+    from dthreading.objects.async_proxy import Awaited
+    from dthreading.objects.ready import Config
+
+__all__ = ["Follower", "follow"]
+
+P = ParamSpec("P")
+K = TypeVar("K")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+@overload
+def follow(source: DictBase[K, T], /, prefix: str = "") -> Follower[dict[K, T]]: ...
+@overload
+def follow(source: Config | Awaited[Config], /, prefix: str = "") -> Follower[dict[str, Any]]: ...
+@overload
+def follow(source: Callable[P, Coroutine[Any, Any, T]], /, *arguments: P.args, **named: P.kwargs) -> Follower[T]: ...
+@overload
+def follow(source: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Follower[T]: ...
+def follow(source: object, /, *arguments: Any, **named: Any) -> Follower[Any]:
+    """Iterates over a state, with `for` or `async for`: the present one, and then the latest after each change.
+
+    A state may be skipped if another replaces it. The loop waits through any outage, and after a lost session it gives
+    the present state again. A result that changes with the clock alone is given at most once a second.
+
+    Args:
+        source: a `@reads` method, as in `follow(election.leader)`; or a `Config` or `Dict`, whose states are plain
+            dicts.
+        *arguments: those of the method; or the `prefix` of the keys to include, as in `follow(config, "db/")`.
+        **named: the same, by name.
+
+    Raises:
+        TypeError: `source` cannot be followed with these arguments.
+        LockLost: in the loop, if its thread or task has lost a lock, a permit or the leadership.
+        ObjectGone: in the loop, if the object was deleted.
+
+    """
+    return Follower(source_of(source, arguments, named))
+
+
+class _Position(NamedTuple):
+    """The mark of the last state, and the session that has read it."""
+
+    mark: Any = None
+    session: int = ANY_SESSION
+
+
+class Follower(Generic[T_co]):
+    """The iterator that `follow` returns, for one loop at a time. It stays usable after an interrupt or cancellation.
+
+    Between two states it has no call in the group, so a loop may be left without `close`.
+    """
+
+    __module__ = "dthreading.coordination"
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self._position = _Position()
+        self._wake: _Wake | None = None
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Ends the loop at once, also during an outage. Any thread, task or signal handler may call it."""
+        self._is_closed = True
+        if self._wake is not None and self._wake.locked():
+            self._wake.release()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __aiter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T_co:
+        fetch = _Fetch(self)
+        try:
+            for request in fetch.requests():
+                if request is None:
+                    fetch.attach()
+                    continue
+                answered = new_wake()
+                self._wake = _Wake(answered.release)
+                fetch.start(request, self._wake)
+                while not self._is_closed and not answered.acquire(True, LOCK_WAIT_S):
+                    pass
+        finally:
+            fetch.leave()
+        if self._is_closed:
+            raise StopIteration
+        self._position = fetch.position  # no interrupt can come between this and the return, so no state is lost
+        return fetch.state
+
+    async def __anext__(self) -> T_co:
+        with loading():  # importing asyncio is slow
+            from dthreading._client.calls.loop_wakeups import LoopSleeper  # noqa: PLC0415
+            from dthreading.objects.async_proxy import in_thread  # noqa: PLC0415
+
+        fetch = _Fetch(self)
+        try:
+            for request in fetch.requests():
+                if request is None:
+                    await in_thread(fetch.attach)
+                    continue
+                sleeper = LoopSleeper(fetch.leave)
+                self._wake = _Wake(sleeper.wake)
+                fetch.start(request, self._wake)
+                if not self._is_closed:
+                    await sleeper.future
+        finally:
+            fetch.leave()
+        if self._is_closed:
+            raise StopAsyncIteration
+        self._position = fetch.position
+        return fetch.state
+
+
+class _Wake:
+    """Stands in for the lock on which a caller sleeps (see `Client.start_call`). It may be released twice."""
+
+    def __init__(self, wake: Callable[[], object]) -> None:
+        self._wake = wake
+        self._process = os.getpid()
+
+    def locked(self) -> bool:
+        """Whether to wake the caller. In a forked child, that is the parent's."""
+        return self._process == os.getpid()
+
+    def release(self) -> None:
+        with suppress(RuntimeError):  # both the answer and `close` have released a thread's lock
+            self._wake()
+
+
+class _Fetch(Generic[T]):
+    """Gets a follower's next state and position. Its calls change nothing, so they may be left at any time."""
+
+    state: T
+    position: _Position
+
+    def __init__(self, follower: Follower[T]) -> None:
+        self._follower = follower
+        self._owner = follower._source.owner
+        self._client = runtime.client()
+        self._process = os.getpid()
+        self._calls: list[PendingCall] = []
+        """The call in progress, if any."""
+        self._has_attached = False
+
+    def requests(self) -> Iterator[Request | None]:
+        """Yields each request to `start` and wait for, or None to `attach`, until there is a state or a `close`."""
+        while not self._follower._is_closed:
+            try:
+                if (yield from self._read_in_one_session()):
+                    return
+                self._has_attached = False
+            except (ClassMismatch, ObjectMismatch):
+                if self._has_attached:
+                    raise
+                yield None
+            except TypeError as error:
+                if is_too_old(error, FOLLOW_SINCE):
+                    raise TypeError(too_old("follow()", FOLLOW_SINCE)) from None
+                raise
+
+    def _read_in_one_session(self) -> Generator[Request, None, bool]:
+        """Returns whether it has a state. Each call is tied to the session, so that the end of that is noticed."""
+        follower = self._follower
+        if not self._owner._proxy_resolved:
+            self._owner._proxy_resolve()
+        pin = self._owner._proxy_pin  # keeps the attachment, even if another thread re-attaches the proxy
+        held_in = fencing.prepare(Request(pin.target, "follow", (), CALL)).within  # raises if a hold is lost
+        mark, session = follower._position
+        if not self._client.holds_are_valid(session):
+            mark, session = None, held_in
+        work = follower._source.next_state(mark)
+        step = next(work)
+        while True:
+            yield Request(pin.target, step.operation, step.arguments, WAIT_EVENT, within=session)
+            answer = None
+            if not follower._is_closed:
+                with suppress(LockLost):  # the session has ended
+                    answer = self._client.collect(self._calls[0])
+            self.leave()
+            if answer is None or not self._client.holds_are_valid(answer.session):
+                return False
+            session = answer.session
+            try:
+                step = work.send(answer.value)
+            except StopIteration as done:
+                mark, self.state = done.value
+                self.position = _Position(mark, session)
+                return True
+            except Exception:  # the error has taken the place of a state, so whatever comes next is a change
+                follower._position = _Position()
+                raise
+
+    def start(self, request: Request, wake: _Wake) -> None:
+        """Begins a call. C code stores it, so that an interrupt cannot leave it unrecorded."""
+        self.leave()
+        self._calls.extend(map(self._client.start_call, [request], [wake]))
+
+    def leave(self) -> None:
+        """Abandons the call in progress, if any."""
+        if self._calls and self._process == os.getpid():
+            self._client.leave(self._calls[0])
+        self._calls.clear()
+
+    def attach(self) -> None:
+        """Gets the group to accept the object's class and arguments. It blocks."""
+        with suppress(GroupUnreachable):  # the next request waits for the group
+            self._owner._proxy_exist(READ, None)
+            self._has_attached = True

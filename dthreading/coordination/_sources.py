@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What can be followed, and the calls that wait for its next state, without I/O.
+
+A *mark* identifies the state that a follower has last given, and is None before the first. It is never changed in
+place, so the calls may be abandoned at any point.
+"""
+
+# ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple, TypeAlias
+
+from dthreading._client.containers import steps
+from dthreading._client.containers.mappings import DictBase
+from dthreading._client.session.calls import READ, WAIT_EVENT
+from dthreading.objects.class_proxy import Method, Shared
+from dthreading.objects.ready import Config
+from dthreading.objects.stubs import is_stub
+from dthreading.wire.classes.following import CONFIG_VALUES, FOLLOW, NOTHING_SEEN, digest_of
+from dthreading.wire.kinds.containers import identity_of
+
+__all__ = ["Source", "source_of", "without_awaited"]
+
+
+class _MethodSource(NamedTuple):
+    """The results of a `@reads` method. `call` has its name and its arguments, as they are sent."""
+
+    owner: Shared
+    name: str
+    call: tuple[object, ...]
+
+    def next_state(self, mark: bytes | None) -> steps.Steps[tuple[bytes, object]]:
+        """Returns the next mark and state."""
+        answer = yield steps.Step(FOLLOW, (*self.call, mark or NOTHING_SEEN), WAIT_EVENT)
+        result = self.owner._shared_result(self.name, answer)
+        return digest_of(answer), result
+
+
+class _DictSource(NamedTuple):
+    """The entries of a Dict whose keys' identities begin with `prefix`."""
+
+    owner: DictBase[Any, Any]
+    prefix: bytes
+
+    def next_state(self, mark: steps.Selection | None) -> steps.Steps[tuple[steps.Selection, object]]:
+        """Returns the next mark and state."""
+        if mark is None:
+            latest = yield from steps.refresh(self.prefix, steps.Selection({}, version=0))
+        else:
+            latest, seen = mark, _contents(mark)
+            while _contents(latest) == seen:
+                any_key, no_thread = None, 0
+                yield steps.Step("changed", (any_key, latest.version, no_thread), WAIT_EVENT)
+                latest = yield from steps.refresh(self.prefix, latest)
+        pairs = _contents(latest).items()
+        return latest, {self.owner._proxy_decode_key(key): self.owner._proxy_decode(value) for key, value in pairs}
+
+
+def _contents(selection: steps.Selection) -> dict[bytes, bytes]:
+    return {row.key: row.value for _, row in sorted(selection.rows.items())}
+
+
+Source: TypeAlias = _MethodSource | _DictSource
+
+
+def without_awaited(shared: object) -> Any:
+    """The object inside `awaited(object)`. Anything else is returned as it is."""
+    return getattr(shared, "__dict__", {}).get("_awaited", shared)
+
+
+def source_of(subject: object, arguments: tuple[Any, ...], named: dict[str, Any]) -> Source:
+    """Checks the arguments of `follow`."""
+    subject = without_awaited(subject)
+    if isinstance(subject, DictBase):
+        prefix = _prefix_in(arguments, named)
+        return _DictSource(subject, identity_of(subject._proxy_key(prefix)) if prefix else b"")
+    if isinstance(subject, Shared) and issubclass(type(subject), Config):
+        return _Binder(subject)._shared_call(Method(CONFIG_VALUES, "look", READ), [_prefix_in(arguments, named)])
+    owner, stub = _split_method(subject)
+    if not isinstance(owner, Shared) or not is_stub(stub):
+        raise TypeError(
+            "follow() takes a Dict, a Config, or a @reads method as in follow(election.leader), not"
+            f" {type(subject).__name__!r}"
+        )
+    return stub(_Binder(owner), *arguments, **named)  # type: ignore[return-value]
+
+
+def _prefix_in(arguments: tuple[object, ...], named: dict[str, object]) -> str:
+    match (*arguments, *named.values()):
+        case ():
+            return ""
+        case (str() as prefix,) if named.keys() <= {"prefix"}:
+            return str.__str__(prefix)  # a plain string, also for a member of an enum
+    raise TypeError('follow() of a Dict or Config takes only a string, the prefix, as in follow(config, "db/")')
+
+
+def _split_method(method: object) -> tuple[object, object]:
+    """The object and the function of a bound method, or of one that comes from `awaited`."""
+    attributes = getattr(method, "__dict__", {})
+    if "_owner" in attributes and "__wrapped__" not in attributes:  # a decorator may have copied the attributes
+        return attributes["_owner"], attributes.get("_stub")
+    return getattr(method, "__self__", None), getattr(method, "__func__", None)
+
+
+class _Binder(NamedTuple):
+    """Takes the place of `self` in a method's stub, which then returns a source instead of making its call."""
+
+    owner: Shared
+
+    def _shared_call(self, method: Method, values: list[object]) -> _MethodSource:
+        if method.policy is not READ:
+            name = f"{type(self.owner).__name__}.{method.name}()"
+            raise TypeError(f"follow() takes only a method that has @reads and no guard, unlike {name}")
+        return _MethodSource(self.owner, method.name, self.owner._shared_arguments(method, values))

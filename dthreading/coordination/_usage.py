@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`usage`: who holds an object and who waits for it, from the list that operators get."""
+
+# ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from dthreading._client.calls import runtime
+from dthreading._client.discovery.admin_client import ask_any
+from dthreading._client.proxies.local import share
+from dthreading._client.proxies.proxy import Proxy
+from dthreading._client.session.calls import READ
+from dthreading.coordination._sources import without_awaited
+from dthreading.errors import LimitExceeded, NotAllowed
+from dthreading.objects.class_proxy import Shared
+from dthreading.objects.ready import Election
+from dthreading.wire.admin.answers import ShownObject
+from dthreading.wire.admin.listing import key_of
+from dthreading.wire.auth.rights import OPERATOR
+from dthreading.wire.kinds.elections import lock_name
+from dthreading.wire.limits import OBJECTS_LISTED_MAX
+
+__all__ = ["Usage", "usage"]
+
+
+class Usage(NamedTuple):
+    """The users of an object at one moment. Each is the label of a process, such as "job.py web1:4711"."""
+
+    holders: list[str]
+    """At most 50 of the holders, or an election's leader."""
+    waiters: list[str]
+    """The first 50 waiters, or standbys."""
+    waiting: int
+    """The number of all waiters."""
+    free: int | None
+    """The free permits of a semaphore; otherwise None."""
+
+
+def usage(shared: object, /) -> Usage:
+    """Returns who holds an object and who waits for it, as `dthreading why` shows it.
+
+    The answer may be out of date when it arrives, so use it for reports only. In a coroutine, write
+    `await asyncio.to_thread(usage, lock)`.
+
+    Args:
+        shared: a lock, semaphore, queue or `Election`.
+
+    Raises:
+        NotAllowed: this process's credential lacks the role `operator`.
+
+    """
+    proxy = _proxy_of(shared)
+    share(proxy)
+    proxy._proxy_exist(READ, None)  # recalls a kept lock, and comes after this process's earlier calls
+    target = proxy._proxy_target
+    entry = _find(target.namespace, target.name)
+    if entry and "class" in entry and "used_by" not in entry:  # release 0.6.0 lists an election's callers as holders
+        entry = _find(target.namespace, lock_name(target.name))
+    if entry is None:
+        return Usage([], [], waiting=0, free=None)
+    return Usage(
+        holders=[holder["label"] for holder in entry["holders"]],
+        waiters=[waiter["label"] for waiter in entry["waiters"]],
+        waiting=entry["waiting"],
+        free=entry["value"] if target.kind.endswith("Semaphore") else None,
+    )
+
+
+def _proxy_of(shared: object) -> Proxy:
+    proxy = without_awaited(shared)
+    if getattr(type(proxy), "_proxy_is_shared", False):  # an object of `dthreading.asyncio`
+        proxy = proxy._proxy
+    has_unknown_holders = isinstance(proxy, Shared) and not issubclass(type(proxy), Election)
+    if not isinstance(proxy, Proxy) or has_unknown_holders:
+        raise TypeError(f"usage() takes a shared lock, semaphore, queue or election, not {type(proxy).__name__!r}")
+    return proxy
+
+
+def _find(namespace: str, name: str) -> ShownObject | None:
+    listed: list[ShownObject] = _ask_own_replica("locks", (name, OBJECTS_LISTED_MAX, (namespace,)))
+    entry = next((entry for entry in listed if key_of(entry) == (namespace, name)), None)
+    if entry is None and len(listed) == OBJECTS_LISTED_MAX:  # release 0.6.0 does not prefer the exact name
+        raise LimitExceeded(f"over {OBJECTS_LISTED_MAX} names (OBJECTS_LISTED_MAX) contain {name!r}")
+    return entry
+
+
+def _ask_own_replica(query: str, arguments: tuple[object, ...]) -> Any:
+    """The replica that has answered this process is asked first, since another may be behind."""
+    client = runtime.client()
+    if hasattr(client, "describe"):  # the client of an in-process test group
+        return client.describe(query, arguments)
+    settings, link = client.settings, client.service.dialer.link
+    if settings.servers and link is not None:
+        settings = settings._replace(servers=(link.name, *settings.servers))
+    try:
+        return ask_any(settings, query, arguments)
+    except NotAllowed as error:
+        raise NotAllowed(f"usage() needs a credential for the role {OPERATOR}: {error}") from None

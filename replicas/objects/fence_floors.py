@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps fences from falling when state is lost.
+
+A restored group skips fences and slots. An `Election` counts its terms in its own state, which a restore, a reset or a
+deletion sets back. So the leader gives its worker a *floor*, to which that raises the count between two terms. Only the
+worker's result is logged, so replicas need not agree on the floor.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+__all__ = ["FENCES_PER_S", "SLOT_LEAP", "DiscardedStates", "election_floor"]
+
+FENCES_PER_S: Final = 100_000
+"""More grants than a group makes in a second. A new group's fences start above this many for each second since 1970. So
+they exceed those of every earlier group, even one that was restored from the same backup a minute ago, and for
+millennia they stay below 2**53, where JSON and floats are exact.
+"""
+
+SLOT_LEAP: Final = 1_000_000_000
+"""How many slots a restored group skips, so that no session id is reused.
+
+A session's id is the slot that opened it. The old group may have opened sessions after this state was saved, and their
+programs still identify their locks by those ids.
+"""
+
+DISCARDED_MAX: Final = 50_000
+"""The most names in `DiscardedStates`, which take 4 MB. Beyond that, any name counts as discarded."""
+
+
+def election_floor(fence: int, slot: int, now_ms: int) -> int:
+    """A number that no election's fence has exceeded, given the group's last fence and slot. Each term takes a slot."""
+    if slot < SLOT_LEAP:
+        return fence + slot
+    # The next restore may be of an older backup, with fewer leaps, so the time counts in the place of those. It
+    # advances between two floors that have a term and a loss between them, since each of those needs a synced entry.
+    return max(fence + slot % SLOT_LEAP, now_ms * FENCES_PER_S // 1000)
+
+
+class DiscardedStates:
+    """The names under which an object of a class has lost its state, as far as this replica has seen."""
+
+    def __init__(self) -> None:
+        self.is_complete = True
+        self._checksums: set[int] = set()
+
+    def add(self, namespace: str, name: str) -> None:
+        """Notes a reset or a drop."""
+        if len(self._checksums) >= DISCARDED_MAX:
+            self.is_complete = False
+        if self.is_complete:
+            self._checksums.add(_checksum(namespace, name))
+
+    def may_include(self, namespace: str, name: str) -> bool:
+        """False is certain."""
+        return not self.is_complete or _checksum(namespace, name) in self._checksums
+
+
+def _checksum(namespace: str, name: str) -> int:
+    return zlib.crc32(ascii((namespace, name)).encode())

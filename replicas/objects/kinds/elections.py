@@ -1,0 +1,30 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the leader of a ready-made `Election`, or of a subclass, for operators' reports.
+
+Replicas load no pickle, so the leader's session is looked up in the bytes of the state. The names of the attributes
+cannot change, since they are part of the digests of users' subclasses.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+__all__ = ["is_election", "leader_in"]
+
+_WHO: Final = re.compile(rb"\x8c\x04_who\x94(?:\x8c.(\d{0,20})\x94|h.)\x8c\x05_name\x94", re.DOTALL)
+"""In a pickle, a short string has 0x8c and its length before it, and 0x94 after it. "h" repeats an earlier one."""
+
+_SEARCHED_BYTES_MAX: Final = 4096
+"""Bounds the cost of a listing. The attribute comes first, unless a subclass sets its own before it."""
+
+
+def is_election(image: bytes) -> bool:
+    """Whether this is the image of an election."""
+    return _WHO.search(image, 0, _SEARCHED_BYTES_MAX) is not None
+
+
+def leader_in(image: bytes) -> int | None:
+    """The session that leads; None if there is none, or if this is not the image of an election."""
+    found = _WHO.search(image, 0, _SEARCHED_BYTES_MAX)
+    return int(found[1]) if found and found[1] else None

@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`usage`, on a group inside the test's process."""
+
+import threading
+
+import pytest
+
+import dthreading
+import dthreading.asyncio
+from dthreading.coordination import Config, Election, Usage, follow, named, usage
+from dthreading.objects import awaited
+from tests.dthreading.coordination.test_followers import pending
+from tests.dthreading.objects.test_leading import Counted, in_thread, rival, rivals
+from tests.dthreading.objects.test_ready import group
+from tests.dthreading.objects.test_session_losses import waiting
+
+__all__ = ["group"]
+
+UNUSED = Usage([], [], 0, None)
+
+
+def test_semaphore_has_holders_waiters_and_free_permits(group):
+    slots = dthreading.Semaphore(1, name="slots")
+    assert usage(slots) == Usage([], [], 0, free=1)
+    with group.client("holder"):
+        slots.acquire()
+    waiting(group, slots.acquire)
+    assert usage(slots) == usage(dthreading.asyncio.Semaphore(1, name="slots")) == (["holder"], [group.own.label], 1, 0)
+
+
+def test_private_lock_has_its_holder(group):
+    with (lock := dthreading.Lock()):
+        assert usage(lock).holders == [group.own.label]
+    assert usage(lock) == UNUSED
+
+
+@rivals
+@pytest.mark.parametrize("cls", [Election, Counted])
+def test_election_has_its_leader_and_standbys(group, cls, has_block):
+    election = named("leader", cls)
+    with rival(election, group.client("former"), has_block):
+        pass
+    with rival(election, group.client("present"), has_block):
+        standby = waiting(group, lambda: in_thread(election, election.leader))
+        assert usage(awaited(election)) == Usage(["present"], [group.own.label], 1, None)
+    standby.result()
+    assert usage(election) == UNUSED
+
+
+@pytest.mark.parametrize("cls", [Election, Counted])
+def test_follower_of_an_election_is_no_standby(group, cls):
+    election = named("leader", cls)
+    follower = follow(election.leader)
+    next(follower)
+    pending(group, follower)
+    assert usage(election) == UNUSED
+
+
+def test_lock_is_found_among_many_similar_names(group, monkeypatch):
+    monkeypatch.setattr("dthreading.coordination._usage.OBJECTS_LISTED_MAX", 2)
+    with dthreading.Lock(name="order 1"), dthreading.Lock(name="order 2"):
+        assert usage(dthreading.Lock(name="order")) == UNUSED
+
+
+def test_other_objects_are_refused(group):
+    for other in "orders", threading.Lock(), named("it", Config):
+        with pytest.raises(TypeError, match=r"usage\(\) takes"):
+            usage(other)
