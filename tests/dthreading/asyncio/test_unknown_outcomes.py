@@ -10,6 +10,7 @@ from dthreading import LockLost, OutcomeUnknown, Transaction, asyncio
 from dthreading.asyncio import _cancellation
 from dthreading.objects import awaited, named
 from dthreading.objects.ready import Counter, Election
+from dthreading.queue import Queue
 from tests.system.situations.cancellations import pass_turns
 
 
@@ -120,6 +121,28 @@ async def test_change_in_flight_raises_outcome_unknown_from_its_call(process, ho
 async def test_block_raises_outcome_unknown_for_change_of_inner_task(process, hold, change, way):
     with pytest.RaisesGroup(OutcomeUnknown, allow_unwrapped=True):
         await lose_during(process, lambda p: INDIRECTLY[way](CHANGES[change](p)), hold)
+
+
+@pytest.mark.parametrize(("puts", "error"), [(1, LockLost), (2, OutcomeUnknown)])
+async def test_block_reports_change_that_its_thread_has_in_flight(group, other, process, until_waiting, puts, error):
+    out = Queue(1, name="out")
+
+    def put():
+        with other, contextlib.suppress(OutcomeUnknown):
+            out.put("item")
+
+    async def work():
+        async with process.lock:
+            await asyncio.to_thread(put)
+            rest = asyncio.gather(asyncio.Future(), *[asyncio.to_thread(put) for _ in range(puts - 1)])
+            await pass_turns()
+            if puts > out.maxsize:
+                until_waiting(out, "putters")
+            group.lose(other)
+            await rest
+
+    with pytest.raises(error):
+        await work()
 
 
 @pytest.mark.parametrize("change", ["write", "put", "set"])

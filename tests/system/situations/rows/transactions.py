@@ -41,11 +41,13 @@ def maker(queue_class, container_class):
 def commit(x, steps, **options):
     with x.transaction(**options) as t:
         steps(t)
+    assert t.committed
 
 
 async def async_commit(x, steps, **options):
     async with x.transaction(**options) as t:
         steps(t)
+    assert t.committed
 
 
 def do_job(x, steps):
