@@ -17,10 +17,10 @@ from dthreading._transactions.step_list import StepList
 from dthreading.errors import Conflict, DThreadingError, InternalError, OutcomeUnknown, ProtocolError, ShutDown
 from dthreading.wire.kinds import transactions as wire
 
-__all__ = ["Outcome", "TransactionCommit"]
+__all__ = ["CommitOutcome", "TransactionCommit"]
 
 
-class Outcome:
+class CommitOutcome:
     """What remains of a commit, so that a transaction does not keep its values and objects alive."""
 
     has_happened: bool | None = False
@@ -40,7 +40,7 @@ class TransactionCommit:
     """
 
     def __init__(
-        self, steps: StepList, block: Block | None, timer: Timer, direct: DirectChanges, outcome: Outcome
+        self, steps: StepList, block: Block | None, timer: Timer, direct: DirectChanges, outcome: CommitOutcome
     ) -> None:
         self.outcome = outcome
         self._direct = direct

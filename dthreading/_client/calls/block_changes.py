@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records which changes of coroutines are in flight inside each `async with` block of a lock, permit or task.
+"""Records which changes are in flight inside each `async with` block of a lock, permit or task.
 
 A block that loses its session is cancelled (see `dthreading.asyncio._cancellation`). That must not hide a change which
 may have happened, since a program may repeat the block after `LockLost`.
@@ -7,34 +7,39 @@ may have happened, since a program may repeat the block after `LockLost`.
 
 from __future__ import annotations
 
-import asyncio
-import weakref
+from _thread import get_ident
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.session.endings import CHANGES
 
 if TYPE_CHECKING:
-    from dthreading._client.session.calls import PendingCall, Request
+    import asyncio
+    import weakref
 
-__all__ = ["BlockChanges", "FencedChange", "change_of"]
+    from dthreading._client.session.calls import CallPolicy, PendingCall
+
+__all__ = ["BlockChanges", "FencedChange", "change_of", "note_blocking"]
 
 _entered: Final[ContextVar[tuple[BlockChanges, ...]]] = ContextVar("dthreading.block_changes", default=())
 """The blocks that were entered in this context. Those that have ended are dropped when the next one is entered."""
 
 
 class BlockChanges:
-    """The changes of one block of `task`, including those of the tasks that it starts."""
+    """The changes of one block of `task`, including those of the tasks and `to_thread` calls that it starts."""
 
-    __slots__ = ("is_awaiting", "is_open", "task", "unreported")
+    __slots__ = ("is_awaiting", "is_open", "latest_by_thread", "task", "thread", "unreported")
 
     def __init__(self, task: weakref.ref[asyncio.Task[object]] | None) -> None:
         self.task = task
+        self.thread = get_ident()
         self.is_open = False
         self.is_awaiting = False
         """Whether the block's own task is waiting for the outcome of a change."""
         self.unreported: set[PendingCall] = set()
         """The calls in flight, and those whose unknown outcome has not been raised in the block's own task."""
+        self.latest_by_thread: dict[int, PendingCall] = {}
+        """The latest change of each other thread."""
 
     def enter(self) -> None:
         """Records the changes that are made in this context, until `is_open` is cleared."""
@@ -43,7 +48,8 @@ class BlockChanges:
 
     def first_unknown(self) -> PendingCall | None:
         """After the loss of the session, the first unreported change that may have happened."""
-        sent = [call for call in self.unreported.copy() if call.sent]
+        calls = [*self.unreported.copy(), *self.latest_by_thread.copy().values()]
+        sent = [call for call in calls if call.sent and not call.finished]
         return min(sent, key=lambda call: call.sequence, default=None)
 
 
@@ -62,9 +68,9 @@ class FencedChange:
         for block in self._blocks:
             block.unreported.add(call)
 
-    async def wait(self, woken: asyncio.Future[None]) -> None:
+    async def wait(self, woken: asyncio.Future[None], task: asyncio.Task[object] | None) -> None:
         """Awaits a wake-up, for a task that will then get the outcome if there is one."""
-        own_blocks = self._own_blocks()
+        own_blocks = [block for block in self._blocks if block.task is not None and block.task() is task]
         try:
             for block in own_blocks:
                 block.is_awaiting = True
@@ -86,17 +92,23 @@ class FencedChange:
             for block in self._blocks:
                 block.unreported.discard(call)
 
-    def _own_blocks(self) -> list[BlockChanges]:
-        task = asyncio.current_task()
-        return [block for block in self._blocks if block.task is not None and block.task() is task]
+
+def change_of(policy: CallPolicy) -> FencedChange | None:
+    """A record for a coroutine's call that is tied to a session; None unless it is a change inside a block."""
+    if _is_change(policy) and (blocks := _open_blocks()):
+        return FencedChange(blocks)
+    return None
 
 
-def change_of(request: Request) -> FencedChange | None:
-    """A record for a request that is tied to a session; None unless it is a change inside a block."""
-    if request.policy.on_lost is not CHANGES or request.policy.gives_back:
-        return None
-    blocks = _open_blocks()
-    return FencedChange(blocks) if blocks else None
+def note_blocking(call: PendingCall) -> None:
+    """Records a thread's call that is tied to a session. The loop's own thread always gets its outcome."""
+    for block in _entered.get():
+        if block.is_open and block.thread != get_ident() and _is_change(call.policy):
+            block.latest_by_thread[get_ident()] = call
+
+
+def _is_change(policy: CallPolicy) -> bool:
+    return policy.on_lost is CHANGES and not (policy.gives_back or policy.only_waits)
 
 
 def _open_blocks() -> list[BlockChanges]:
