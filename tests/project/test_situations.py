@@ -36,8 +36,8 @@ OPERATORS = {
         *("add", "iadd", "mul", "imul", "or", "ior", "ror", "eq", "enter", "aenter"),
     )
 }
-NOT_USES = {"name", "all_tasks_done", "mutex", "not_empty", "not_full", "queue"}
-"""`name` makes no call, and the others only raise an error that says what to use instead."""
+NOT_USES = {"name", "all_tasks_done", "mutex", "not_empty", "not_full"}
+"""`name` makes no call, and an interrupt can leave the others held, as it can a `threading.Condition`."""
 
 
 def members(cls: type, *, is_async: bool) -> set[str]:

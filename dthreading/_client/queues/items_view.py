@@ -124,7 +124,7 @@ class ItemsView(Sequence[Any]):
         return iter(self.copy())
 
     def __reversed__(self) -> Iterator[Any]:
-        return reversed(self.copy())
+        return reversed(list(self.copy()))
 
     def __eq__(self, other: object) -> bool:
         return bool(self._read() == other)

@@ -118,6 +118,7 @@ def thread_row(cls, order):
         Use(lambda x: x.get(timeout=BRIEF_S), raises=queue.Empty),
         Use(lambda x: x.put(3, timeout=BRIEF_S), given=put_two, raises=queue.Full),
         Use(lambda x: (x.unfinished_tasks, x.is_shutdown), returns=(0, False)),
+        Use(lambda x: sorted(x.queue), given=put_two, returns=[1, 2]),
     ]
     return Row(cls.__name__, cls, counts, uses, arguments=[2], hooks=Unique)
 
