@@ -8,13 +8,13 @@ import pytest
 from replicas.machine.core import Machine
 from replicas.objects.base import Waiter, WaitQueue
 from replicas.objects.kinds.event import Event
-from replicas.objects.usage import Usage
+from replicas.objects.usage import NamespaceUsage
 
 
 @pytest.fixture
 def queue() -> WaitQueue:
     owner = Event(Machine())
-    owner.usage = Usage({})
+    owner.usage = NamespaceUsage({})
     return owner.waiting
 
 

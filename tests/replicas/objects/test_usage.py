@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from replicas.objects.usage import NOWHERE, Usage, add_count
+from replicas.objects.usage import NOWHERE, NamespaceUsage, add_count
 from tests.replicas.machine.harness import Bench, Client
 
 
@@ -18,7 +18,7 @@ def test_add_count_removes_sum_that_becomes_zero() -> None:
 
 def test_bytes_count_per_namespace_and_per_session_across_namespaces() -> None:
     putters: dict[int, int] = {}
-    first, second = Usage(putters), Usage(putters)
+    first, second = NamespaceUsage(putters), NamespaceUsage(putters)
     first.add_bytes(1, 100)
     first.add_bytes(2, 20)
     second.add_bytes(1, 3)

@@ -142,8 +142,8 @@ MUTANTS: Final = (
         "a learner's acknowledgement counts",
         "replicas/paxos Leadership.__init__",
         {
-            "replaces": "followers: self.followers = {one: Follower(self.base, now_ms) for one in (1, 2, 3) if one != "
-            "replica}"
+            "replaces": "followers: self.followers = {one: FollowerState(self.base, now_ms) for one in (1, 2, 3) "
+            "if one != replica}"
         },
         _GROWS,
     ),
