@@ -11,4 +11,4 @@ PlainElection = plain_class(Election)
 class Office(PlainElection):
     @reads
     def sight(self):
-        return [self._who, self._name, self._fence]
+        return [self._who, self.leader()]

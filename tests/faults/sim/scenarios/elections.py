@@ -2,11 +2,13 @@
 """Scenario in which threads lead in `with election.leading()`, through outages about as long as their leases.
 
 A standby gets no error, a leader that has a successor changes nothing any more, and its block ends with an error.
+Followers of the leader, and of the Dict in which leaders note their terms, get no error and never go back in time.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -14,7 +16,9 @@ from typing import Any, Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.primitives import with_statement
+from dthreading._client.calls import runtime
+from dthreading._client.calls.life_cycle import new_wake
+from dthreading.coordination import _followers, follow
 from dthreading.errors import LockLost
 from dthreading.objects import named, replicated
 from dthreading.objects.ready import Election
@@ -39,31 +43,54 @@ def plan_of(seed: int) -> Plan:
 
 
 class Candidates(Program):
-    """Two threads of each process lead again and again."""
+    """Two threads of each process lead again and again, and two follow them."""
 
     is_installed: Callable[[], bool]
     _highest_fence = 0
 
     def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
-        return [partial(self._run, process, rng)] * 2
+        followers: list[Any] = []
+        watchers = [partial(self._watch, process, followers, of_dict=of_dict) for of_dict in (False, True)]
+        return [*[partial(self._run, process, rng)] * 2, *watchers, partial(self._close, process, followers)]
+
+    def _watch(self, process: Process, followers: list[Any], *, of_dict: bool) -> None:
+        while self.scene.busy() and not self.is_installed():
+            process.sleep(POLL_S)
+        if not self.scene.busy():
+            return
+        if of_dict:
+            followers.append(follow(dthreading.Dict(name="terms"), "term"))
+            fences = (terms["term"] for terms in followers[-1] if terms)
+        else:
+            followers.append(follow(named("office", SharedOffice).leader))
+            fences = (fence for _, fence in filter(None, followers[-1]))
+        for earlier, later in itertools.pairwise(fences):
+            assert earlier <= later, "a follower has gone back to an earlier term"
+            self.scene.saw(f"candidates: followed {'the dict' if of_dict else 'the leader'}")
+
+    def _close(self, process: Process, followers: list[Any]) -> None:
+        while self.scene.busy():
+            process.sleep(POLL_S)
+        for follower in followers:
+            follower.close()
 
     def _run(self, process: Process, rng: random.Random) -> None:
-        election, beat = named("office", SharedOffice), dthreading.Event(name="beat")
+        election, terms = named("office", SharedOffice), dthreading.Dict(name="terms")
         while self.scene.busy():
             process.sleep(POLL_S)
             if self.is_installed():
-                self._lead(process, election, beat, rng.randrange(8))
+                self._lead(process, election, terms, rng.randrange(8))
 
-    def _lead(self, process: Process, election: Any, beat: dthreading.Event, beats: int) -> None:
+    def _lead(self, process: Process, election: Any, terms: Any, beats: int) -> None:
         fence = None
         try:
             with Election.leading(election, process.name) as fence:
                 self._highest_fence = max(fence, self._highest_fence)
-                for _ in range(beats):
+                for beat in range(beats):
                     process.sleep(POLL_S)
                     has_successor = fence < self._highest_fence
                     with contextlib.suppress(*LOSSES):
-                        beat.set()
+                        terms.update(term=fence, beat=beat)
                         assert not has_successor, "a former leader has changed an object"
                 has_successor = fence < self._highest_fence
         except LOSSES as error:
@@ -74,11 +101,24 @@ class Candidates(Program):
             assert not has_successor, "a former leader was not told"
 
 
+class _VirtualWake:
+    """The lock on which a follower sleeps, in virtual time."""
+
+    def __init__(self) -> None:
+        self._lock = new_wake()
+        self.release = self._lock.release
+
+    def acquire(self, _blocking: bool, seconds: float) -> bool:
+        if self._lock.locked():
+            runtime.client()._process.sleep(seconds, self._lock)
+        return self._lock.acquire(False)
+
+
 class ElectionsSimulation(ClassesSimulation, user_programs.ProgramsSimulation):
     """A simulation of threads that take part in an election."""
 
     def run(self) -> None:
         program = self._programs["candidates"] = Candidates(self.scene)
         program.is_installed = lambda: all(installer.over for installer in self.installers)
-        with mock.patch.object(with_statement, "logger"):
+        with mock.patch.object(_followers, "new_wake", _VirtualWake):
             super().run()

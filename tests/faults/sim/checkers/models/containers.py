@@ -9,7 +9,7 @@ from itertools import accumulate
 from typing import Any
 
 from dthreading.wire.kinds import transactions as verbs
-from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_strings
+from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_numbers, unpack_strings
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.messages import Status
 from dthreading.wire.values import decode_item, encode_item
@@ -18,7 +18,7 @@ from tests.faults.sim.checkers.models.base import WAITS, Caller, Raises, Waiting
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
 TICK_US = 250_000
-READS = {"size", "entry", "values_at", "rows", "changed", "key_turn", "end_turn"}
+READS = {"size", "entry", "values_at", "rows", "rows_since", "changed", "key_turn", "end_turn"}
 
 
 @dataclass(eq=False)
@@ -80,6 +80,14 @@ class Dict(Transactional):
         numbers = [number for entry in page for number in (entry.serial, entry.assigned, entry.version)]
         strings = [string for entry in page for string in entry.row(with_values)[:2]]
         return self.version, pack_numbers(numbers), pack_strings(strings), pack_numbers([e.serial for e in chosen])
+
+    def do_rows_since(self, _: Caller, prefix: bytes, after: int, known: bytes) -> Any:
+        chosen = [entry for entry in self.entries if identity_of(entry.key).startswith(prefix)]
+        page = sorted((entry for entry in chosen if entry.version > after), key=lambda entry: entry.version)
+        numbers = [number for entry in page for number in (entry.serial, entry.assigned, entry.version)]
+        strings = [string for entry in page for string in (entry.key, entry.value)]
+        remain = bytes(any(entry.serial == serial for entry in self.entries) for serial in unpack_numbers(known))
+        return self.version, pack_numbers(numbers), pack_strings(strings), remain
 
     def do_changed(self, caller: Caller, key: bytes | None, expected: int, thread: int) -> Any:
         return self._version_of(key) != expected or self.park(caller, self.waiting, thread, (key, expected))

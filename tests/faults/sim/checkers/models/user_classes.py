@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
 from dthreading.wire.classes import marks
+from dthreading.wire.classes.following import digest_of
 from dthreading.wire.classes.options import without_version
 from dthreading.wire.messages import Status
 from replicas.classes.class_loader import LoadedProgram
@@ -24,7 +25,7 @@ from replicas.classes.library import Clock
 from replicas.classes.worker_messages import AT, LEFT, CallOutcome
 from replicas.machine import log_commands
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
-from tests.faults.sim.classes import ALL_VERSIONS, DATA, SIGHT, TILLS, Version
+from tests.faults.sim.classes import ALL_VERSIONS, DATA, OFFICE, SIGHT, TILLS, Version
 
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.models.reference import Reference
@@ -86,6 +87,10 @@ class Object(Model):
             self.me, self.fresh, self.state = None, True, (self.reference.slot,)
             self.reference.seen.append("object: it was reset")
             return None
+        if caller.operation == "follow":
+            name, data, seen = arguments
+            self.park(caller, self.waiting, data=[name, DATA.loads(data), seen, False])
+            return WAITS
         name, data, *waits = arguments
         self.park(caller, self.waiting, data=[name, DATA.loads(data), waits != [False], False])
         return WAITS
@@ -131,6 +136,7 @@ class Object(Model):
                 assert not any(map(self._can_go_on, self.waiting)), (
                     f"{self.key}: a waiter could proceed but was not woken"
                 )
+                assert not any(map(self._is_behind, self.waiting)), f"{self.key}: a follower was not told of a change"
                 due = [ceil(when * 1000) for one in self._marked("at") if (when := vars(one)["at"](self.me))]
                 assert entry.due_ms == min(due, default=None), f"{self.key} is due at {due}, not {entry.due_ms}"
         was_fresh, self.fresh = self.fresh, self.me is None or (self._is_as_made() if entry.change else self.fresh)
@@ -167,6 +173,9 @@ class Object(Model):
         self.me, self.version = upgraded, version.number
 
     def _step(self, waiting: Waiting, step: int, value: Any) -> None:
+        if waiting.caller.operation == "follow":
+            self._step_follower(waiting, step)
+            return
         name, values, waits, is_asked = waiting.data
         if self.present in TILLS and not is_asked and not self._is_served(name):
             assert step == CallOutcome.REFUSED, f"{waiting.caller} is not served"
@@ -185,6 +194,8 @@ class Object(Model):
         assert not any(map(self._can_go_on, before)), f"{waiting.caller} goes before one who has waited longer"
         if self._marked("left") and waiting.caller.operation == "call":
             self.reference.has(waiting.caller.session, self)
+        if self.present is OFFICE and name == "lead" and step == CallOutcome.ANSWERED and value:
+            self.me._fence = max(self.me._fence, DATA.loads(value) - 1)  # fences may skip numbers
         outcome = self._run(waiting.caller.session, name, values)
         if isinstance(outcome, list) and waits:
             assert step in {CallOutcome.WAITS, CallOutcome.SENT_ON}, f"{waiting.caller} is to wait"
@@ -200,6 +211,27 @@ class Object(Model):
             assert value[0] == "LookupError", value
             outcome = value
         self.told(waiting, False if isinstance(outcome, list) else outcome)
+
+    def _step_follower(self, waiting: Waiting, step: int) -> None:
+        news = self._news_for(waiting)
+        assert step == (CallOutcome.WAITS if news is None else CallOutcome.ANSWERED), f"{waiting.caller} has {news}"
+        if news is not None:
+            self.reference.seen += ["object: a follower was woken"] * self.starts_timeout(waiting)
+            waiting.leave()
+            self.told(waiting, news)
+        elif not self.starts_timeout(waiting):
+            waiting.data[-1] = True
+            self.waiting.remove(waiting)
+            self.waiting.append(waiting)
+            self.reference.said.append((*waiting.caller[:3], int(Status.PARKED), None))
+
+    def _news_for(self, follower: Waiting) -> bytes | None:
+        name, values, seen, _ = follower.data
+        result = self._run(follower.caller.session, name, values)
+        return None if digest_of(result) == seen else result
+
+    def _is_behind(self, waiting: Waiting) -> bool:
+        return waiting.caller.operation == "follow" and self.starts_timeout(waiting) and bool(self._news_for(waiting))
 
     def _run(self, session: int, name: str, values: list[Any]) -> Any:
         """Run a method, and return its encoded result or where it waits."""
@@ -219,7 +251,7 @@ class Object(Model):
         return [name, values]
 
     def _can_go_on(self, waiting: Waiting) -> bool:
-        return bool(waiting.data[3]) and self._holds(*waiting.data[:2])
+        return waiting.caller.operation != "follow" and bool(waiting.data[3]) and self._holds(*waiting.data[:2])
 
     def _holds(self, name: str, values: list[Any]) -> bool:
         guard = getattr(type(self.me), name).__dict__.get("when")
