@@ -21,6 +21,7 @@ DIRECTIVE = re.compile(
 MODULES = (
     "dthreading",
     "dthreading.asyncio",
+    "dthreading.coordination",
     "dthreading.errors",
     "dthreading.futures",
     "dthreading.managers",
