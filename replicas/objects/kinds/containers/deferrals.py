@@ -200,5 +200,10 @@ class ContainerDeferrals(ContainerBatches):
 
 def _has_busy_twin(waiter: Waiter) -> bool:
     """Whether the waiter is a transaction that waits at several containers, of which one is busy."""
-    owners = (twin.owner for twin in waiter.twins or ())
-    return any(isinstance(owner, ContainerDeferrals) and owner.is_busy for owner in owners)
+    twins = waiter.twins or []
+    for position, twin in enumerate(twins):
+        if isinstance(twin.owner, ContainerDeferrals) and twin.owner.is_busy:
+            if position > 1:  # move it forward, since each of thousands of containers may ask; the first twin must stay
+                twins[1], twins[position] = twin, twins[1]
+            return True
+    return False
