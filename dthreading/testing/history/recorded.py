@@ -19,10 +19,12 @@ from typing import Any, Final, NamedTuple
 
 __all__ = [
     "SESSION_ENDED",
+    "SEVERAL_PERMITS",
     "TASK_FROM",
     "TRANSACTION",
     "UNCHECKABLE",
     "UNDO",
+    "UNOWNED",
     "Call",
     "Declaration",
     "Error",
@@ -39,9 +41,16 @@ SESSION_ENDED: Final = "session ended"
 
 TRANSACTION: Final = "used in a transaction"
 TASK_FROM: Final = "used in task_from"
+SEVERAL_PERMITS: Final = "used with n"
+UNOWNED: Final = "used with owned=False"
 
-UNCHECKABLE: Final = {TRANSACTION: "a transaction", TASK_FROM: "a call of task_from"}
-"""The operations that mark an object as uncheckable, with the cause. The models know only calls of a single object."""
+UNCHECKABLE: Final = {
+    TRANSACTION: "a transaction",
+    TASK_FROM: "a call of task_from",
+    SEVERAL_PERMITS: "an acquire of several permits",
+    UNOWNED: "a proxy with owned=False",
+}
+"""The operations that mark an object as uncheckable, with the cause. The models do not know these uses."""
 
 UNDO: Final = "undo"
 """The operation that gives back whatever an abandoned call was granted."""

@@ -15,6 +15,7 @@ from dthreading._client.proxies.local import Local
 from dthreading.objects.class_proxy import Method, Shared
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
+from dthreading.testing.history.recorded import UNOWNED
 from dthreading.testing.history.watched_containers import WRAPPERS, content_of
 from dthreading.testing.history.watched_primitives import Watched
 from dthreading.testing.history.watcher import Watcher
@@ -48,6 +49,8 @@ def watch(watcher: Watcher, proxy: Any, name: str | None, made_with: tuple[objec
             made_with = _model_arguments(kind, proxy)
         watcher.history.declare(name, kind, *made_with)
     watcher.add(name, proxy)
+    if not getattr(proxy, "_proxy_is_owned", True):
+        watcher.mark_uncheckable(name, UNOWNED)
     return Watched(watcher, proxy, name)
 
 

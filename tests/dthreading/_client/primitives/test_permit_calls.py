@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Semaphores with `n=` and `owned=False`, for threads and tasks, on an in-process group."""
+
+import copy
+import gc
+import pickle
+
+import pytest
+
+import dthreading
+from dthreading import asyncio
+from dthreading._client.primitives import permit_calls
+from dthreading.errors import LockLost, ObjectGone
+from dthreading.testing.history import History, Undecided
+from dthreading.wire.versions import PERMITS_SINCE
+from replicas.objects.machine_limits import Limits
+
+pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
+
+
+def use_version(group, version):
+    group.catch_up()
+    group.machine.set_limits(Limits(machine_version=version).to_settings())
+
+
+def test_thousand_permits_take_two_entries(group):
+    memory = dthreading.Semaphore(1000, name="memory")
+    assert memory._value == 1000
+    gc.collect()
+    before = group.machine.applied
+    with memory.within(n=1000):
+        pass
+    assert group.machine.applied == before + 2
+
+
+@pytest.mark.parametrize("private", [False, True])
+@pytest.mark.parametrize(
+    ("n", "error"),
+    [
+        (0, ValueError),
+        (1.5, TypeError),
+        ("2", TypeError),
+        (None, TypeError),
+        (float("inf"), ValueError),
+        (10**30, ValueError),
+    ],
+)
+def test_invalid_n_takes_nothing(n, error, private):
+    semaphore = dthreading.Semaphore(3, private=private, name=None if private else "slots")
+    with pytest.raises(error):
+        semaphore.acquire(n=n)
+    assert semaphore.acquire(False, n=3)
+
+
+@pytest.mark.parametrize("base", [dthreading.Semaphore, asyncio.Semaphore])
+def test_within_refuses_a_subclass_that_releases_one_permit(base):
+    class Single(base):
+        def release(self):
+            return super().release()
+
+    with pytest.raises(TypeError, match=r"Single\.release needs a parameter n"):
+        Single(3, name="slots").within(n=2)
+
+
+def test_release_after_a_lost_session_names_the_semaphore(group):
+    semaphore = dthreading.Semaphore(3, name="slots")
+    semaphore.acquire(n=2)
+    group.lose(group.own)
+    with pytest.raises(LockLost, match="Semaphore 'slots'"):
+        semaphore.release(2)
+    assert semaphore._value == 3
+
+
+def test_unowned_permits_outlast_their_session_and_fence_nothing(group):
+    spaces = copy.copy(dthreading.Semaphore(3, name="spaces", owned=False))
+    spaces.acquire(n=2)
+    group.lose(group.own)
+    assert spaces._value == 1
+    dthreading.Event(name="filled").set()
+    spaces.release(2)
+    assert spaces._value == 3
+
+
+@pytest.mark.parametrize("cls", [dthreading.Semaphore, asyncio.Semaphore])
+def test_private_unowned_permits_stay_taken_after_a_move(group, cls):
+    spaces = cls(2, private=True, owned=False)
+    assert asyncio.run(spaces.acquire()) if cls is asyncio.Semaphore else spaces.acquire()
+    pickle.dumps(spaces)
+    group.lose(group.own)
+    assert getattr(spaces, "_proxy", spaces)._value == 1
+
+
+def test_private_unowned_semaphore_is_not_made_anew(group):
+    with group.client("maker") as maker:
+        spaces = dthreading.Semaphore(1, private=True, owned=False)
+        spaces.acquire()
+        pickled = pickle.dumps(spaces)
+    maker.close()
+    with pytest.raises(ObjectGone):
+        pickle.loads(pickled).acquire()
+
+
+def test_release_for_a_process_that_has_exited_warns(group, caplog, monkeypatch):
+    monkeypatch.setattr("dthreading._client.process.notices._logged", set())
+    with group.client("producer") as producer:
+        dthreading.Semaphore(2, name="spaces").acquire()
+    producer.close()
+    dthreading.Semaphore(2, name="spaces").release()
+    assert "write Semaphore(n, owned=False)" in caplog.text
+
+
+def test_release_of_an_unlocked_lock_points_to_unowned_permits():
+    with pytest.raises(RuntimeError) as raised:
+        dthreading.Lock(name="gate").release()
+    assert str(raised.value) == "release unlocked lock"
+    assert "BoundedSemaphore(1, owned=False)" in raised.value.__notes__[0]
+
+
+def test_older_group_names_the_argument_that_it_lacks(group):
+    use_version(group, PERMITS_SINCE - 1)
+    with pytest.raises(TypeError, match=r"'slots' with n=2 needs dthreading 0\.7\.0"):
+        dthreading.Semaphore(2, name="slots").acquire(n=2)
+    with pytest.raises(TypeError, match=r"'slots' with owned=False needs dthreading 0\.7\.0"):
+        asyncio.run(asyncio.Semaphore(2, name="slots", owned=False).acquire())
+
+
+def test_signals_are_acknowledged_again_some_time_after_a_refusal(group, monkeypatch):
+    monkeypatch.setattr(type(group.own.settings), "embedded", False)
+    items = dthreading.Semaphore(0, name="items")
+
+    def next_operation():
+        return permit_calls.PermitCall(items._proxy_target, 1, 1, waits=True, owned=True).operation
+
+    use_version(group, PERMITS_SINCE - 1)
+    items.release()
+    assert items.acquire()
+    assert next_operation() == "acquire"
+    group.clock.advance(permit_calls.OLD_GROUP_S)
+    assert next_operation() == "acquire_permits"
+
+
+def test_task_releases_permits_in_other_portions_than_it_acquired(group):
+    async def main():
+        slots = asyncio.BoundedSemaphore(10**9, name="slots")
+        await slots.acquire(n=10**9 - 2)
+        await slots.acquire(n=2)
+        await slots.release()
+        with pytest.raises(ValueError, match="too many"):
+            slots.release(10**9)
+        await slots.release(10**9 - 2)
+        assert [*slots._proxy_granted.takers(group.own.session).values()] == [1]
+        assert slots._proxy._value == 10**9 - 1
+
+    asyncio.run(main())
+
+
+def test_private_bounded_release_of_a_task_is_refused_as_a_whole():
+    async def main():
+        slots = asyncio.BoundedSemaphore(2, private=True)
+        await slots.acquire()
+        await slots.acquire()
+        waiters = asyncio.gather(slots.acquire(), slots.acquire())
+        await asyncio.sleep(0)
+        with pytest.raises(ValueError, match="too many"):
+            slots.release(3)
+        assert slots.locked()
+        slots.release(2)
+        assert await waiters == [True, True]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("owned", "use", "cause"),
+    [
+        (True, lambda slots: slots.acquire(n=2), "several permits"),
+        (True, lambda slots: slots.within(n=2), "several permits"),
+        (False, lambda slots: slots.acquire(), "owned=False"),
+    ],
+)
+def test_history_refuses_what_its_model_lacks(owned, use, cause):
+    history = History()
+    use(history.watch(dthreading.Semaphore(2, name="slots", owned=owned)))
+    with pytest.raises(Undecided, match=f"{cause}.* slots"):
+        history.check()
