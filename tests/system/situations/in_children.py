@@ -17,7 +17,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 import dthreading
-from tests.system.situations import interrupts, kept_locks
+from tests.system.situations import interrupts, kept_locks, second_process
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run
@@ -151,6 +151,16 @@ def pause(subjects: list[Subject]) -> None:
     except dthreading.LockLost:
         for subject, expected in zip(subjects, states, strict=True):
             _report_data_kept(subject, objects, expected)
+
+
+def paused_waiting(subjects: list[Subject]) -> None:
+    for label, failures in second_process.paused_waiting(subjects).items():
+        report(SUBJECTS[label], failures)
+
+
+def exit_after_call(subjects: list[Subject]) -> None:
+    for subject in subjects:
+        report(subject, second_process.exit_after_call(subject))
 
 
 def failover(subjects: list[Subject]) -> None:

@@ -13,7 +13,16 @@ from dthreading._client.containers.base import Container
 from dthreading._client.primitives.keepable import Keepable
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing import local
-from tests.system.situations import bound_methods, cancellations, in_flight, interrupts, processes, trials, variations
+from tests.system.situations import (
+    bound_methods,
+    cancellations,
+    in_flight,
+    interrupts,
+    processes,
+    second_process,
+    trials,
+    variations,
+)
 from tests.system.situations.table import Subject, Use, construct
 
 
@@ -56,8 +65,8 @@ def each_use(check: Callable[[Subject, Use], Awaitable[None]]) -> Callable[..., 
     return in_process(lambda subject, _: trials.for_each_use(subject, check))
 
 
-def in_child(name: str) -> Situation:
-    return Situation(name, functools.partial(processes.in_child, name), is_batch=True)
+def in_child(name: str, exempt: Callable[[Subject], str] = lambda _: "") -> Situation:
+    return Situation(name, functools.partial(processes.in_child, name), exempt, is_batch=True)
 
 
 def shared_only(subject: Subject) -> str:
@@ -121,7 +130,9 @@ SITUATIONS = [
     Situation("unnamed", each_use(variations.check_unnamed), why_not_unnamed),
     Situation("longest_name", in_process(variations.check_longest_name), shared_only),
     *map(in_child, ["gevent", "eventlet", "fork", "spawn", "parent_exited", "main_thread_ended"]),
-    Situation("kept", functools.partial(processes.in_child, "kept"), keepable_only, is_batch=True),
+    in_child("kept", keepable_only),
+    in_child("paused_waiting", second_process.why_no_wait),
+    in_child("exit_after_call", second_process.why_no_exit),
     Situation("pause", processes.pause, is_batch=True),
     Situation("failover", processes.failover, is_batch=True),
 ]
