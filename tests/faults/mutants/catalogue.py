@@ -50,6 +50,7 @@ SIMULATIONS: Final = {
     "rate_limits": ("rate-limits",),
     "many_keys": ("many-keys",),
     "lifetimes": ("runs",),
+    "signals": ("signals",),
     "keeping": ("keeping",),
     "partitions": ("partitions",),
     "endings": ("programs",),

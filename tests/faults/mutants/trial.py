@@ -205,6 +205,12 @@ def _runs() -> Callable[[int], Any]:
     return lambda seed: scenario.RunsSimulation(scenario.plan_of(seed)).run()
 
 
+def _signals() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which semaphores carry signals."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.signals")
+    return lambda seed: scenario.simulation_of(seed).run()
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.faults.sim.storage.simulation").Directory
     return lambda seed: directory(seed).run()
@@ -235,6 +241,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "many-keys": _many_keys,
     "several-queues": _several_queues,
     "runs": _runs,
+    "signals": _signals,
     "partitions": _partitions,
 }
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from dthreading.wire import messages as wire
 from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.kinds.permits import HOLD, SIGNAL, UNOWNED
 from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from tests.faults.sim.checkers.models.base import Model
@@ -178,6 +179,8 @@ class Queries:
             case ReadWriteLock():
                 release = ("release", (rng.choice([0, *(one.fence for one in model.inside)]),))
                 return rng.choice((("acquire", (waits, thread, rng.random() < 0.4)), release))
+            case Semaphore() if self._reference.machine_version >= 8 and rng.random() < 0.4:
+                return ("acquire_permits", (waits, thread, rng.choice((1, 2, 3)), rng.choice((HOLD, SIGNAL, UNOWNED))))
             case Semaphore():
                 release = ("release", (rng.choice((1, 1, 2, 3)), *self._taker()))
                 return rng.choice((("acquire", (waits, thread)), release))

@@ -175,6 +175,9 @@ class Model:
     def heard(self, caller: Caller) -> None:
         """Handle the confirmation that an answer has reached its caller."""
 
+    def unheard(self, caller: Caller, value: Any) -> None:
+        """Handle an answer whose session ends without that confirmation."""
+
     def ended(self, session: int) -> None:
         """Handle the end of a session, whose waiters have already been removed."""
 
@@ -314,5 +317,5 @@ class Keepable(Model):
     def timed_out(self, waiting: Waiting) -> None:
         if not self.is_local:
             super().timed_out(waiting)
-        elif waiting.caller.operation == "acquire":
+        elif waiting.caller.operation in {"acquire", "acquire_permits"}:
             waiting.data = (False, *waiting.data[1:])

@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations of semaphores that carry signals to processes which are paused, cut off or killed."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.scenarios.signals import MEMORY, Variant, simulation_of
+from tests.scale import SCALE
+
+
+@pytest.mark.parametrize("variant", Variant, ids=lambda variant: variant.name.lower())
+def test_signals_are_neither_lost_nor_doubled(variant: Variant) -> None:
+    simulation = simulation_of(variant.value)
+    simulation.run()
+    seen = simulation.kernel.seen
+    assert bool(seen["signals: refused by an old group"]) == (variant in {Variant.OLD_GROUP, Variant.UPGRADE})
+    if variant is Variant.PAUSES:
+        assert seen["signal passed on"]
+        assert seen[f"signals: held {MEMORY}"]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", range(100, 100 + 8 * SCALE))
+def test_invariants_hold_for_further_seeds(seed: int) -> None:
+    simulation_of(seed).run()
