@@ -74,6 +74,7 @@ def dict_uses(commit, do_job, full):
 
     return [
         Use(count_and_put, leaves=(1, 1, {"a": 1})),
+        Use(lambda x: x.transaction().committed, returns=False),
         Use(lambda x: count_and_put(x, timeout=BRIEF_S), given=put_job, raises=full),
         Use(
             count_and_put,
