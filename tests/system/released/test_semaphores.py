@@ -14,14 +14,14 @@ pytestmark = pytest.mark.deep
 SETTINGS = {"DTHREADING_NAMESPACE": "ours", "DTHREADING_LEASE": "60"}
 
 CONSUMER = """
-    items = threading.Semaphore(0, name=told().strip())
+    items = threading.Semaphore(0, name=told())
     while items.acquire():
         say("signal")
 """
 
 PRODUCER = """
     old, new = threading.Semaphore(0, name="old"), threading.Semaphore(0, name="new")
-    while told().strip() == "send":
+    while told() == "send":
         old.release()
         new.release()
     say(old._value, new._value)
@@ -40,7 +40,7 @@ def test_each_signal_arrives_once_during_a_rolling_upgrade(unpacked, tmp_path):
     old_tree = unpacked(revisions.RELEASES["seventh"])
     old, new = revisions.environment(old_tree), revisions.environment(revisions.ROOT)
     with group(old_tree, 3) as cluster, Programs(cluster.client_environment(**SETTINGS), tmp_path) as programs:
-        producer, several = programs(PRODUCER, script="producer", **old), programs(SEVERAL, **new)
+        producer, several = programs(PRODUCER, script="producer", **old), programs(SEVERAL, script="several", **new)
         consumers = {"old": programs(CONSUMER, script="old", **old), "new": programs(CONSUMER, **new)}
         for name, consumer in consumers.items():
             consumer.tell(name)
