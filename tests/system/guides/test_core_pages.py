@@ -19,7 +19,7 @@ from tests.system.programs import temporary_home
 pytestmark = pytest.mark.deep
 
 
-@pytest.mark.parametrize("page", ["locks.md", "queues.md", "data.md"])
+@pytest.mark.parametrize("page", ["locks.md", "queues.md", "data.md", "semaphores.md"])
 def test_core_page_runs_from_start_to_end(page: str) -> None:
     with temporary_home() as home, Reader(page, home) as reader:
         reader.follow()
