@@ -22,7 +22,7 @@ from dthreading._client.local.monitor import Moved
 from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.queues import inspection
 from dthreading._client.queues.items import Calls, run
-from dthreading._client.queues.mutex_view import Step, local_contents, note_step
+from dthreading._client.queues.mutex_view import MutexStep, local_contents, note_step
 from dthreading._client.queues.subclass_hooks import KEPT_BY_SERVERS, hook_calls
 from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 
@@ -61,7 +61,7 @@ class ItemsView(Sequence[Any]):
 
     def _shared_items(self) -> list[Any] | None:
         """As `inspection.all_items`. The holder of the mutex always gets the same answer."""
-        mutex = note_step(self._queue, Step.READ_ITEMS)
+        mutex = note_step(self._queue, MutexStep.READ_ITEMS)
         if mutex is not None and mutex.items is not None:
             return mutex.items
         items = run(inspection.all_items, Calls(self._queue))
@@ -85,7 +85,7 @@ class ItemsView(Sequence[Any]):
 
     def _held_items(self) -> list[Any] | None:
         """`_shared_items` for the holder of the mutex; None for other callers."""
-        return self._shared_items() if note_step(self._queue, Step.READ_ITEMS) else None
+        return self._shared_items() if note_step(self._queue, MutexStep.READ_ITEMS) else None
 
     def copy(self) -> Sequence[Any]:
         items: Sequence[Any] = self._read()

@@ -28,13 +28,13 @@ from dthreading._client.session.calls import JOIN
 if TYPE_CHECKING:
     from dthreading._client.queues.local_contents import LocalContents
 
-__all__ = ["ConditionView", "MutexState", "MutexView", "Step", "TasksDoneView", "local_contents", "note_step"]
+__all__ = ["ConditionView", "MutexState", "MutexStep", "MutexView", "TasksDoneView", "local_contents", "note_step"]
 
 NOTIFY_POLL_S: Final = 1.0
 """How soon a thread that waits for the tasks of a shared queue notices a `notify` in its own process."""
 
 
-class Step(enum.Enum):
+class MutexStep(enum.Enum):
     """What the holder of a shared queue's mutex may do, in the words of the error message."""
 
     READ_ITEMS = "read its items"
@@ -52,7 +52,7 @@ class MutexState:
         self.pid = os.getpid()
         self.holder: int | None = None
         """The ident of the thread that holds it."""
-        self.step: Step | None = None
+        self.step: MutexStep | None = None
         self.items: list[Any] | None = None
         """The items of a shared queue as the holder has first read them."""
         self.notifications = 0
@@ -75,7 +75,7 @@ def local_contents(queue: Any) -> LocalContents | None:
     return None
 
 
-def note_step(queue: Any, step: Step) -> MutexState | None:
+def note_step(queue: Any, step: MutexStep) -> MutexState | None:
     """If the caller holds the mutex of a shared queue, records the step and returns that mutex.
 
     Raises:
