@@ -49,8 +49,8 @@ def test_only_written_entries_with_the_prefix_are_sent(group):
     assert [len(steps._unpack_page(*call.args)) for call in unpack.call_args_list] == [1, 1]
 
 
-@pytest.mark.parametrize("limit", [{"PAGE_ROWS_MAX": 3}, {"PAGE_BYTES_MAX": 150}, {"ITEM_BYTES_MAX": 10}], ids=str)
-def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, limit):
+@pytest.mark.parametrize(("limit", "most"), [("PAGE_ROWS_MAX", 3), ("PAGE_BYTES_MAX", 150), ("ITEM_BYTES_MAX", 10)])
+def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, limit, most):
     rng = random.Random(1)
     routes, model, states = dthreading.Dict(name="routes"), {}, []
 
@@ -72,7 +72,7 @@ def test_refresh_gives_a_state_that_the_dict_has_had_during_its_calls(group, lim
                 change()
 
     known = steps.Selection({}, 0)
-    with mock.patch.multiple(pages, **limit):
+    with mock.patch.object(pages, limit, most):
         for _ in range(40):
             for _ in range(rng.randrange(1, 12)):
                 change()
