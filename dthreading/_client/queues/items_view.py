@@ -124,7 +124,8 @@ class ItemsView(Sequence[Any]):
         return iter(self.copy())
 
     def __reversed__(self) -> Iterator[Any]:
-        return reversed(list(self.copy()))
+        items: Sequence[object] = self.copy()
+        return reversed(items)
 
     def __eq__(self, other: object) -> bool:
         return bool(self._read() == other)
