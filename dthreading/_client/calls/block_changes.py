@@ -7,6 +7,7 @@ may have happened, since a program may repeat the block after `LockLost`.
 
 from __future__ import annotations
 
+import weakref
 from _thread import get_ident
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
@@ -15,20 +16,22 @@ from dthreading._client.session.endings import CHANGES
 
 if TYPE_CHECKING:
     import asyncio
-    import weakref
 
     from dthreading._client.session.calls import CallPolicy, PendingCall
 
 __all__ = ["BlockChanges", "FencedChange", "change_of", "note_blocking"]
 
-_entered: Final[ContextVar[tuple[BlockChanges, ...]]] = ContextVar("dthreading.block_changes", default=())
-"""The blocks that were entered in this context. Those that have ended are dropped when the next one is entered."""
+_entered: Final[ContextVar[tuple[weakref.ref[BlockChanges], ...]]] = ContextVar("dthreading.block_changes", default=())
+"""The blocks that were entered in this context. Those that have ended are dropped when the next one is entered.
+
+The references are weak, since an interrupt can keep a block from clearing `is_open`.
+"""
 
 
 class BlockChanges:
     """The changes of one block of `task`, including those of the tasks and `to_thread` calls that it starts."""
 
-    __slots__ = ("is_awaiting", "is_open", "latest_by_thread", "task", "thread", "unreported")
+    __slots__ = ("__weakref__", "is_awaiting", "is_open", "latest_by_thread", "task", "thread", "unreported")
 
     def __init__(self, task: weakref.ref[asyncio.Task[object]] | None) -> None:
         self.task = task
@@ -44,7 +47,7 @@ class BlockChanges:
     def enter(self) -> None:
         """Records the changes that are made in this context, until `is_open` is cleared."""
         self.is_open = True
-        _entered.set((*_open_blocks(), self))
+        _entered.set(tuple(map(weakref.ref, (*_open_blocks(), self))))
 
     def first_unknown(self) -> PendingCall | None:
         """After the loss of the session, the first unreported change that may have happened."""
@@ -102,8 +105,8 @@ def change_of(policy: CallPolicy) -> FencedChange | None:
 
 def note_blocking(call: PendingCall) -> None:
     """Records a thread's call that is tied to a session. The loop's own thread always gets its outcome."""
-    for block in _entered.get():
-        if block.is_open and block.thread != get_ident() and _is_change(call.policy):
+    for block in _open_blocks():
+        if block.thread != get_ident() and _is_change(call.policy):
             block.latest_by_thread[get_ident()] = call
 
 
@@ -112,4 +115,4 @@ def _is_change(policy: CallPolicy) -> bool:
 
 
 def _open_blocks() -> list[BlockChanges]:
-    return [block for block in _entered.get() if block.is_open]
+    return [block for reference in _entered.get() if (block := reference()) is not None and block.is_open]
