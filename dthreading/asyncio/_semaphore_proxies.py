@@ -44,7 +44,8 @@ class SharedSemaphore(AsyncWithBlock):
         if grants.excludes:
             note_acquiring(grants, task)
         if seconds:
-            return acquire_in_time(functools.partial(self._proxy_acquire, task, new_ticket(), n), seconds)
+            ask = functools.partial(self._proxy_acquire, task, new_ticket(), n)
+            return acquire_in_time(ask, seconds, self._shared_target.group)
         return self._proxy_acquire(task, new_ticket(), n, waits=seconds is None)
 
     async def _proxy_acquire(self, task: int, ticket: Ticket, n: int, *, waits: bool) -> bool:

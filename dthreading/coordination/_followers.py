@@ -159,11 +159,12 @@ class _Fetch(Generic[T]):
 
     state: T
     position: _Position
+    _client: runtime.Client
+    """Set before each request."""
 
     def __init__(self, follower: Follower[T]) -> None:
         self._follower = follower
         self._owner = follower._source.owner
-        self._client = runtime.client()
         self._process = os.getpid()
         self._calls: list[PendingCall] = []
         """The call in progress, if any."""
@@ -191,6 +192,7 @@ class _Fetch(Generic[T]):
         if not self._owner._proxy_resolved:
             self._owner._proxy_resolve()
         pin = self._owner._proxy_pin  # keeps the attachment, even if another thread re-attaches the proxy
+        self._client = runtime.client(pin.target.group)
         held_in = fencing.prepare(Request(pin.target, "follow", (), CALL)).within  # raises if a hold is lost
         mark, session = follower._position
         if not self._client.holds_are_valid(session):

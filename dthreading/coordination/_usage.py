@@ -55,9 +55,9 @@ def usage(shared: object, /) -> Usage:
     share(proxy)
     proxy._proxy_exist(READ, None)  # recalls a kept lock, and comes after this process's earlier calls
     target = proxy._proxy_target
-    entry = _find(target.namespace, target.name)
+    entry = _find(target.group, target.namespace, target.name)
     if entry and "class" in entry and "used_by" not in entry:  # release 0.6.0 lists an election's callers as holders
-        entry = _find(target.namespace, lock_name(target.name))
+        entry = _find(target.group, target.namespace, lock_name(target.name))
     if entry is None:
         return Usage([], [], waiting=0, free=None)
     return Usage(
@@ -78,17 +78,17 @@ def _proxy_of(shared: object) -> Proxy:
     return proxy
 
 
-def _find(namespace: str, name: str) -> ShownObject | None:
-    listed: list[ShownObject] = _ask_own_replica("locks", (name, OBJECTS_LISTED_MAX, (namespace,)))
+def _find(group: str, namespace: str, name: str) -> ShownObject | None:
+    listed: list[ShownObject] = _ask_own_replica(group, "locks", (name, OBJECTS_LISTED_MAX, (namespace,)))
     entry = next((entry for entry in listed if key_of(entry) == (namespace, name)), None)
     if entry is None and len(listed) == OBJECTS_LISTED_MAX:  # release 0.6.0 does not prefer the exact name
         raise LimitExceeded(f"over {OBJECTS_LISTED_MAX} names (OBJECTS_LISTED_MAX) contain {name!r}")
     return entry
 
 
-def _ask_own_replica(query: str, arguments: tuple[object, ...]) -> Any:
+def _ask_own_replica(group: str, query: str, arguments: tuple[object, ...]) -> Any:
     """The replica that has answered this process is asked first, since another may be behind."""
-    client = runtime.client()
+    client = runtime.client(group)
     if hasattr(client, "describe"):  # the client of an in-process test group
         return client.describe(query, arguments)
     settings, link = client.settings, client.service.dialer.link

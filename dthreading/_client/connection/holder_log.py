@@ -28,8 +28,8 @@ LOGGED_MAX: Final = 8
 HOLDERS_MAX: Final = 8
 """The most holders that a log line names."""
 
-_logged: Final[dict[tuple[str, str], PendingCall]] = {}
-"""The logged wait of each object, by namespace and name. Dict operations are atomic, so it needs no lock."""
+_logged: Final[dict[tuple[str, str, str], PendingCall]] = {}
+"""The logged wait of each object, by its address. Dict operations are atomic, so it needs no lock."""
 
 
 def log_in_background(call: PendingCall, settings: Settings, waited_s: float) -> None:
@@ -53,7 +53,7 @@ def _claim_log_line(call: PendingCall) -> bool:
     for former_key, former in list(_logged.items()):
         if former.completed or former.abandoned:
             _logged.pop(former_key, None)
-    key = (call.target.namespace, call.target.name)
+    key = call.target.address
     if len(_logged) >= LOGGED_MAX or _logged.setdefault(key, call) is not call:
         return False
     if len(_logged) > LOGGED_MAX:  # a race with other threads

@@ -37,7 +37,7 @@ class LossHandler:
 
     def handle(self, lost: Lost) -> None:
         """Does what the setting says: nothing, interrupt the main thread, exit, or start a callback."""
-        match self._settings.on_lost:
+        match self._settings.effective_on_lost:
             case None:
                 pass
             case "interrupt":
@@ -60,7 +60,7 @@ class LossHandler:
 
         Each call has a thread of its own, since `on_lost` may use locks, which need the service thread.
         """
-        on_lost = self._settings.on_lost
+        on_lost = self._settings.effective_on_lost
         assert callable(on_lost)
         self.retry_at = retry_at
         while self._unreported:

@@ -28,28 +28,28 @@ class _Loop:
     has_got_default = False
 
 
-watched: Final[dict[tuple[str, str, bytes], _Loop]] = {}
-"""By namespace, container and key. Callers test whether it is empty, to save a call."""
+watched: Final[dict[tuple[str, str, str, bytes], _Loop]] = {}
+"""By group, namespace, container and key. Callers test whether it is empty, to save a call."""
 
 
 def note_get(target: Target, key: bytes, *, is_missing: bool) -> None:
     """Notes the result of `get`."""
     if not is_missing:
         forget(target, key)
-    elif (loop := watched.get((target.namespace, target.name, key))) is not None:
+    elif (loop := watched.get((*target.address, key))) is not None:
         loop.has_got_default = True
 
 
 def forget(target: Target, key: bytes) -> None:
     """Stops watching a key that exists, or for which the program uses `expect_missing`."""
-    watched.pop((target.namespace, target.name, key), None)
+    watched.pop((*target.address, key), None)
 
 
 def note_conflict(target: Target, key: bytes) -> None:
     """Notes that a transaction has expected a value under a missing key."""
     if len(watched) >= WATCHED_MAX:
         watched.clear()
-    loop = watched.setdefault((target.namespace, target.name, key), _Loop())
+    loop = watched.setdefault((*target.address, key), _Loop())
     if not loop.has_got_default:
         return
     loop.has_got_default = False

@@ -38,12 +38,12 @@ _old_until: Final[weakref.WeakKeyDictionary[object, float]] = weakref.WeakKeyDic
 """For each client whose group has refused them, when that time ends."""
 
 
-def _can_acknowledge() -> bool:
+def _can_acknowledge(group: str) -> bool:
     """Whether to acknowledge a signal that `acquire` could take too.
 
     The embedded group would be upgraded for that, so that the previous release could no longer start it.
     """
-    client = runtime.client()
+    client = runtime.client(group)
     if client.settings.embedded:
         return False
     return not _old_until or client not in _old_until or client.clock() >= _old_until[client]
@@ -61,7 +61,7 @@ class PermitCall:
         self._is_counter = not (owned and initial_value)
         self._received: list[Answer] = []
         """The answers that an interrupt no longer undoes."""
-        if self._is_counter and (n > 1 or not owned or _can_acknowledge()):
+        if self._is_counter and (n > 1 or not owned or _can_acknowledge(target.group)):
             self._use = SIGNAL if owned else UNOWNED
             policy = ACQUIRE_SIGNAL if waits else TRY_ACQUIRE_SIGNAL
         else:
@@ -78,7 +78,7 @@ class PermitCall:
 
     def is_usable(self, grant: Answer) -> bool:
         """Whether the caller may keep the permits: the group may have taken back those of an ended session."""
-        return self._is_counter or runtime.client().holds_are_valid(grant.session)
+        return self._is_counter or runtime.client(self._target.group).holds_are_valid(grant.session)
 
     def to_return(self, answer: Answer | None) -> Request | None:
         """The release of a grant that the caller does not keep, if any. `answer` is None if the call has raised.
@@ -104,7 +104,7 @@ class PermitCall:
         if self.operation != ACQUIRE_PERMITS or not is_too_old(error, PERMITS_SINCE):
             return False
         if self._use == SIGNAL and self._n == 1:
-            client = runtime.client()
+            client = runtime.client(self._target.group)
             _old_until[client] = client.clock() + OLD_GROUP_S
             return True
         argument = "owned=False" if self._use == UNOWNED else f"n={self._n}"

@@ -95,6 +95,8 @@ class SeveralQueues(Calls):
             if not proxy._proxy_resolved:
                 proxy._proxy_resolve()  # which shares a private queue
         self._targets = tuple([proxy._proxy_target for proxy in self._proxies])
+        for target in self._targets:
+            self._targets[0].check_same_group(target, "task_from")
         joint_calls.announce(GET_FIRST, self._targets)
         in_block = any(map(is_inside_block_of, self._proxies))
         arguments = (timer.waits, caller, block.token, in_block)  # the session adds the handles

@@ -34,7 +34,7 @@ __all__ = [
     "warn_of_ended_taker",
 ]
 
-_warned: Final[set[tuple[str, str] | str]] = set()
+_warned: Final[set[tuple[str, str, str] | str]] = set()
 """The (namespace, name) of each queue that has had its warning.
 
 A program may make countless private queues, so for those the key is the "file:line" in the warning.
@@ -54,7 +54,7 @@ def caller_place() -> str:
 
 
 def _warn(target: Target, place: str, problem: str) -> None:
-    key: tuple[str, str] | str = (target.namespace, target.name)
+    key: tuple[str, str, str] | str = target.address
     if target.lifetime == Lifetime.PRIVATE:
         key = place
     if key not in _warned:

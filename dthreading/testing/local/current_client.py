@@ -9,14 +9,14 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
-from dthreading._client.session.calls import Target
+from dthreading._client.session.calls import OWN_GROUP, Target
 
 __all__ = ["CurrentClient", "known_as"]
 
 
 def known_as() -> str:
     """Returns the label of the simulated process that the calling thread acts as, or else "process PID"."""
-    client = runtime._clients.get(runtime._CLIENT)  # noqa: SLF001 - `client()` would create a client
+    client = runtime.clients.get(OWN_GROUP)  # `client()` would create a client
     return str(getattr(client, "label", f"process {os.getpid()}"))
 
 

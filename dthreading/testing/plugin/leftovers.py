@@ -19,7 +19,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.calls.client import Client
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.proxies import process_records
-from dthreading._client.session.calls import Target
+from dthreading._client.session.calls import OWN_GROUP, Target
 from dthreading._client.settings import config
 from dthreading._system.platforms import IS_LINUX
 from dthreading._system.processes import find
@@ -156,7 +156,7 @@ class Leftovers:
         if not has_called and not _may_have_children():
             return {}
         process_records.stop_keeping()  # the group would show a kept lock as held
-        client = runtime._clients.get(runtime._CLIENT)
+        client = runtime._clients.get(OWN_GROUP)
         session = None if client is None else client._service.session
         messages: dict[Leftover, str] = {}
         for row in _list_sessions(client):

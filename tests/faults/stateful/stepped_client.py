@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 import dthreading._client.primitives.conditions
 from dthreading._client.calls import runtime
 from dthreading._client.proxies import process_records
-from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Target
+from dthreading._client.session.calls import OWN_GROUP, Answer, CallPolicy, PendingCall, Target
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings import config
 from dthreading.errors import GroupUnreachable, from_wire
@@ -241,7 +241,7 @@ class Processes:
 
     def enter(self, process: int) -> None:
         """Make a process the current one."""
-        self._clients[runtime._CLIENT] = self.clients[process]
+        self._clients[OWN_GROUP] = self.clients[process]
         vars(process_records)["_known"] = self._records[process]
 
     def make(self, process: int, make: Callable[[], dict[str, Any]]) -> dict[str, Any]:
@@ -265,7 +265,7 @@ class Processes:
 @contextmanager
 def processes(scheduler: Scheduler, count: int) -> Iterator[Processes]:
     """Yield `count` processes that share one group and use the scheduler's clock."""
-    former = runtime._clients.pop(runtime._CLIENT, None)
+    former = runtime._clients.pop(OWN_GROUP, None)
     real_clock = dthreading._client.primitives.conditions.monotonic
     real_records = process_records._known
     try:
@@ -274,9 +274,9 @@ def processes(scheduler: Scheduler, count: int) -> Iterator[Processes]:
         running.end()
     finally:
         dthreading._client.primitives.conditions.monotonic = real_clock
-        runtime._clients.pop(runtime._CLIENT, None)
+        runtime._clients.pop(OWN_GROUP, None)
         vars(process_records)["_known"] = real_records
         if former is None:
             config.unbind()
         else:
-            runtime._clients[runtime._CLIENT] = former
+            runtime._clients[OWN_GROUP] = former

@@ -17,8 +17,7 @@ def test_call_failing_at_exit_is_reported_once(
 ) -> None:
     """The service thread may still refer to the call, so its finalizer would run too late."""
     in_hand = [event_loops.SentCall(Request("Event 'left'", "set", (), CHANGE), None)]
-    client = SimpleNamespace(settings=SimpleNamespace(lease=600))
-    monkeypatch.setattr(event_loops, "runtime", SimpleNamespace(client=lambda: client))
+    monkeypatch.setattr(event_loops, "config", SimpleNamespace(current=lambda: SimpleNamespace(lease=600)))
     monkeypatch.setattr(event_loops, "_unanswered", set(in_hand))
     monkeypatch.setattr(event_loops, "sleep", lambda _: in_hand[0].set_outcome(GroupUnreachable("away")))
     event_loops._wait_for_answers()

@@ -17,7 +17,7 @@ from dthreading._client.calls.client import GIVE_WAY_S, Client
 from dthreading._client.connection.service import Service
 from dthreading._client.process.thread_ids import rename
 from dthreading._client.proxies import process_records, slow_keepers
-from dthreading._client.session.calls import Answer, PendingCall, Target
+from dthreading._client.session.calls import OWN_GROUP, Answer, PendingCall, Target
 from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
 from dthreading._system.os_calls import NEVER
@@ -150,7 +150,7 @@ class Process(SimulatedClient):
             (config, "_bound"): settings,
             (process_records, "_known"): type(process_records._known)(),
             (slow_keepers, "ask_any"): lambda *_: (),  # it would open a real connection
-            (runtime, "_clients"): {runtime._CLIENT: _Client(self, settings, self._service)},
+            (runtime, "_clients"): {OWN_GROUP: _Client(self, settings, self._service)},
         }
 
     # --- for programs
