@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, Self, Typ
 from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.session.calls import ANY_SESSION, CALL, READ, WAIT_EVENT, PendingCall, Request
+from dthreading._client.session.calls import ANY_SESSION, READ, WAIT_EVENT, PendingCall, Request
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import LOCK_WAIT_S
 from dthreading.coordination._sources import Source, source_of
@@ -193,7 +193,7 @@ class _Fetch(Generic[T]):
             self._owner._proxy_resolve()
         pin = self._owner._proxy_pin  # keeps the attachment, even if another thread re-attaches the proxy
         self._client = runtime.client(pin.target.group)
-        held_in = fencing.prepare(Request(pin.target, "follow", (), CALL)).within  # raises if a hold is lost
+        held_in = fencing.prepare(Request(pin.target, "follow", (), fencing.FENCED_WAIT)).within  # may raise LockLost
         mark, session = follower._position
         if not self._client.holds_are_valid(session):
             mark, session = None, held_in

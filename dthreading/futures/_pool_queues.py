@@ -45,6 +45,8 @@ SUBMITTER_GONE: Final = (ObjectGone, ShutDown)
 
 def open_queue(name: str) -> Queue[object]:
     """Returns a pool's common queue, without a call to the group. Raises if the name is not valid."""
+    if type(name).__name__ == "ScopedName":  # this package imports nothing of the client's internals
+        raise TypeError(f"a named Executor works only in the process's own group, so it cannot have {name!r}")
     if not isinstance(name, str):
         raise TypeError(f"name must be a str, not {type(name).__name__}")
     if not name:

@@ -11,6 +11,8 @@ it is compared with its last content. A *source* is this process's copy of one v
 
 `write` compares only recently used sources, so that its cost does not grow with the number of objects that the program
 holds. Any other source is compared when its entry is next used, and by `write_all`.
+
+A call does not wait for a write to another group that is unreachable. That write stays pending.
 """
 
 import functools
@@ -37,7 +39,7 @@ class _Source(Protocol):
     def loose(self) -> Sized: ...
     @property
     def loose_elements(self) -> int: ...
-    def flush(self) -> bool:
+    def flush(self, calling: str | None) -> bool:
         """Writes the changes of the loose objects. Returns whether the entry may have changed."""
 
 
@@ -70,16 +72,19 @@ def forget(source: _Source) -> None:
     held.pop(source, None)
 
 
-def write() -> None:
-    """Writes the changes in `sources`, and drops from it the unchanged sources that exceed the limits."""
+def write(calling: str) -> None:
+    """Writes the changes in `sources`, and drops from it the unchanged sources that exceed the limits.
+
+    `calling` is the key of the group that is about to be called.
+    """
     # `write_all` frees the sources whose objects the program has dropped. Calling it only when `held` has doubled keeps
     # the cost per source constant.
     if len(held) > 2 * _still_held + OBJECTS_MAX:
-        write_all()
+        write_all(calling)
     objects = 0
     elements = 0
     for source in reversed(sources.copy()):
-        if source.flush():
+        if source.flush(calling):
             continue  # a source that has just changed stays, whatever its size
         if objects + len(source.loose) <= OBJECTS_MAX and elements + source.loose_elements <= ELEMENTS_MAX:
             objects += len(source.loose)
@@ -88,12 +93,12 @@ def write() -> None:
             sources.pop(source, None)
 
 
-def write_all() -> None:
+def write_all(calling: str | None = None) -> None:
     """Writes the changes of every source."""
     global _still_held  # noqa: PLW0603
     _still_held = len(held)  # each flush calls `write`, which must not call this function again
     for source in held.copy():
-        source.flush()
+        source.flush(calling)
     _still_held = len(held)
 
 

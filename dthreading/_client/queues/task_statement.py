@@ -21,6 +21,7 @@ from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.queues.batches import as_item_count
 from dthreading._client.queues.items import Timer
 from dthreading._client.queues.tasks import Block
+from dthreading._client.session.calls import OWN_GROUP
 from dthreading.errors import DThreadingError
 from dthreading.wire.kinds.deliveries import REASON_CHARS_MAX
 
@@ -116,7 +117,7 @@ class BaseTaskBlock(Generic[Q]):
         block.is_open = False
         try:
             if pending_writes.sources:  # write them now, while the block still fences changes
-                pending_writes.write()
+                pending_writes.write(OWN_GROUP if block.record is None else block.record.group)
             if error is not None and block.session:
                 block.reason = _describe(error)
             needs_answer = error_type is not None and issubclass(error_type, Exception)

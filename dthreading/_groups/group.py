@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The class `Group`: its arguments, and the objects that it makes."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Self, cast
+
+from dthreading._client.kinds import KINDS, Kind
+from dthreading._client.naming.names import ScopedName
+from dthreading._client.settings import setting_parsers
+from dthreading._groups import scopes
+
+if TYPE_CHECKING:
+    from dthreading import queue
+    from dthreading._client.containers import mappings, sequences, sets, variables
+    from dthreading._client.primitives import conditions, locks, read_write_lock, signals
+
+__all__ = ["Group"]
+
+
+class Group:
+    """Makes objects in another group or namespace: `Group("a:7450,b:7450").Lock(name="orders")`.
+
+    It has the primitives and containers of `dthreading`, and the queues of `dthreading.queue`. Each needs a `name=`.
+    For other classes, see `name`. It connects at the first use of an object, and stays connected until the process
+    ends. Groups with the same servers and credentials share one session.
+
+    Args:
+        servers: as for `configure`. Without them, it is another namespace in the process's own group and session.
+        namespace: as for `configure`; by default the process's.
+        secret: as for `configure`. Without this or a certificate, the credentials are the process's.
+        tls_cert: as for `configure`.
+        tls_key: as for `configure`.
+        tls_ca: as for `configure`.
+
+    Raises:
+        TypeError: there are no servers, and either credentials or no namespace.
+        ValueError: a value is invalid.
+
+    """
+
+    __module__ = "dthreading"
+
+    def __init__(
+        self,
+        servers: str | list[str] | tuple[str, ...] | None = None,
+        *,
+        namespace: str | None = None,
+        secret: str | os.PathLike[str] | None = None,
+        tls_cert: str | os.PathLike[str] | None = None,
+        tls_key: str | os.PathLike[str] | None = None,
+        tls_ca: str | os.PathLike[str] | None = None,
+    ) -> None:
+        secret = _path("secret", secret) or None
+        certificates = setting_parsers.certificates(
+            _path("tls_cert", tls_cert), _path("tls_key", tls_key), _path("tls_ca", tls_ca)
+        )
+        access = None
+        if servers is not None:
+            access = scopes.Access(_servers(servers), secret, certificates)
+        elif namespace is None or secret or certificates:
+            raise TypeError("a Group without servers takes a namespace, and nothing else")
+        self._scope = scopes.declare(access, _namespace(namespace))
+
+    @classmethod
+    def embedded(cls, namespace: str) -> Self:
+        """Returns the Group for that `namespace` of this user's embedded group, whatever servers the process has."""
+        parsed = _namespace(namespace)
+        if not parsed:
+            raise ValueError("Group.embedded() needs a namespace")
+        group = cls.__new__(cls)
+        group._scope = scopes.declare(scopes.Access(servers=()), parsed)  # noqa: SLF001
+        return group
+
+    def name(self, name: str) -> str:
+        """Returns that `name` in this Group, for `dthreading.asyncio`, a subclass, `objects.named` or `delete`.
+
+        Type checkers take the result for a string, so that it fits every `name=`. Turning it into one raises
+        TypeError, since the string would name an object of the process's own group.
+        """
+        return cast("str", ScopedName(name, self._scope))
+
+    if TYPE_CHECKING:
+        Lock = locks.Lock
+        RLock = locks.RLock
+        ReadWriteLock = read_write_lock.ReadWriteLock
+        Condition = conditions.Condition
+        Semaphore = signals.Semaphore
+        BoundedSemaphore = signals.BoundedSemaphore
+        Event = signals.Event
+        Barrier = signals.Barrier
+        Queue = queue.Queue
+        LifoQueue = queue.LifoQueue
+        PriorityQueue = queue.PriorityQueue
+        SimpleQueue = queue.SimpleQueue
+        Dict = mappings.Dict
+        Namespace = mappings.Namespace
+        List = sequences.List
+        Set = sets.Set
+        Value = variables.Value
+        Array = variables.Array
+    else:
+
+        def __getattr__(self, name: str) -> _Constructor:
+            if name not in KINDS:
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+            return _Constructor(self, KINDS[name])
+
+    def __dir__(self) -> list[str]:
+        return [*super().__dir__(), *KINDS]
+
+    def __eq__(self, other: object) -> bool:
+        return self._scope == other._scope if isinstance(other, Group) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(self._scope)
+
+    def __repr__(self) -> str:
+        return f"<dthreading.Group for {self._scope.title}, namespace={self._scope.namespace!r}>"
+
+
+class _Constructor:
+    """An attribute such as `group.Lock`."""
+
+    def __init__(self, group: Group, kind: Kind) -> None:
+        self._group = group
+        self._kind = kind
+
+    def __call__(self, /, *arguments: object, name: str | None = None, **options: object) -> object:
+        if name is None:
+            raise TypeError(f"the {self._kind.name} of a Group needs a name=")
+        return self._kind.load()(*arguments, name=self._group.name(name), **options)
+
+    def __getitem__(self, _: object) -> Self:
+        """Allows `group.Queue[int](name="jobs")`."""
+        return self
+
+    def __mro_entries__(self, _: object) -> tuple[type, ...]:
+        raise TypeError(f"derive the class from dthreading's {self._kind.name}, and give it name=group.name(...)")
+
+
+def _servers(value: str | list[str] | tuple[str, ...]) -> tuple[str, ...]:
+    text = str.__str__(value) if isinstance(value, str) else ",".join(value)
+    servers = setting_parsers.servers("servers", text) if text else ()
+    if not servers:
+        raise ValueError("servers is empty: name them, or use Group.embedded()")
+    return tuple(sorted(set(servers)))
+
+
+def _namespace(value: str | None) -> str | None:
+    if value is None:
+        return None
+    return str.__str__(setting_parsers.namespace("namespace", value))  # an Enum's value, not its name
+
+
+def _path(argument: str, value: str | os.PathLike[str] | None) -> str:
+    return "" if value is None else setting_parsers.path(argument, os.fspath(value))
