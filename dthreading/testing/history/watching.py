@@ -33,6 +33,7 @@ def watch(watcher: Watcher, proxy: Any, name: str | None, made_with: tuple[objec
     of a user's class ignore `made_with`.
     """
     kind = _kind_of(proxy)
+    watcher.check_group(proxy)
     if kind in WRAPPERS:
         return _watch_container(watcher, proxy, kind, name, made_with)
     if not name:

@@ -26,7 +26,7 @@ def release_all(client: Client, target: Target) -> None:
     The group must have reported that the client's session holds the object.
     """
     # A copy is an attachment of its own. `target` is detached when its last proxy is collected.
-    copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
+    copy = Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime, target.group)
     if target.kind in SEMAPHORES:
         _release_permits(client, copy, process_records.record_of(Taken, target))
     elif target.kind == "ReadWriteLock":

@@ -56,6 +56,8 @@ class Leftover(NamedTuple):
     session: int
     subject: str
     is_hold: bool
+    group: str | None
+    """The key of the client that has the session; None for a descendant's. All sessions are in the test group."""
 
 
 class CallSite(NamedTuple):
@@ -69,14 +71,14 @@ class Leftovers:
     """The leftovers of this process and of its descendants, in the current namespace."""
 
     def __init__(self) -> None:
-        self._call_sites: dict[str, CallSite] = {}
-        """By subject, the latest call that could wait or take something."""
+        self._call_sites: dict[tuple[str | None, str], CallSite] = {}
+        """By group and subject, the latest call that could wait or take something."""
         self._known: set[Leftover] = set()
         """The leftovers that were already reported or ignored. All others are *new*."""
         self._last_report: set[Leftover] = set()
         """The leftovers of the latest `report`, on which `release` acts."""
-        self._grant_lines: dict[str, str] = {}
-        """By subject, the line of the latest call that was granted something."""
+        self._grant_lines: dict[tuple[str | None, str], str] = {}
+        """By group and subject, the line of the latest call that was granted something."""
         self._redelivering: set[str] = set()
         """The queues that redeliver items without a task_done()."""
 
@@ -92,15 +94,15 @@ class Leftovers:
 
     def note_call(self, subject: str, target: Target, line: str) -> None:
         """Records a call that may wait or take something."""
-        self._call_sites[subject] = CallSite(target, line)
+        self._call_sites[target.group, subject] = CallSite(target, line)
         if target.kind in QUEUES:
             options = QueueOptions(*target.arguments)
             if options.redeliver or options.max_deliveries:
                 self._redelivering.add(subject)
 
-    def note_grant(self, subject: str, line: str) -> None:
+    def note_grant(self, subject: str, target: Target, line: str) -> None:
         """Records that the call at that line has taken something."""
-        self._grant_lines[subject] = line
+        self._grant_lines[target.group, subject] = line
 
     def clear(self) -> None:
         """Forgets the namespace that the process is leaving."""
@@ -134,21 +136,22 @@ class Leftovers:
         Returns whether this process should end its own session too: it has waits or items left, and nothing that
         must be kept, such as a fixture's lock.
         """
-        client = runtime.client()
-        own = {leftover for leftover in self._last_report if leftover.session == client.session}
+        sessions = _own_sessions()
+        own = {leftover for leftover in self._last_report if leftover.session in sessions}
         _end_sessions({leftover.session for leftover in self._last_report - own})
-        released = self._release_holds(client, own)
+        released = self._release_holds(own)
         self._known -= released  # they are reported again if a later test leaves them behind
-        must_keep = any(leftover.session == client.session for leftover in self._known - own)
+        must_keep = any(leftover.session in sessions for leftover in self._known - own)
         return bool(own - released) and not must_keep
 
-    def _release_holds(self, client: Client, leftovers: set[Leftover]) -> set[Leftover]:
+    def _release_holds(self, leftovers: set[Leftover]) -> set[Leftover]:
         """Releases the locks and permits among `leftovers`, and returns them."""
-        targets = {subject: call.target for subject, call in self._call_sites.items() if call.target.kind in HELD}
-        holds = {leftover for leftover in leftovers if leftover.is_hold and leftover.subject in targets}
+        targets = {key: call.target for key, call in self._call_sites.items() if call.target.kind in HELD}
+        holds = {left for left in leftovers if left.is_hold and (left.group, left.subject) in targets}
         for hold in holds:
+            target = targets[hold.group, hold.subject]
             with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
-                release_all(client, targets[hold.subject])
+                release_all(runtime.client(target.group), target)
         return holds
 
     def _collect_new(self, namespace: str, *, has_called: bool) -> dict[Leftover, str]:
@@ -156,51 +159,58 @@ class Leftovers:
         if not has_called and not _may_have_children():
             return {}
         process_records.stop_keeping()  # the group would show a kept lock as held
-        client = runtime._clients.get(OWN_GROUP)
-        session = None if client is None else client._service.session
+        sessions = _own_sessions()
         messages: dict[Leftover, str] = {}
-        for row in _list_sessions(client):
-            if session is not None and row["session"] == session.id:
-                messages |= self._own_messages(row)
-            elif row["namespace"] == namespace and _is_descendant(row["label"]):
-                messages |= self._descendant_messages(row)
+        for group in sessions.values() or [OWN_GROUP]:
+            for row in _list_sessions(runtime.clients.get(group)):
+                if sessions.get(row["session"]) == group:
+                    messages |= self._own_messages(row, group)
+                elif row["namespace"] == namespace and _is_descendant(row["label"]):
+                    messages |= self._descendant_messages(row)
         return {leftover: message for leftover, message in messages.items() if leftover not in self._known}
 
-    def _own_messages(self, row: ShownSession) -> dict[Leftover, str]:
+    def _own_messages(self, row: ShownSession, group: str) -> dict[Leftover, str]:
+        where = f" in {group}" if group else ""
         return {
-            leftover: f"this test still {description}{self._source_line_suffix(leftover)}"
-            for leftover, description in self._leftovers_of(row)
+            leftover: f"this test still {description}{where}{self._source_line_suffix(leftover)}"
+            for leftover, description in self._leftovers_of(row, group)
         }
 
     def _descendant_messages(self, row: ShownSession) -> dict[Leftover, str]:
         return {
             leftover: f"{row['label']}, which it has started, still {description}"
-            for leftover, description in self._leftovers_of(row)
+            for leftover, description in self._leftovers_of(row, group=None)
             if not leftover.subject.endswith(KEPT_SUFFIX)  # only this process has given back its kept locks
         }
 
-    def _leftovers_of(self, row: ShownSession) -> Iterator[tuple[Leftover, str]]:
+    def _leftovers_of(self, row: ShownSession, group: str | None) -> Iterator[tuple[Leftover, str]]:
         """Yields the leftovers of one session, each with its description."""
         for subject in row["holds"]:
-            hold = Leftover(row["session"], subject, is_hold=True)
+            hold = Leftover(row["session"], subject, is_hold=True, group=group)
             kind, _, _ = subject.partition(" ")
             if kind in HELD:
                 yield hold, f"holds {subject}"
             elif subject in self._redelivering:
                 yield hold, f"has an item of {subject} without task_done()"
         for subject in row["waits"]:
-            yield Leftover(row["session"], subject, is_hold=False), f"waits for {subject}"
+            yield Leftover(row["session"], subject, is_hold=False, group=group), f"waits for {subject}"
 
     def _source_line_suffix(self, leftover: Leftover) -> str:
         """The end of a message, which names the responsible source line if that is known."""
+        key = leftover.group, leftover.subject
         line = ""
-        if leftover.is_hold and leftover.subject in self._grant_lines:
-            line = self._grant_lines[leftover.subject]
-        elif leftover.subject in self._call_sites:
-            line = self._call_sites[leftover.subject].line
+        if leftover.is_hold and key in self._grant_lines:
+            line = self._grant_lines[key]
+        elif key in self._call_sites:
+            line = self._call_sites[key].line
         if not line:
             return ""
         return f", since {line}"
+
+
+def _own_sessions() -> dict[int, str]:
+    """The key of each client of this process, by the id of its session."""
+    return {client.session: group for group, client in runtime.clients.copy().items()}
 
 
 def _end_sessions(sessions: set[int]) -> None:

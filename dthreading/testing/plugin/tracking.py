@@ -127,7 +127,7 @@ class Tracker:
                     self._waits.end()
 
             if policy.hands_out and answer.value is not False:  # False is a failed acquire
-                self._leftovers.note_grant(subject, line)
+                self._leftovers.note_grant(subject, target, line)
             if self.is_importing:
                 self._imports.note(self._proxy_of(target), operation, arguments, policy)
             return answer
