@@ -15,6 +15,7 @@ from dthreading._client.containers import steps
 from dthreading._client.primitives.keepable import Keepable
 from dthreading._client.process import pending_writes
 from dthreading._client.settings import config
+from tests.call_helpers import target
 
 NAMES = {"t": dthreading, "a": dthreading.asyncio, "queue": queue, "asyncio": asyncio}
 
@@ -104,7 +105,7 @@ def test_change_is_written_before_release_of_kept_lock(shared, monkeypatch, make
 def test_change_is_written_before_call_that_is_not_waited_for(shared):
     shared["job"].get("log").append(1)
     client = Client(config.current())
-    assert not client.send_one_way(None, "task_done", (), None, 0)
+    assert not client.send_one_way(target(), "task_done", (), None, 0)
     assert written(shared) == [1]
 
 
