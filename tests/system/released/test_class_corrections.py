@@ -33,12 +33,12 @@ STORE = """
             said = eval(line)
         except threading.ObjectMismatch:
             said = "refused"
-        say(said, ask_any(config.current(), "status", ())["group_machine_version"] > 6)
+        say(said, ask_any(config.current(), "status", ())["group_machine_version"] > 7)
 """
 
 
 def answers(programs, tree, *expressions, source=STORE):
-    """Returns the value of each expression. `STORE` adds whether the group has left the version of 0.5.0."""
+    """Returns the value of each expression. `STORE` adds whether the group has left the version of 0.6.0."""
     program = programs(source, script="store", **revisions.environment(tree))
     said = []
     for expression in expressions:
@@ -48,13 +48,13 @@ def answers(programs, tree, *expressions, source=STORE):
     return said
 
 
-def test_state_of_a_corrected_class_opens_and_only_equal_arguments_upgrade(programs, unpacked):
+def test_state_of_a_corrected_class_opens_with_equal_arguments_and_needs_no_upgrade(programs, unpacked):
     store = "named('store', Store, 1)"
     old = answers(programs, unpacked(revisions.RELEASES["sixth"]), f"{store}.add(2)", f"{store}.kinds()")
     assert old == ["[1, 2] False", "['str', 'str'] False"]
     other, equal = "named('store', Store, 5).add(0)", "named('store', Store, first=1).add(4)"
     new = answers(programs, revisions.ROOT, f"{store}.add(3)", f"{store}.kinds()", other, equal)
-    assert new == ["[1, 2, 3] False", "['bytes', 'str'] False", "refused False", "[1, 2, 3, 4] True"]
+    assert new == ["[1, 2, 3] False", "['bytes', 'str'] False", "refused False", "[1, 2, 3, 4] False"]
 
 
 NEW_CLIENT = """
