@@ -39,6 +39,20 @@ def test_semaphore_permits_return_on_session_loss_unless_used_as_counter(history
     assert history.is_valid() is not counts
 
 
+@pytest.mark.parametrize("is_received", [True, False])
+def test_signal_passes_on_only_if_its_acquire_never_returned(history_of, is_received):
+    history = history_of("Semaphore", 0)
+    history.call("B", "release")
+    if is_received:
+        history.call("A", "acquire", gives=True)
+    else:
+        history.begin("A", "acquire")
+    history.call("B", "acquire", False, gives=False)
+    history.session_lost("A")
+    history.call("B", "acquire", gives=True)
+    assert history.is_valid() is not is_received
+
+
 @pytest.mark.parametrize("unused", [True, False])
 def test_unused_semaphore_stops_acting_as_counter(history_of, unused):
     """An unused semaphore in its initial state is dropped, and the next caller makes a new one."""
