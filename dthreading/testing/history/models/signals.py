@@ -23,7 +23,10 @@ class Permits(NamedTuple):
     free: int
     """Negative if `resize` has lowered the limit below the number of permits that are taken."""
     taken: tuple[tuple[str, int], ...]
-    """Sorted pairs of a session and its acquires minus its releases. Kept only if some session will end."""
+    """Sorted pairs of a session and its acquires minus its releases. Kept only if some session will end.
+
+    A counter has only the signals here that pass on at the session's end.
+    """
     is_counter: bool
     """A session has released more than it acquired, so permits no longer return when sessions end."""
     added: int = 0
@@ -43,6 +46,11 @@ class Semaphore(Model):
     def do_acquire(self, state: Permits, call: Call) -> Answers:
         if state.free > 0:
             yield True, self._count_taken(state._replace(free=state.free - 1), call.session, 1)
+            if state.is_counter and not call.is_settled and call.session in self.ending:
+                # A signal that its caller never received may pass on when the session ends.
+                taken = dict(state.taken)
+                taken[call.session] = taken.get(call.session, 0) + 1
+                yield True, state._replace(free=state.free - 1, taken=tuple(sorted(taken.items())))
         elif may_fail(call):
             yield False, state
 
