@@ -175,7 +175,7 @@ class Model:
     def heard(self, caller: Caller) -> None:
         """Handle the confirmation that an answer has reached its caller."""
 
-    def unheard(self, caller: Caller, value: Any) -> None:
+    def never_heard(self, caller: Caller, value: Any) -> None:
         """Handle an answer whose session ends without that confirmation."""
 
     def ended(self, session: int) -> None:

@@ -167,7 +167,7 @@ class Semaphore(Keepable):
         if waiting.caller.operation == "acquire_permits" and not self.is_local:
             self._more(0)
 
-    def unheard(self, caller: Caller, value: Any) -> None:
+    def never_heard(self, caller: Caller, value: Any) -> None:
         if caller.operation == "acquire_permits" and value and value[1] != HOLD:
             self.reference.seen.append("signal passed on")
             self.reference.touched.add(self.key)
