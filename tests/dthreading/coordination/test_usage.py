@@ -7,8 +7,9 @@ import pytest
 
 import dthreading
 import dthreading.asyncio
+from dthreading._client.calls import runtime
 from dthreading.coordination import Config, Election, Usage, follow, named, usage
-from dthreading.objects import awaited
+from dthreading.objects import awaited, caller, replicated
 from tests.dthreading.coordination.test_followers import pending
 from tests.dthreading.objects.test_leading import Counted, in_thread, rival, rivals
 from tests.dthreading.objects.test_ready import group
@@ -17,6 +18,13 @@ from tests.dthreading.objects.test_session_losses import waiting
 __all__ = ["group"]
 
 UNUSED = Usage([], [], 0, None)
+
+
+@replicated
+class Padded(Election):
+    def __init__(self):
+        self.notes = "x" * 5000
+        super().__init__()
 
 
 def test_semaphore_has_holders_waiters_and_free_permits(group):
@@ -47,13 +55,35 @@ def test_election_has_its_leader_and_standbys(group, cls, has_block):
     assert usage(election) == UNUSED
 
 
-@pytest.mark.parametrize("cls", [Election, Counted])
+@pytest.mark.parametrize("cls", [Election, Counted, Padded])
 def test_follower_of_an_election_is_no_standby(group, cls):
     election = named("leader", cls)
     follower = follow(election.leader)
     next(follower)
     pending(group, follower)
     assert usage(election) == UNUSED
+
+
+@replicated
+class Signed(Config):
+    def sign(self, name):
+        self.set("author", {"_who": caller(), "_name": name})
+
+
+def test_value_that_resembles_an_election_has_no_leader(group):
+    named("it", Signed).sign("ann")
+    (entry,) = runtime.client().describe("locks", ("it",))
+    assert entry["holders"] == []
+    assert [user["label"] for user in entry["used_by"]] == [group.own.label]
+
+
+@rivals
+def test_standby_is_no_holder_when_the_leader_is_not_found_in_the_state(group, has_block):
+    election = named("leader", Padded)
+    with rival(election, group.client("present"), has_block):
+        standby = waiting(group, lambda: in_thread(election, election.leader))
+        assert usage(election) == Usage(["present"] if has_block else [], [group.own.label], 1, None)
+    standby.result()
 
 
 def test_lock_is_found_among_many_similar_names(group, monkeypatch):

@@ -90,6 +90,28 @@ def test_fence_rises_when_an_older_backup_replaces_a_twice_restored_group():
     assert group.elect() > last
 
 
+def test_fence_rises_when_a_much_older_backup_is_restored_next():
+    group = Group()
+    oldest = group.backups
+    group.machine.applied += 100_000_000  # a busy day
+    group.backups = [group.machine.dump()]
+    group.restore()
+    last = group.elect()
+    group.backups = oldest
+    group.restore()
+    assert group.elect() > last
+
+
+def test_fence_rises_after_a_second_restore_on_a_host_whose_clock_is_behind():
+    group = Group()
+    group.restore()
+    group.now_s += 86_400
+    last = group.elect()
+    group.now_s -= 3_600
+    group.restore()
+    assert group.elect() > last
+
+
 def test_terms_count_from_one_after_the_snapshot_of_an_unused_group():
     group = Group()
     group.again()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Followers, `usage` and the commands' view of an election, with real replicas."""
 
+import json
 import signal
 
 import pytest
@@ -45,6 +46,23 @@ def test_commands_show_the_leader_and_the_standby(group, start):
     said = command(group, "why", "settings")
     assert "is used by" in said
     assert "held" not in said
+
+
+def test_release_deposes_a_leader_only_with_its_session(group, start):
+    def refusal(*words):
+        return run(group, "dthreading.commands", "release", *words).stderr
+
+    leader = start(CLIENT)
+    asked(leader, "block.__enter__(), settings.set('a', 1, ephemeral=True)")
+    leader.tell("list(of_settings)")
+    group.until_waiting("settings", 1)
+    for name in "planner", "planner (leading)":
+        assert "--session" in refusal("--force", name)
+    (holder,) = json.loads(command(group, "why", "planner", "--json"))["object"]["holders"]
+    session = str(holder["session"])
+    assert "Object settings" in refusal("--session", session)
+    command(group, "release", "--force", "--session", session)
+    assert "LockLost" in leader.hears()
 
 
 def test_client_grant_allows_follow_and_not_usage(group, start, tmp_path):
