@@ -14,7 +14,7 @@ import re
 from functools import lru_cache
 from typing import Final, TypeAlias
 
-from dthreading.wire.classes.program import READY, Program
+from dthreading.wire.classes.program import ELECTION, READY, Program
 
 __all__ = [
     "CLASSES_MAX",
@@ -63,6 +63,7 @@ class Definition:
         self.environment = program.origin.environment
         self.identity = self.digest, version, self.environment
         """Defining a class again with the same identity changes nothing."""
+        self.is_election = program.defines(ELECTION)
         self.has_timers = _PACKED_AT in data
         """Whether the class may have an `@at` method. Only `LegacyJournal` asks, and a false positive merely makes it
         record more ticks.

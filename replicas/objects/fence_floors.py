@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps fences from falling when state is lost.
 
-A restored group skips fences and slots. An `Election` counts its terms in its own state, which a restore, a reset or a
+A restored group skips fences. An `Election` counts its terms in its own state, which a restore, a reset or a
 deletion sets back. So the leader gives its worker a *floor*, to which that raises the count between two terms. Only the
 worker's result is logged, so replicas need not agree on the floor.
 """
@@ -11,20 +11,16 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-__all__ = ["FENCES_PER_S", "SLOT_LEAP", "DiscardedStates", "election_floor"]
+__all__ = ["FENCES_PER_S", "DiscardedStates", "election_floor"]
 
 FENCES_PER_S: Final = 100_000
 """More grants than a group makes in a second. A new group's fences start above this many for each second since 1970. So
 they exceed those of every earlier group, even one that was restored from the same backup a minute ago, and for
-millennia they stay below 2**53, where JSON and floats are exact.
+centuries they stay below 2**53, where JSON and floats are exact.
 """
 
-SLOT_LEAP: Final = 1_000_000_000
-"""How many slots a restored group skips, so that no session id is reused.
-
-A session's id is the slot that opened it. The old group may have opened sessions after this state was saved, and their
-programs still identify their locks by those ids.
-"""
+_CLOCK_FENCE_MIN: Final = 10**13
+"""A fence that was taken from the clock is above this, which is three years at `FENCES_PER_S`."""
 
 DISCARDED_MAX: Final = 50_000
 """The most names in `DiscardedStates`, which take 4 MB. Beyond that, any name counts as discarded."""
@@ -32,11 +28,11 @@ DISCARDED_MAX: Final = 50_000
 
 def election_floor(fence: int, slot: int, now_ms: int) -> int:
     """A number that no election's fence has exceeded, given the group's last fence and slot. Each term takes a slot."""
-    if slot < SLOT_LEAP:
+    if fence < _CLOCK_FENCE_MIN:
         return fence + slot
-    # The next restore may be of an older backup, with fewer leaps, so the time counts in the place of those. It
-    # advances between two floors that have a term and a loss between them, since each of those needs a synced entry.
-    return max(fence + slot % SLOT_LEAP, now_ms * FENCES_PER_S // 1000)
+    # Another restore may follow at once, and undo more slots than it skips fences. So the time counts in their place.
+    # It advances between two floors that have a term and a loss between them, since each of those needs a synced entry.
+    return fence + now_ms * FENCES_PER_S // 1000
 
 
 class DiscardedStates:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["is_election", "leader_in"]
+__all__ = ["leader_in"]
 
 _WHO: Final = re.compile(rb"\x8c\x04_who\x94(?:\x8c.(\d{0,20})\x94|h.)\x8c\x05_name\x94", re.DOTALL)
 """In a pickle, a short string has 0x8c and its length before it, and 0x94 after it. "h" repeats an earlier one."""
@@ -19,12 +19,7 @@ _SEARCHED_BYTES_MAX: Final = 4096
 """Bounds the cost of a listing. The attribute comes first, unless a subclass sets its own before it."""
 
 
-def is_election(image: bytes) -> bool:
-    """Whether this is the image of an election."""
-    return _WHO.search(image, 0, _SEARCHED_BYTES_MAX) is not None
-
-
 def leader_in(image: bytes) -> int | None:
-    """The session that leads; None if there is none, or if this is not the image of an election."""
+    """The session that leads, given an election's image. None if there is none, or if a subclass's data hides it."""
     found = _WHO.search(image, 0, _SEARCHED_BYTES_MAX)
     return int(found[1]) if found and found[1] else None

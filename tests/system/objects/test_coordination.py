@@ -50,7 +50,7 @@ def test_commands_show_the_leader_and_the_standby(group, start):
 
 def test_release_deposes_a_leader_only_with_its_session(group, start):
     def refusal(*words):
-        return run(group, "dthreading.commands", "release", *words).stderr
+        return run(group, "dthreading.commands", "release", "--namespace", group.namespace, *words).stderr
 
     leader = start(CLIENT)
     asked(leader, "block.__enter__(), settings.set('a', 1, ephemeral=True)")
@@ -58,7 +58,8 @@ def test_release_deposes_a_leader_only_with_its_session(group, start):
     group.until_waiting("settings", 1)
     for name in "planner", "planner (leading)":
         assert "--session" in refusal("--force", name)
-    (holder,) = json.loads(command(group, "why", "planner", "--json"))["object"]["holders"]
+    said = command(group, "why", "planner", "--json", "--namespace", group.namespace)
+    (holder,) = json.loads(said)["object"]["holders"]
     session = str(holder["session"])
     assert "Object settings" in refusal("--session", session)
     command(group, "release", "--force", "--session", session)
