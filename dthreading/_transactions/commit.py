@@ -61,7 +61,8 @@ class TransactionCommit:
         for participant in participants:
             nested.write_all_inserted(participant.proxy)
         waits = self._called.has_puts and self._timer.waits
-        arguments = (packed, wire.pack_numbers(sorted(self._passed)), waits, caller)  # the session adds the handles
+        passed = wire.pack_numbers([*sorted(self._passed), wire.MAY_UPGRADE])
+        arguments = (packed, passed, waits, caller)  # the session adds the handles
         targets = tuple([participant.target for participant in participants])
         policy = CALL_GUARDED if waits else CALL
         request = fencing.prepare(Request(self._called.target, wire.TRANSACT, arguments, policy, targets))

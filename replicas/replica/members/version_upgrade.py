@@ -16,7 +16,7 @@ from typing import Final
 
 from dthreading.wire.classes.equal_arguments import have_same_values
 from dthreading.wire.classes.program import RATE_LIMITER
-from dthreading.wire.kinds.transactions import TRANSACT
+from dthreading.wire.kinds.transactions import MAY_UPGRADE, TRANSACT, pack_numbers
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.messages import Attach, Call, ToReplica
 from dthreading.wire.versions import (
@@ -73,6 +73,14 @@ def _may_have_equal_arguments(attach: Attach, machine: Machine) -> bool:
     return False
 
 
+def _may_upgrade(transaction: Call) -> bool:
+    """False for a client of 0.6.0, which would lock its own release out of the embedded group."""
+    match transaction.arguments:
+        case _, _, bytes(passed), *_:
+            return passed.endswith(pack_numbers([MAY_UPGRADE]))
+    return False
+
+
 def _may_starve(transaction: Call, machine: Machine) -> bool:
     """Whether a transaction has several containers, of which one is busy."""
     session = machine.sessions.get(transaction.session)
@@ -102,7 +110,8 @@ class VersionUpgrade:
         # Every message comes here, and class patterns would take several times as long.
         if type(message) is Call:
             name = message.operation
-            if name == TRANSACT and self.wanted < FAIR_TRANSACTIONS_SINCE and _may_starve(message, machine):
+            is_unfair = name == TRANSACT and self.wanted < FAIR_TRANSACTIONS_SINCE
+            if is_unfair and _may_starve(message, machine) and _may_upgrade(message):
                 self.demand(FAIR_TRANSACTIONS_SINCE)
                 self.advance(machine, output)
         elif type(message) is Attach:
