@@ -70,6 +70,21 @@ def test_waiting_for_key_is_silent(data, recwarn):
     assert not recwarn
 
 
+@pytest.mark.filterwarnings("error")
+def test_waiting_for_key_and_reading_it_is_no_error(data):
+    retry(lambda t: (data.get("key"), t.expect(data, "key", "ready"), t.set(data, "key", "taken")))
+
+
+@pytest.mark.filterwarnings("error")
+def test_polling_for_entry_to_remove_is_no_error(data):
+    retry(lambda t: (t.expect(data, "key", data.get("key")), t.discard(data, "key")))
+
+
+def test_expecting_substitute_for_default_is_logged_once(data, caplog):
+    retry(lambda t: t.expect(data, "key", data.get("key") or 0))
+    assert caplog.text.count("expect_missing") == 1
+
+
 def test_losing_every_race_for_key_is_silent(data, recwarn):
     def lose_race(t):
         data["key"] = data.get("key", 1)
@@ -82,9 +97,34 @@ def test_losing_every_race_for_key_is_silent(data, recwarn):
 
 @pytest.mark.parametrize(("key", "shallow_copy"), [("pair", tuple), ("row", dict)])
 def test_edit_inside_expected_value_warns(data, key, shallow_copy):
-    value = shallow_copy(data[key])
-    with pytest.warns(RuntimeWarning, match="deepcopy"), suppress(Conflict), Transaction() as t:
+    def add_tea(t):
+        value = shallow_copy(data[key])
         t.expect(data, key, value), value[1].append("tea")
+
+    with pytest.warns(RuntimeWarning, match="deepcopy"):
+        retry(add_tea)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("rival", [lambda d: d.increment("n"), lambda d: d["row"][1].append("rum")])
+def test_conflict_with_rival_after_edit_is_no_error(data, background, rival):
+    def lose_race(t):
+        data["row"][1].append("attempt")
+        t.expect(data, "row", copy.deepcopy(data["row"])), t.expect(data, "n", data["n"])
+        background(rival, data).result()
+
+    retry(lose_race)
+
+
+@pytest.mark.filterwarnings("error")
+def test_edit_that_conflicts_only_once_is_no_error(data):
+    def count(t):
+        t.expect(data, "row", copy.deepcopy(data["row"]))
+        t.increment(data, "n", data["row"].setdefault(field, 1))
+
+    for field in "ab":  # noqa: B007 - `count` reads it
+        retry(count)
+    assert data["n"] == 2 * (len(ATTEMPTS) - 1)
 
 
 def test_edit_before_expectation_is_logged(data, caplog):

@@ -234,3 +234,12 @@ async def test_timeout_hides_neither_transaction_nor_change_under_lost_lock(proc
     with pytest.raises(error):
         await lose_during(process, work, hold, lambda: timeout.reschedule(0))
     await pass_turns()
+
+
+@pytest.mark.parametrize("hold", ["lock", "permit", "leadership", "nested"])
+async def test_release_reports_change_that_was_not_awaited(process, hold):
+    async def work(p):
+        p.event.set()
+
+    with pytest.raises(OutcomeUnknown):
+        await lose_during(process, work, hold)

@@ -9,12 +9,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.cluster import ROOT
+from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
 from tests.project.test_documents import blocks
 from tests.replicas.daemon.database import postgres
 from tests.system.primitives.test_kept_locks import KEEPING, QUIET
-from tests.system.programs import Programs, processes_with, temporary_home, unconfigured_environment
+from tests.system.programs import Group, Programs, processes_with, temporary_home, unconfigured_environment
 
 pytestmark = pytest.mark.deep
 
@@ -209,3 +209,26 @@ def test_counting_recipe_is_exact_after_kill(start, group, tmp_path):
     group.until(lambda: is_half_done() or victim.process.poll() is not None)
     victim.kill()
     survivor.ends(says=("100 jobs done",), complains=None)
+
+
+def test_objects_over_quota_are_refused_only_until_there_is_room(tmp_path):
+    program = """
+    def transact():
+        try:
+            with threading.Transaction() as t:
+                t.put(jobs, 1), t.put(results, 1), t.increment(totals, "jobs")
+        except threading.LimitExceeded:
+            pass
+        say(t.committed)
+
+    for name in "abc":
+        queue.Queue(name=name).put("filler")
+    transact()
+    for name in "abc":
+        threading.delete(name)
+    transact()
+    """
+    cluster = Cluster(1, memory=True)
+    cluster.nodes[0].program = "tests.system.primitives.few_objects_server"
+    with cluster, Programs(Group(cluster, "narrow").environment(), tmp_path) as start:
+        start(OBJECTS + program).ends(says=("False", "True"))
