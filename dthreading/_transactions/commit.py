@@ -98,12 +98,12 @@ class TransactionCommit:
                 raise ProtocolError("the group has sent an invalid answer to a transaction")
 
     def _compare(self, differences: tuple[tuple[int, bytes | None], ...]) -> None:
-        try:
-            for position, stored in differences:
+        for position, stored in differences:
+            try:
                 self._steps.compare(position, stored)
-        except Conflict:
-            mistakes.check_edits(self._steps, self._direct, has_conflict=True)
-            raise
+            except Conflict:
+                mistakes.check_edits(self._steps, self._direct, conflicting=stored)
+                raise
 
     def _note_success(self) -> None:
         if self._block is not None:
@@ -111,4 +111,4 @@ class TransactionCommit:
         for participant in self._steps.participants:
             participant.target.known = True
             nested.release(participant.proxy, participant.written)
-        mistakes.check_edits(self._steps, self._direct, has_conflict=False)
+        mistakes.check_edits(self._steps, self._direct)

@@ -6,6 +6,7 @@ A warning is only logged if the program may be correct, since `-W error` would t
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import Final
 
 from dthreading._client.containers.nested_values import copies
@@ -14,6 +15,12 @@ from dthreading._client.proxies.holding.direct_changes import DirectChanges
 from dthreading._transactions.step_list import StepList
 
 __all__ = ["check_edits", "check_has_steps"]
+
+OWN_CONFLICTS_BEFORE_WARNING: Final = 3
+"""An edit such as `setdefault` changes the value only once, so a later attempt succeeds."""
+
+_own_conflicts: Final = ContextVar("dthreading.own_conflicts", default=0)
+"""How many of the caller's transactions in a row have conflicted with their own edits."""
 
 _EDITED: Final = (
     "a transaction's block has edited a dict, list or set inside a value that it expects. That is written at once, on"
@@ -30,11 +37,15 @@ def check_has_steps(steps: StepList, direct: DirectChanges) -> None:
         )
 
 
-def check_edits(steps: StepList, direct: DirectChanges, *, has_conflict: bool) -> None:
-    """Warns if the block has edited an expected value, as it can through a tuple or a shallow copy."""
-    if not any(steps.expects(target, key) for target, key in direct.edited.copy()):
-        return
-    if has_conflict:
+def check_edits(steps: StepList, direct: DirectChanges, conflicting: bytes | None = None) -> None:
+    """Warns if the block has edited an expected value, as it can through a tuple or a shallow copy.
+
+    `conflicting` is the stored value that has caused a Conflict, if any.
+    """
+    written = [value for (target, key), value in direct.edited.copy().items() if steps.expects(target, key)]
+    own_conflicts = _own_conflicts.get() + 1 if conflicting in written else 0
+    _own_conflicts.set(own_conflicts)
+    if own_conflicts == OWN_CONFLICTS_BEFORE_WARNING:
         copies.warn(_EDITED)
-    else:
+    elif written:
         notices.report(_EDITED)

@@ -23,8 +23,8 @@ class DirectChanges:
     def __init__(self) -> None:
         self.has_changes = False
         """Whether the block has changed a container or queue."""
-        self.edited: set[tuple[Target, bytes]] = set()
-        """The container and key of each entry in which it has edited a nested value."""
+        self.edited: dict[tuple[Target, bytes], bytes] = {}
+        """By container and key, the encoded value that its last edit of a nested part has written."""
         self.is_open = True
         outer = innermost.get()
         self._outer = outer if outer is not None and outer.is_open else None
@@ -41,8 +41,8 @@ class DirectChanges:
             innermost.set(self._outer)
 
 
-def note_edit(target: Target, key: bytes) -> None:
-    """Notes that the caller edits a dict, list or set inside the value of that key."""
+def note_edit(target: Target, key: bytes, written: bytes) -> None:
+    """Notes that the caller has edited a dict, list or set inside the value of that key."""
     changes = innermost.get()
     if changes is not None and changes.is_open:
-        changes.edited.add((target, key))
+        changes.edited[target, key] = written
