@@ -10,7 +10,7 @@ that item's queue, its *source*.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from typing import Any, Final, TypeVar
 
 from dthreading._client.proxies import joint_calls
@@ -20,7 +20,7 @@ from dthreading._client.queues.items import Calls, Timer
 from dthreading._client.queues.shared import Queue
 from dthreading._client.queues.task_statement import TaskBlock
 from dthreading._client.queues.tasks import Block, is_inside_block_of
-from dthreading._client.session.calls import ANY_SESSION, READ, Answer, CallPolicy, Request, Target
+from dthreading._client.session.calls import ANY_SESSION, Answer, CallPolicy, Request, Target
 from dthreading.errors import LimitExceeded
 from dthreading.wire.kinds.several_queues import GET_FIRST, QUEUES_MAX
 
@@ -100,19 +100,8 @@ class SeveralQueues(Calls):
         joint_calls.announce(GET_FIRST, self._targets)
         in_block = any(map(is_inside_block_of, self._proxies))
         arguments = (timer.waits, caller, block.token, in_block)  # the session adds the handles
-        try:
-            (item,) = await queue_gets.take(self, 1, timer, block, (GET_FIRST, arguments))
-        except LimitExceeded:
-            await self._drop_refused_handles()
-            raise
+        (item,) = await queue_gets.take(self, 1, timer, block, (GET_FIRST, arguments))
         return [(self.source, item)]
-
-    async def _drop_refused_handles(self) -> None:
-        """Calls each queue, since only that reveals a refused handle. It would otherwise fail a later call."""
-        for proxy in self._proxies:
-            self.queue = proxy
-            with suppress(LimitExceeded):
-                await self.call("qsize", (), READ)
 
     async def call(
         self,
