@@ -50,10 +50,10 @@ class BlockChanges:
         _entered.set(tuple(map(weakref.ref, (*_open_blocks(), self))))
 
     def first_unknown(self) -> PendingCall | None:
-        """After the loss of the session, the first unreported change that may have happened."""
+        """The first unreported change that may have happened before its session was lost."""
         calls = [*self.unreported.copy(), *self.latest_by_thread.copy().values()]
         sent = [call for call in calls if call.sent and not call.finished]
-        return min(sent, key=lambda call: call.sequence, default=None)
+        return min(filter(_has_lost_session, sent), key=lambda call: call.sequence, default=None)
 
 
 class FencedChange:
@@ -90,8 +90,7 @@ class FencedChange:
         call = self._call
         if call is None:
             return
-        has_lost_session = call.session is not None and bool(call.session.why_over)
-        if call.finished or not has_lost_session:
+        if call.finished or not _has_lost_session(call):
             for block in self._blocks:
                 block.unreported.discard(call)
 
@@ -108,6 +107,10 @@ def note_blocking(call: PendingCall) -> None:
     for block in _open_blocks():
         if block.thread != get_ident() and _is_change(call.policy):
             block.latest_by_thread[get_ident()] = call
+
+
+def _has_lost_session(call: PendingCall) -> bool:
+    return call.session is not None and bool(call.session.why_over)
 
 
 def _is_change(policy: CallPolicy) -> bool:
