@@ -45,7 +45,7 @@ def check_edits(steps: StepList, direct: DirectChanges, conflicting: bytes | Non
     written = [value for (target, key), value in direct.edited.copy().items() if steps.expects(target, key)]
     own_conflicts = _own_conflicts.get() + 1 if conflicting in written else 0
     _own_conflicts.set(own_conflicts)
-    if own_conflicts == OWN_CONFLICTS_BEFORE_WARNING:
+    if own_conflicts >= OWN_CONFLICTS_BEFORE_WARNING:
         copies.warn(_EDITED)
     elif written:
         notices.report(_EDITED)

@@ -3,6 +3,7 @@
 
 import copy
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -118,12 +119,12 @@ def test_conflict_with_rival_after_edit_is_no_error(data, background, rival):
 
 @pytest.mark.filterwarnings("error")
 def test_edit_that_conflicts_only_once_is_no_error(data):
-    def count(t):
+    def count(field, t):
         t.expect(data, "row", copy.deepcopy(data["row"]))
         t.increment(data, "n", data["row"].setdefault(field, 1))
 
-    for field in "ab":  # noqa: B007 - `count` reads it
-        retry(count)
+    for field in "ab":
+        retry(partial(count, field))
     assert data["n"] == 2 * (len(ATTEMPTS) - 1)
 
 
