@@ -11,9 +11,11 @@ import pytest
 
 from dthreading import queue
 from dthreading._client.queues import mutex_view
+from tests.system.situations.interrupts import Interrupt
 
 pytestmark = pytest.mark.usefixtures("late_group")
 
+EXIT = mutex_view.MutexView.__exit__.__code__
 STEPS = [lambda q: q.queue[:1], lambda q: q._qsize(), lambda q: q.unfinished_tasks, lambda q: q.clear()]
 
 
@@ -141,3 +143,28 @@ def test_wait_goes_on_after_failed_move():
     jobs = queue.Queue(private=True)
     jobs.put(threading.Lock())
     assert wait_during(jobs, finish)
+
+
+def hold(jobs):
+    with jobs.mutex:
+        pass
+
+
+def wait_briefly(jobs):
+    with jobs.all_tasks_done:
+        jobs.all_tasks_done.wait(0)
+
+
+@pytest.mark.parametrize("use", [hold, wait_briefly])
+def test_interrupted_block_releases_the_mutex(make_queue, use):
+    for step in itertools.count(1):
+        jobs, interrupt = make_queue(), Interrupt(KeyboardInterrupt, step, set())
+        interrupt.call(use, jobs)
+        if interrupt.left > 0:
+            break
+        assert interrupt.raised[0] is KeyboardInterrupt, str(interrupt)
+        if interrupt.stack[:1] == [(EXIT, EXIT.co_firstlineno)]:  # as for a semaphore, this skips the release
+            jobs.mutex.release()
+        if jobs.mutex.locked() or jobs._proxy_mutex.is_owned():
+            pytest.fail(str(interrupt), pytrace=False)  # a traceback would show the queue, which needs the mutex
+    assert step > 5

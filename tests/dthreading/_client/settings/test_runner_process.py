@@ -65,10 +65,18 @@ def test_program_with_another_home_is_outside_the_run_but_sees_its_environment(p
 
 
 @pytest.mark.parametrize("ancestors", [(), ("sshd",)])
-def test_remote_xdist_worker_stands_for_its_run(process, ancestors):
-    with process("python -c worker", *ancestors, HOME="/home/ada", PYTEST_XDIST_TESTRUNUID="1"):
+@pytest.mark.parametrize("started_with", [None, {"HOME": "/home/ada"}])
+def test_remote_xdist_worker_is_named_after_its_run(process, ancestors, started_with):
+    variables = {"HOME": "/home/ada", "PYTEST_XDIST_TESTRUNUID": "1"}
+    with process("python -c worker", *ancestors, started_with=started_with, **variables):
         runner_process.find(os.getpid()).environment["HOME"] = "/home/ada"
-        assert runner_process.current() == "python -c worker"
+        assert runner_process.current() == "xdist-1"
+
+
+@pytest.mark.parametrize(("worker", "variables"), [("python -u -c worker", {}), ("[idle]", {"PYTEST_VERSION": "9"})])
+def test_local_xdist_worker_belongs_to_script_that_calls_pytest(process, worker, variables):
+    with process(worker, "python ci.py", PYTEST_XDIST_TESTRUNUID="1", **variables):
+        assert runner_process.current() == "python ci.py"
 
 
 @pytest.fixture

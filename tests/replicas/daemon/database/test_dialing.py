@@ -110,6 +110,8 @@ def test_connect_timeout_comes_from_url_then_variable(
     [
         ("postgresql://me:hush@db/x?schema=a", 'invalid URI query parameter: "schema"'),
         ("postgresql://me:hush@db/x?options=-ca=b", 'separator "=" in URI query parameter: "options"'),
+        ("postgresql://me:hushpass@db/compass?schema=a", '"schema"'),
+        ("host=db password=hush ssl_mode=require", '"ssl_mode"'),
         ("hots=db password=hush", 'invalid connection option "hots"'),
         ("postgresql://me:50%hush@db/x", "percent-encoded"),
         ('postgresql://me:="hush"%\nhush@db/x', "percent-encoded"),

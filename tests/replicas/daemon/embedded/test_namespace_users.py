@@ -101,3 +101,24 @@ def test_process_is_kept_by_its_forks(program: subprocess.Popen[str]) -> None:
     program.communicate("go\n")
     until(lambda: find(worker) is None)
     assert not programs.must_keep(key, 0.0)
+
+
+REMOTE_WORKER = """
+import os, subprocess, sys
+os.environ["PYTEST_XDIST_TESTRUNUID"] = "remote"
+subprocess.run([sys.executable, "-uc", "import os; print(os.getpid()); input()"])
+print(0, flush=True)
+sys.stdin.read()
+"""
+
+
+def test_remote_run_is_kept_by_the_worker_whose_child_has_used_it() -> None:
+    programs = NamespaceUsers(grace_s=10)
+    key = of_run("/shop", "xdist-remote")
+    command = [sys.executable, "-c", REMOTE_WORKER]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
+        programs.add(said(worker), key, 0.0)
+        print(file=worker.stdin, flush=True)
+        said(worker)
+        assert programs.must_keep(key, 100.0)
+    assert not programs.must_keep(key, 100.0)
