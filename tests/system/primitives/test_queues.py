@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import signal
+from pathlib import Path
 
 import pytest
 
-from tests.system.programs import Group, Programs
+from tests.cluster import Cluster
+from tests.system.programs import Group, Programs, state_of, until
 
 TAKER = """
     items = {make}
@@ -510,3 +512,23 @@ def test_logging_queue_handler_and_listener_work(group: Group, start: Programs) 
         pass
     listener.tell()
     listener.ends(says=("stopped",))
+
+
+@pytest.mark.deep
+def test_wait_for_tasks_times_out_while_the_server_hangs(tmp_path: Path) -> None:
+    """The lease is longer than the test waits."""
+    program = """
+        jobs = queue.Queue(name="jobs")
+        say(jobs.put(1))
+        told()
+        with jobs.all_tasks_done:
+            say(jobs.all_tasks_done.wait(0.1))
+    """
+    with Cluster(1, memory=True) as cluster, Programs(cluster.client_environment(), tmp_path) as start:
+        waiter = start(program, DTHREADING_LEASE=600, DTHREADING_PATIENCE=0.1)
+        waiter.hears()
+        cluster.pause(*cluster.nodes)
+        until(lambda: state_of(cluster.nodes[0].process.pid) == "T")
+        waiter.tell()
+        waiter.hears("False")
+        cluster.resume(*cluster.nodes)
