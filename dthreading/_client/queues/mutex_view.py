@@ -33,6 +33,8 @@ __all__ = ["ConditionView", "MutexState", "MutexStep", "MutexView", "TasksDoneVi
 NOTIFY_POLL_S: Final = 1.0
 """How soon a thread that waits for the tasks of a shared queue notices a `notify` in its own process."""
 
+_TIMED_JOIN: Final = JOIN._replace(patience=True)
+
 
 class MutexStep(enum.Enum):
     """What the holder of a shared queue's mutex may do, in the words of the error message."""
@@ -116,15 +118,23 @@ class MutexView:
         while True:
             contents = local_contents(self._queue)
             state = _state_of(self._queue)
-            if not state.lock.acquire(blocking, timeout):
-                return False
-            if contents is None or not contents.not_empty.is_closed:
-                break
+            taken = False
+            try:
+                for taken in map(state.lock.acquire, [blocking], [timeout]):  # noqa: B007 - see `interpreter`
+                    break
+                if not taken:
+                    return False
+                if contents is None or not contents.not_empty.is_closed:
+                    self._set_holder(state, _thread.get_ident())
+                    if contents is not None:  # now, so that the items do not change under the holder
+                        contents.release(len(contents.delayed))
+                    return True
+            except BaseException:
+                if taken:
+                    self._set_holder(state, None)
+                    state.lock.release()
+                raise
             state.lock.release()  # a move has begun meanwhile
-        self._set_holder(state, _thread.get_ident())
-        if contents is not None:
-            contents.release(len(contents.delayed))  # now, so that the items do not change under the holder
-        return True
 
     def release(self) -> None:
         state = _state_of(self._queue)
@@ -140,7 +150,12 @@ class MutexView:
     __enter__ = acquire
 
     def __exit__(self, *_: object) -> None:
-        self.release()
+        try:
+            self.release()
+        except BaseException:
+            if _state_of(self._queue).is_owned():  # an interrupt has come before the release
+                self.release()
+            raise
 
     def _set_holder(self, state: MutexState, holder: int | None) -> None:
         if isinstance(self._queue, Local):
@@ -191,10 +206,19 @@ class TasksDoneView(ConditionView):
         state = _state_of(self._queue)
         if not state.is_owned():
             raise RuntimeError("cannot wait on un-acquired lock")
+        try:
+            return self._wait(state, timeout)
+        except BaseException:
+            if not state.is_owned():
+                self.acquire()
+            raise
+
+    def _wait(self, state: MutexState, timeout: float | None) -> bool:
+        """As `wait`, but may raise without the mutex."""
         notifications = state.notifications
         while isinstance(self._queue, Local):
+            self._set_holder(state, None)
             try:
-                self._set_holder(state, None)
                 return bool(self._queue._local.all_tasks_done.wait(timeout))
             except Moved as moved:
                 timeout = moved.left(timeout)
@@ -204,19 +228,19 @@ class TasksDoneView(ConditionView):
             has_move_failed = isinstance(self._queue, Local)
             if has_move_failed and (not self._queue._local.unfinished or state.notifications != notifications):
                 return True
-        return self._wait_in_group(state, notifications, timeout)
+        self.release()
+        has_ended = self._wait_in_group(state, notifications, timeout)
+        self.acquire()
+        return has_ended
 
     def _wait_in_group(self, state: MutexState, notifications: int, timeout: float | None) -> bool:
         """Calls `join` until it succeeds, the time is up, or there have been more than `notifications`."""
         timer = Timer(None if timeout is None else max(0.0, timeout))
-        self.release()
-        try:
-            while state.notifications == notifications:
-                if timer.is_over:
-                    return False
-                seconds = min(timer.next_timeout() or NOTIFY_POLL_S, NOTIFY_POLL_S)
-                if self._queue._proxy_call("join", (runtime.thread_token(),), JOIN, seconds).value:
-                    break
-            return True
-        finally:
-            self.acquire()
+        policy = JOIN if timeout is None else _TIMED_JOIN
+        while state.notifications == notifications:
+            if timer.is_over:
+                return False
+            seconds = min(timer.next_timeout() or NOTIFY_POLL_S, NOTIFY_POLL_S)
+            if self._queue._proxy_call("join", (runtime.thread_token(),), policy, seconds).value:
+                break
+        return True
