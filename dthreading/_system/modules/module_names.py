@@ -15,21 +15,30 @@ from collections.abc import Mapping
 from types import ModuleType
 from typing import Final
 
-__all__ = ["MAINS", "file_of", "find_module", "is_in_run", "module_name", "of_run", "readable", "run_in"]
+__all__ = [
+    "MAINS", "REMOTE_RUN", "XDIST_RUN", "file_of", "find_module", "is_in_run", "module_name", "of_run", "readable",
+    "run_in",
+]  # fmt: skip
 
 MAINS: Final = ("__main__", "__mp_main__")
 """The names of the module or script that was started; the second in a child that multiprocessing has spawned."""
+
+XDIST_RUN: Final = "PYTEST_XDIST_TESTRUNUID"
+"""The variable in which each worker of pytest-xdist has the id of its run, whoever has started the worker."""
+
+REMOTE_RUN: Final = "xdist-"
+"""A run is named after its runner's process. Remote workers cannot see that, and use this prefix with the run's id."""
 
 _TEST_RUN: Final = " (test run "
 
 
 def of_run(project: str, run: str) -> str:
-    """The namespace of a test run in `project`, as in `/shop (test run 12.345)`. `run` names the runner's process."""
+    """The namespace of a test run in `project`, as in `/shop (test run 12.345)`."""
     return f"{project}{_TEST_RUN}{run})"
 
 
 def run_in(namespace: str) -> str:
-    """The name of the runner's process in a namespace that `of_run` has made; "" for any other namespace."""
+    """The name of the run in a namespace that `of_run` has made; "" for any other namespace."""
     before, _, run = namespace.rpartition(_TEST_RUN)
     if not before or not run.endswith(")"):
         return ""

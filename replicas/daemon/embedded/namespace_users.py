@@ -12,8 +12,8 @@ from collections import ChainMap
 from collections.abc import Container
 from dataclasses import dataclass, field
 
-from dthreading._system.modules.module_names import run_in
-from dthreading._system.processes import find, forks_of, is_alive, program_of
+from dthreading._system.modules.module_names import REMOTE_RUN, XDIST_RUN, run_in
+from dthreading._system.processes import Process, find, forks_of, is_alive, program_of
 from replicas.machine.lifetimes import is_process
 
 __all__ = ["NamespaceUsers"]
@@ -26,6 +26,16 @@ class _KnownOwner:
     users: set[str] = field(default_factory=set)
     stack: int | None = None
     """If the owner is a process, its stack address. Forks inherit the address, and are found by it."""
+
+
+def _worker_of(process: Process, run: str) -> Process:
+    """The remote worker of pytest-xdist that is this process, or from which it has inherited the id of the run."""
+    while process.environment.get(XDIST_RUN) == run.removeprefix(REMOTE_RUN):
+        parent = find(process.parent)
+        if parent is None or parent.pid == 1:  # an orphan's new parent would keep the run for ever
+            break
+        process = parent
+    return process
 
 
 class NamespaceUsers:
@@ -62,6 +72,8 @@ class NamespaceUsers:
         user = str(process)
         if user not in owner.users:
             self._add_users(owner, list(program_of(pid)), now_s)
+            if run_in(key).startswith(REMOTE_RUN):
+                self._add_users(owner, [str(_worker_of(process, run_in(key)))], now_s)
             if is_process(key):
                 owner.stack = process.stack
         self._running_seen_s[user] = now_s
@@ -85,7 +97,7 @@ class NamespaceUsers:
         exited, its surviving forks become its users.
         """
         test_runner = run_in(key)  # the namespace of a test run names the process that it lasts for
-        if test_runner:
+        if test_runner and not test_runner.startswith(REMOTE_RUN):
             return is_alive(test_runner)
         owner = self._owners.get(key)
         if owner is None:
