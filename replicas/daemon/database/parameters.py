@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
@@ -54,6 +55,12 @@ errors.
 _QUOTATION: Final = re.compile(r'((?:(?:missing|separator|matching) "[]=]"|[^"])*+)"(.*)"([^"]*)', re.DOTALL)
 """Splits a message of libpq around all that it quotes from the connection string."""
 
+_NAME: Final = re.compile(r"(?:^|[?&\s])([\w-]+)\s*=")
+"""Finds the names of parameters, and the parts of an unquoted password that look like them."""
+
+_MISSPELLING_RATIO: Final = 0.75
+"""A name this similar to a keyword of libpq is shown even after a password."""
+
 
 def parse_connection_string(url: str) -> ConnectionParameters:
     """Returns the parameters that the string itself sets.
@@ -76,14 +83,17 @@ def parse_connection_string(url: str) -> ConnectionParameters:
 
 
 def _without_secrets(message: str, url: str) -> str:
-    """Removes what libpq's message quotes, unless that is a parameter's name and cannot be a part of a password."""
+    """Removes what libpq's message quotes, unless that is clearly a parameter's name and no part of a password."""
     parts = _QUOTATION.fullmatch(message)
     if parts is None:
         return message if message.isascii() else "libpq refuses it"  # a translation may have other quotation marks
     before, quoted, after = parts.groups()
-    before_password, *_ = re.split(r"(?i)pass|pwd", url)
+    before_password, *_ = re.split(r"(?i)(?:pass|pwd)[\w%]*\s*=", url)
     after_login = before_password[url.rfind("@") + 1 :]
-    if quoted in re.findall(r"(?:^|[?&\s])([\w-]+)\s*=", after_login):
+    if quoted in _NAME.findall(after_login):
+        return message
+    keywords = [option.keyword.decode() for option in pq.Conninfo.parse(b"")]
+    if quoted in _NAME.findall(url) and get_close_matches(quoted, keywords, cutoff=_MISSPELLING_RATIO):
         return message
     return f'{before}"..."{after}'
 
