@@ -133,9 +133,7 @@ def _either_release(request, late_group, monkeypatch):
     """Runs the test also with replicas that lack `peek_all`."""
     if request.param != "present":
         monkeypatch.delitem(REPLICATED_KINDS["Queue"].operations, "peek_all")
-        late_group.machine.limits = dataclasses.replace(
-            late_group.machine.limits, machine_version=7
-        )
+        late_group.machine.limits = dataclasses.replace(late_group.machine.limits, machine_version=7)
 
 
 @pytest.mark.usefixtures("_either_release")
