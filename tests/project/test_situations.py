@@ -37,7 +37,7 @@ OPERATORS = {
     )
 }
 NOT_USES = {"name", "all_tasks_done", "mutex", "not_empty", "not_full"}
-"""`name` makes no call, and an interrupt can leave the others held, as it can a `threading.Condition`."""
+"""`name` makes no call, and the others hold nothing in the group. `test_mutex_view` interrupts them."""
 
 
 def members(cls: type, *, is_async: bool) -> set[str]:
