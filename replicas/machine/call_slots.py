@@ -7,7 +7,6 @@ duplicate, and a lower one is stale. `index` is the position of a call slot in i
 
 from __future__ import annotations
 
-from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, is_signal
 from dthreading.wire.messages import WITHDRAWN, Acknowledge, Reply, Status, Withdraw
 from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE
 from replicas.machine.quarantine import run_hook
@@ -116,9 +115,7 @@ def _undo(state: MachineState, session: Session, index: int, call_slot: CallReco
 def pass_on_signals(state: MachineState, session: Session) -> None:
     """Takes back the signals that an ending session has been granted, and has not acknowledged."""
     for index, call_slot in sorted(session.call_slots.items()):
-        if call_slot.operation is None or call_slot.reply is None:
-            continue
-        if call_slot.operation.name == ACQUIRE_PERMITS and is_signal(call_slot.reply.value):
+        if call_slot.has_signal:
             _undo(state, session, index, call_slot)
 
 
