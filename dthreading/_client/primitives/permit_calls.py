@@ -26,8 +26,8 @@ __all__ = ["ACQUIRE_HELD", "ACQUIRE_SIGNAL", "TRY_ACQUIRE_HELD", "TRY_ACQUIRE_SI
 ACQUIRE_HELD: Final = ACQUIRE._replace(outlasts=always)
 TRY_ACQUIRE_HELD: Final = TRY_ACQUIRE._replace(outlasts=always)
 # With `gives_back` these are made even after a lost lock, like any acquire and unlike a `get`.
-ACQUIRE_SIGNAL: Final = ACQUIRE._replace(carries_item=True, uses_up=True, gives_back=True)
-TRY_ACQUIRE_SIGNAL: Final = TRY_ACQUIRE._replace(carries_item=True, uses_up=True, gives_back=True)
+ACQUIRE_SIGNAL: Final = ACQUIRE._replace(carries_item=True, uses_up=True, is_signal=True, gives_back=True)
+TRY_ACQUIRE_SIGNAL: Final = TRY_ACQUIRE._replace(carries_item=True, uses_up=True, is_signal=True, gives_back=True)
 
 _RETURN: Final = GIVE_BACK._replace(is_ignored=True)
 
