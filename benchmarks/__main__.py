@@ -27,6 +27,7 @@ MODULES = (
     "cost.executor_footprint",
     "load.raw_commands",
     "cost.cpu_per_call",
+    "cost.several_groups",
     "load.scale",
     "cost.memory_footprint",
     "cost.bounded_growth",

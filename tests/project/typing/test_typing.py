@@ -29,6 +29,7 @@ def test_user_programs_pass_mypy_strict(version: str) -> None:
         str(HERE / "use_asyncio.py"),
         str(HERE / "use_containers.py"),
         str(HERE / "use_coordination.py"),
+        str(HERE / "use_groups.py"),
         str(HERE / "use_swapped.py"),
     ]
     done = subprocess.run(command, cwd=HERE.parents[2], capture_output=True, text=True, check=False)
