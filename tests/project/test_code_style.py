@@ -127,4 +127,4 @@ def test_class_name_has_one_meaning() -> None:
         for node in TREES[path].body
         if isinstance(node, ast.ClassDef) and not node.name.startswith("_")
     )
-    assert {name for name, count in names.items() if count > 1} <= in_each_layer | {"Group"}  # public twice
+    assert {name for name, count in names.items() if count > 1} <= in_each_layer

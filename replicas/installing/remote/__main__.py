@@ -7,7 +7,7 @@ import sys
 from typing import Final
 
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.remote.group_commands import Group
+from replicas.installing.remote.group_commands import DeployedGroup
 from replicas.installing.remote.plan import read_plan
 from replicas.installing.remote.remote_host import RemoteHost
 from replicas.installing.remote.ssh import connections
@@ -34,7 +34,7 @@ def main(file: str, verb: str, host_name: str, successor: str, *words: str) -> i
         plan = read_plan(file)
         with connections() as connect:
             hosts = [RemoteHost(entry, plan, connect(entry.ssh)) for entry in plan.hosts]
-            group = Group(plan, hosts)
+            group = DeployedGroup(plan, hosts)
             verbs = {
                 "up": group.up,
                 "check": group.check,

@@ -12,7 +12,7 @@ import pytest
 
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote import monitor
-from replicas.installing.remote.group_commands import Group
+from replicas.installing.remote.group_commands import DeployedGroup
 from replicas.installing.remote.remote_host import RemoteHost
 from replicas.installing.remote.remote_shell import CommandResult
 
@@ -49,7 +49,7 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
         )
         site.name = host
         sites.append(site)
-    Group(Mock(secret_file=folder / "secret"), sites).replace("one", "one")
+    DeployedGroup(Mock(secret_file=folder / "secret"), sites).replace("one", "one")
 
 
 @pytest.fixture(autouse=True)
