@@ -119,6 +119,7 @@ class SharedCondition(AsyncWithBlock):
 
     def _require_held(self, message: str) -> TaskGrant:
         """Returns the hold of the lock. Raises RuntimeError with `message` if there is none, LockLost if it is lost."""
+        self._shared_target.check_same_group(self._lock._shared_target, "a Condition")
         hold = self._lock._proxy_granted.latest(task_token())
         if hold is None:
             raise RuntimeError(message)

@@ -44,6 +44,7 @@ def task_from(
         ShutDown: on entry, if all queues were shut down and are empty.
         TypeError: a queue is a SimpleQueue, or its class overrides `get`, `_get` or `task`.
         LimitExceeded: there are more than 64 queues (`QUEUES_MAX`).
+        WrongGroup: on entry, if the queues are in different groups.
 
     """
     check_queues(queues, Queue, _overrides_taking)

@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from dthreading.wire.auth.keys import make_keys
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -12,7 +13,7 @@ pytestmark = [pytest.mark.usefixtures("outside"), pytest.mark.deep]
 
 CONFTEST = """
 import os, dthreading
-eu = dthreading.Group(os.environ["REAL"], secret="/nowhere", namespace="billing")
+eu = dthreading.Group(os.environ["REAL"], secret=os.environ["REAL_SECRET"], namespace="billing")
 counts = eu.Dict(name="counts")
 eu.Event(name="imported").is_set()
 """
@@ -48,6 +49,8 @@ def test_group_is_isolated_and_its_leftovers_are_reported(pytester, monkeypatch)
     with socket.create_server(("127.0.0.1", 0)) as real:
         address = f"127.0.0.1:{real.getsockname()[1]}"
         monkeypatch.setenv("REAL", address)
+        make_keys(pytester.path / "secret")
+        monkeypatch.setenv("REAL_SECRET", str(pytester.path / "secret"))
         pytester.makeconftest(CONFTEST)
         output = run(pytester, TESTS, "--dthreading=1", passed=5, errors=1)
         assert f"still holds Lock it in {address}, since test_it.py" in output
