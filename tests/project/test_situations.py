@@ -28,6 +28,7 @@ PUBLIC_CLASSES = {
     if isinstance(cls := getattr(module, name), type)
     and cls.__module__.startswith("dthreading")
     and not issubclass(cls, BaseException | str)
+    and cls is not dthreading.Group  # it only makes the others, and so has a situation instead of a row
 }
 OPERATORS = {
     f"__{name}__"

@@ -20,7 +20,7 @@ import dthreading
 from tests.system.situations import interrupts, kept_locks, second_process
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
-from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run
+from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run, try_use
 
 Objects = dict[str, list[Any]]
 """By the label of a subject, an object for each of its uses."""
@@ -63,6 +63,17 @@ async def complete(trial: Trial, _: int) -> None:
 def plain(subjects: list[Subject]) -> None:
     for subject in subjects:
         report(subject, for_each_use(subject, check_plain))
+
+
+def other_group(subjects: list[Subject]) -> None:
+    """Make each use of an object that a `Group` has named."""
+    group = dthreading.Group.embedded("other")
+
+    async def check(subject: Subject, use: Use) -> None:
+        await try_use(subject.row, use, subject.make(name_type=group.name))
+
+    for subject in subjects:
+        report(subject, for_each_use(subject, check))
 
 
 def kept(subjects: list[Subject]) -> None:

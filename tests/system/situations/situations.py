@@ -104,6 +104,12 @@ def why_not_unnamed(subject: Subject) -> str:
     return shared_only(subject)
 
 
+def why_not_in_other_group(subject: Subject) -> str:
+    if subject.row.label.endswith(("task_from", ".unnamed")):
+        return "its row names an object of the process's own group"
+    return shared_only(subject)
+
+
 def why_not_in_flight(subject: Subject) -> str:
     if subject.is_private and "shared" not in subject.row.exempt:
         return "a private object makes no calls, or the same as a shared one"
@@ -130,6 +136,7 @@ SITUATIONS = [
     Situation("unnamed", each_use(variations.check_unnamed), why_not_unnamed),
     Situation("longest_name", in_process(variations.check_longest_name), shared_only),
     *map(in_child, ["gevent", "eventlet", "fork", "spawn", "parent_exited", "main_thread_ended"]),
+    in_child("other_group", why_not_in_other_group),
     in_child("kept", keepable_only),
     in_child("paused_waiting", second_process.why_no_wait),
     in_child("exit_after_call", second_process.why_no_exit),

@@ -28,6 +28,7 @@ USES = [Use(run_calls, returns=([1, 2, 3], 256), leaves=True)]
 EXEMPT = {
     **dict.fromkeys(["pickle", "fork", "spawn"], "an executor belongs to one process"),
     **dict.fromkeys((f"stopped_{place.name.lower()}" for place in Place), "only its own threads call the group"),
+    "other_group": "it refuses the name of a Group",
     "temporary": "its name keeps no data",
     "interrupt": "each step would start a process; tests/dthreading/futures interrupts one that has started",
 }

@@ -9,6 +9,7 @@ from typing import Any
 
 import dthreading
 from dthreading import asyncio, queue
+from dthreading._client.naming.names import ScopedName
 from tests.system.situations.rows.locks import BRIEF_S, fail
 from tests.system.situations.rows.queues import counts, counts_of_tasks
 from tests.system.situations.table import Row, Use, construct
@@ -32,7 +33,10 @@ class Data:
 
 def maker(queue_class, container_class):
     def make(cls, name):
-        other_name = name and type(name)(name.replace("-", "+"))
+        if isinstance(name, ScopedName):
+            other_name = ScopedName(name.text.replace("-", "+"), name.scope)
+        else:
+            other_name = name and type(name)(name.replace("-", "+"))
         return Data(cls, construct(queue_class, name, 1), construct(container_class, other_name))
 
     return make
