@@ -2,7 +2,8 @@
 """Records which changes are in flight inside each `async with` block of a lock, permit or task.
 
 A block that loses its session is cancelled (see `dthreading.asyncio._cancellation`). That must not hide a change which
-may have happened, since a program may repeat the block after `LockLost`.
+may have happened, since a program may repeat the block after `LockLost`. A change in another group does not end with
+the block's session, so its outcome is unknown for as long as it is in flight.
 """
 
 from __future__ import annotations
@@ -12,12 +13,13 @@ from _thread import get_ident
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
+from dthreading._client.session.calls import OWN_GROUP
 from dthreading._client.session.endings import CHANGES
 
 if TYPE_CHECKING:
     import asyncio
 
-    from dthreading._client.session.calls import CallPolicy, PendingCall
+    from dthreading._client.session.calls import CallPolicy, PendingCall, Request
 
 __all__ = ["BlockChanges", "FencedChange", "change_of", "note_blocking"]
 
@@ -31,33 +33,41 @@ The references are weak, since an interrupt can keep a block from clearing `is_o
 class BlockChanges:
     """The changes of one block of `task`, including those of the tasks and `to_thread` calls that it starts."""
 
-    __slots__ = ("__weakref__", "is_awaiting", "is_open", "latest_by_thread", "task", "thread", "unreported")
+    __slots__ = ("__weakref__", "group", "is_awaiting", "is_open", "latest_by_thread", "task", "thread", "unreported")
 
     def __init__(self, task: weakref.ref[asyncio.Task[object]] | None) -> None:
         self.task = task
         self.thread = get_ident()
+        self.group = OWN_GROUP
         self.is_open = False
         self.is_awaiting = False
-        """Whether the block's own task is waiting for the outcome of a change."""
+        """Whether the block's own task is waiting for the outcome of a change in the block's group."""
         self.unreported: set[PendingCall] = set()
         """The calls in flight, and those whose unknown outcome has not been raised in the block's own task."""
         self.latest_by_thread: dict[int, PendingCall] = {}
         """The latest change of each other thread."""
 
-    def enter(self) -> None:
-        """Records the changes that are made in this context, until `is_open` is cleared."""
+    def enter(self, group: str) -> None:
+        """Records the changes that are made in this context, until `is_open` is cleared. `group` is the hold's."""
+        self.group = group
         self.is_open = True
         _entered.set(tuple(map(weakref.ref, (*_open_blocks(), self))))
 
     def first_unknown(self) -> PendingCall | None:
-        """The first unreported change that may have happened before its session was lost."""
+        """The first unreported change that may have happened before its session was lost, or may yet happen."""
         calls = [*self.unreported.copy(), *self.latest_by_thread.copy().values()]
         sent = [call for call in calls if call.sent and not call.finished]
-        return min(filter(_has_lost_session, sent), key=lambda call: call.sequence, default=None)
+        unknown = [*filter(_has_lost_session, sent), *filter(self.is_in_flight_elsewhere, calls)]
+        return min(unknown, key=lambda call: call.sequence, default=None)
+
+    def is_in_flight_elsewhere(self, call: PendingCall) -> bool:
+        """Whether it is a change in another group whose caller is still to get the outcome."""
+        has_failed = call.completed and not call.sent
+        return call.target.group != self.group and not (call.finished or call.abandoned or has_failed)
 
 
 class FencedChange:
-    """A change inside these blocks. It is tied to one session, so it has only one attempt."""
+    """A change inside these blocks."""
 
     __slots__ = ("_blocks", "_call")
 
@@ -66,17 +76,19 @@ class FencedChange:
         self._call: PendingCall | None = None
 
     def begin(self, call: PendingCall) -> None:
-        """Records the attempt in the blocks."""
-        self._call = call
+        """Records the attempt in the blocks. It replaces an earlier one, which has had no effect."""
         for block in self._blocks:
             block.unreported.add(call)
+            if self._call is not None:
+                block.unreported.discard(self._call)
+        self._call = call
 
     async def wait(self, woken: asyncio.Future[None], task: asyncio.Task[object] | None) -> None:
         """Awaits a wake-up, for a task that will then get the outcome if there is one."""
         own_blocks = [block for block in self._blocks if block.task is not None and block.task() is task]
         try:
             for block in own_blocks:
-                block.is_awaiting = True
+                block.is_awaiting = self._call is not None and self._call.target.group == block.group
             await woken
         finally:
             for block in own_blocks:
@@ -95,16 +107,16 @@ class FencedChange:
                 block.unreported.discard(call)
 
 
-def change_of(policy: CallPolicy) -> FencedChange | None:
-    """A record for a coroutine's call that is tied to a session; None unless it is a change inside a block."""
-    if _is_change(policy) and (blocks := _open_blocks()):
+def change_of(request: Request) -> FencedChange | None:
+    """A record for a coroutine's call; None unless it is a change inside a block."""
+    if _is_change(request.policy) and (blocks := _blocks_around(request)):
         return FencedChange(blocks)
     return None
 
 
 def note_blocking(call: PendingCall) -> None:
-    """Records a thread's call that is tied to a session. The loop's own thread always gets its outcome."""
-    for block in _open_blocks():
+    """Records a thread's call. The loop's own thread always gets its outcome."""
+    for block in _blocks_around(call):
         if block.thread != get_ident() and _is_change(call.policy):
             block.latest_by_thread[get_ident()] = call
 
@@ -115,6 +127,12 @@ def _has_lost_session(call: PendingCall) -> bool:
 
 def _is_change(policy: CallPolicy) -> bool:
     return policy.on_lost is CHANGES and not (policy.gives_back or policy.only_waits)
+
+
+def _blocks_around(call: Request | PendingCall) -> list[BlockChanges]:
+    """The open blocks that record the call. A block of its own group does so only if it is tied to a session."""
+    blocks = _open_blocks()
+    return blocks if call.within else [block for block in blocks if block.group != call.target.group]
 
 
 def _open_blocks() -> list[BlockChanges]:

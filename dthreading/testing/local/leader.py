@@ -78,6 +78,18 @@ class LocalLeader:
         self._workers.run_until_idle()
         self._fire_alarms(now_us)
 
+    def delete(self, namespace: str, name: str) -> bool:
+        """Deletes an object and its failed items. Returns whether there was either."""
+        from replicas.machine.log_commands import codec  # noqa: PLC0415
+        from replicas.replica.admin.operator_commands import plan_delete  # noqa: PLC0415
+
+        commands = plan_delete(namespace, name, self.machine).commands
+        has_failed_items = len(commands) > 1
+        exists = self.machine.registry.find(namespace, name) is not None
+        for command in commands:
+            self.apply(codec.encode(command))
+        return exists or has_failed_items
+
     def idle_timeout_s(self) -> float | None:
         """How long the group's thread may wait for work before it checks what is due; None if nothing will be."""
         due_us = self.machine.clock.alarms.earliest
