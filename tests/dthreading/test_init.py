@@ -142,7 +142,7 @@ def test_public_classes_report_dthreading_module(name):
 LIGHT = {
     "__future__", "fcntl", "select", "dthreading", "dthreading._moved", "dthreading._system",
     "dthreading._system.os_calls", "dthreading.errors", "dthreading._system.start_directory",
-    "dthreading._system.platforms",
+    "dthreading._system.platforms", "dthreading._system.modules", "dthreading._system.modules.eager_imports",
 }  # fmt: skip
 """What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
 

@@ -173,6 +173,7 @@ def test_fork_during_concurrent_calls_does_not_deadlock(fake: Fake, run: Any) ->
     program = run(
         """
         lock = target()
+        runtime.client  # if all imports are lazy, a fork must not interrupt this one
         stop = threading.Event()
         def busy():
             while not stop.is_set():
