@@ -105,3 +105,12 @@ dthreading.Lock
 import eager, unused
 """
     assert run(main, "all", eager="print('eager')", unused="print('unused')") == ["eager"]
+
+
+def test_ready_made_class_works_in_local_group_when_all_imports_are_lazy(run):
+    main = """
+from dthreading.objects import named, ready
+from dthreading.testing import local
+with local.group(): print(named("visits", ready.Counter).add())
+"""
+    assert run(main, "all") == ["1"]
