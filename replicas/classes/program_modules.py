@@ -53,6 +53,8 @@ class ProgramModules:
         """Whether the program is deterministic, as far as its imports have shown."""
         self.builtins = {**vars(builtins), "__import__": self._import, "hash": stable_hash}
         """Identifies the program's functions and frames, since they alone have these builtins."""
+        # With `lazy_imports=all`, Python 3.15 calls this instead, with the five arguments of `__import__` first.
+        self.builtins["__lazy_import__"] = lambda *arguments: self._import(*arguments[:5])
         # The bundler inserts calls of these. No name in a user's source can begin with "$".
         self.builtins |= {"$copy": constant_copy, "$constant": DataCodec({}).loads}
         self._stand_ins = stand_ins
@@ -128,10 +130,7 @@ class ProgramModules:
 
 def _compiled(module: str, tree: object) -> CodeType:
     file = f"{module.replace('.', '/')}.py"
-    statement = syntax_trees.decode_tree(tree)
-    if isinstance(statement, ast.Import | ast.ImportFrom):  # within `try`, it is eager even with `lazy_imports=all`
-        statement = ast.fix_missing_locations(ast.Try([statement], [], [], [ast.Pass()]))
-    return compile(ast.Module([statement], []), file, "exec", dont_inherit=True, optimize=0)
+    return compile(ast.Module([syntax_trees.decode_tree(tree)], []), file, "exec", dont_inherit=True, optimize=0)
 
 
 def _ready_made() -> CodeType:
