@@ -13,6 +13,7 @@ from unittest import mock
 import pytest
 
 import dthreading
+from dthreading import Group
 from dthreading._client.containers import fail_fast
 
 limits = pytest.importorskip("limits")
@@ -197,3 +198,8 @@ def test_outage_is_raised_to_every_caller_outside_a_site(outage, monkeypatch):
     with outage(callers=3), ThreadPoolExecutor(3) as pool:
         hits = [pool.submit(limiter.hit, LIMIT) for _ in range(3)]
     assert {type(hit.exception()) for hit in hits} == {dthreading.GroupUnreachable}
+
+
+def test_group_option_is_not_logged_as_unknown(caplog):
+    storage_from_string("dthreading://", group=Group(namespace="rates"), gruop=None)
+    assert [record.args for record in caplog.records] == [("gruop",)]

@@ -34,7 +34,6 @@ class Parsing(RateLimiter):
         *(("calls", value, TypeError) for value in ("3", None)),
         ("seconds", math.nan, ValueError),
         ("calls", math.nan, ValueError),
-        ("calls", -1, ValueError),
     ],
 )
 def test_unusable_argument_is_refused(cls, name, value, error):
@@ -59,3 +58,10 @@ def test_subclass_with_its_own_constructor_may_take_text():
 def test_period_that_limits_nothing_is_logged(seconds, caplog):
     named("api", RateLimiter, 1, seconds).take()
     assert "limits nothing" in caplog.text
+
+
+def test_negative_limit_is_logged_and_can_be_resized(caplog):
+    limiter = named("api", RateLimiter, -1, 1)
+    assert "admits no call" in caplog.text
+    limiter.resize(1)
+    assert limiter.try_spend()
