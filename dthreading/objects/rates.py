@@ -23,15 +23,17 @@ def takes_rate(cls: type) -> bool:
 
 
 def check_rate(calls: Any, seconds: Any = 1) -> None:
-    """Raises for arguments with which callers would wait for ever, and logs a period that limits nothing."""
+    """Raises for arguments with which callers would wait for ever, and logs a rate that admits all or none."""
     period: Any = in_seconds(seconds)
     if not isinstance(calls, Real | Decimal):
         raise TypeError(f"calls must be a number, not {type(calls).__name__}")
     if not isinstance(period, Real):
         raise TypeError(f"seconds must be an int, a float or a timedelta, not {type(seconds).__name__}")
-    if math.isnan(calls) or calls < 0:
+    if math.isnan(calls):
         raise ValueError(f"calls must be at least 0, not {calls!r}")
     if math.isnan(period):
         raise ValueError(f"seconds must be positive, not {seconds!r}")
+    if calls < 0:
+        logger.warning("a RateLimiter with a limit of %s admits no call until it is resized", calls)
     if period <= 0:
         logger.warning("a RateLimiter with a period of %s seconds limits nothing", period)
