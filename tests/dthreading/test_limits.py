@@ -13,7 +13,6 @@ from unittest import mock
 import pytest
 
 import dthreading
-from dthreading import Group
 from dthreading._client.containers import fail_fast
 
 limits = pytest.importorskip("limits")
@@ -201,5 +200,5 @@ def test_outage_is_raised_to_every_caller_outside_a_site(outage, monkeypatch):
 
 
 def test_group_option_is_not_logged_as_unknown(caplog):
-    storage_from_string("dthreading://", group=Group(namespace="rates"), gruop=None)
+    backend.Storage(group=dthreading.Group(namespace="rates"), gruop=None)
     assert [record.args for record in caplog.records] == [("gruop",)]
