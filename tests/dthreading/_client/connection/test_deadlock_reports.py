@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Answering a replica's probe, and handling a reported deadlock. Real deadlocks are in tests/system."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from dthreading._client.connection import deadlock_reports, long_waits
@@ -88,3 +90,13 @@ def test_report_of_resolved_deadlock_is_ignored(script, caplog):
     deadlock_reports.report(Deadlocked(7, both, both[1:], "a waits for b"), script.session)
     assert not waiting.completed
     assert not logged_by(deadlock_reports, caplog)
+
+
+@pytest.mark.parametrize("is_of_other_group", [False, True])
+def test_lock_left_by_an_earlier_job_hides_only_waits_in_its_group(script, block, monkeypatch, is_of_other_group):
+    key = script.session.key
+    group = "other" if is_of_other_group else key.group
+    record = SimpleNamespace(kind="Lock", group=group, fences=lambda _, session: session == key.id)
+    monkeypatch.setattr(deadlock_reports.pool_jobs, "left_behind", lambda *_: [record])
+    block()
+    assert bool(deadlock_reports.answer(Probe((thread_token(),), ()), script.session).waits) == is_of_other_group
