@@ -88,6 +88,7 @@ class SteppedClient:
     def __init__(self, group: SteppedGroup, label: str) -> None:
         self.settings = config.current()
         self.cluster = "stepped"
+        self.clock = group.scheduler.time
         self.closed = False
         self.over = False
         self.nonce = label.encode()

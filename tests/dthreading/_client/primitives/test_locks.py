@@ -777,7 +777,7 @@ def test_release_save_writes_pending_changes_while_hold_fences_them(monkeypatch)
     fenced = []
 
     class Source:
-        def flush(self):
+        def flush(self, _calling):
             pending_writes.forget(self)
             fenced.append(lock._proxy_holds.fences(runtime.thread_token(), session))
             return True
