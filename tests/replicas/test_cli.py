@@ -179,7 +179,7 @@ def test_version_and_help_options() -> None:
 def test_missing_subcommand_lists_commands() -> None:
     done = run(["-m", "dthreading.commands"], {})
     assert done.returncode == 2
-    assert "    status " in done.stderr
+    assert "\n  status " in done.stderr
 
 
 def test_systemd_notifications_and_json_logs(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ import dthreading
 import dthreading.queue
 from dthreading import asyncio
 from dthreading._client.connection import session_events
+from dthreading._client.session.calls import OWN_GROUP, SessionKey
 from tests.dthreading.asyncio.helpers import cancelled
 
 
@@ -171,8 +172,8 @@ async def test_release_and_task_done_after_session_loss_raise(group):
 async def test_session_has_holder_while_task_holds_lock(group):
     """Losing the session is then logged as a warning."""
     async with asyncio.Lock(name="lock"):
-        assert any(holds(group.own.session) for holds in session_events.holders)
-    assert not any(holds(group.own.session) for holds in session_events.holders)
+        assert any(holds(SessionKey(OWN_GROUP, group.own.session)) for holds in session_events.holders)
+    assert not any(holds(SessionKey(OWN_GROUP, group.own.session)) for holds in session_events.holders)
 
 
 async def test_excess_release_and_task_done_raise_immediately():
