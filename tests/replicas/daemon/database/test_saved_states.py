@@ -138,4 +138,5 @@ def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.M
             black_hole.word = word
             said.clear()
             assert saved_states.join_group(Tables(url), MemoryStorage(), "here:1", [])
-            assert "waiting for the database: it has not answered within 1 s" in said
+            has_retried = "waiting for the database: it has not answered within 1 s" in said
+            assert has_retried == (word != b"SET jit")  # while it connects, the dialer itself goes on to the next host
