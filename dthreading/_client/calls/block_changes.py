@@ -33,13 +33,17 @@ The references are weak, since an interrupt can keep a block from clearing `is_o
 class BlockChanges:
     """The changes of one block of `task`, including those of the tasks and `to_thread` calls that it starts."""
 
-    __slots__ = ("__weakref__", "group", "is_awaiting", "is_open", "latest_by_thread", "task", "thread", "unreported")
+    __slots__ = (
+        "__weakref__", "group", "is_awaiting", "is_lost", "is_open", "latest_by_thread", "task", "thread", "unreported",
+    )  # fmt: skip
 
     def __init__(self, task: weakref.ref[asyncio.Task[object]] | None) -> None:
         self.task = task
         self.thread = get_ident()
         self.group = OWN_GROUP
         self.is_open = False
+        self.is_lost = False
+        """Whether the loss has reached the task inside the block, by a cancellation or as the outcome of a change."""
         self.is_awaiting = False
         """Whether the block's own task is waiting for the outcome of a change in the block's group."""
         self.unreported: set[PendingCall] = set()
@@ -61,9 +65,9 @@ class BlockChanges:
         return min(unknown, key=lambda call: call.sequence, default=None)
 
     def is_in_flight_elsewhere(self, call: PendingCall) -> bool:
-        """Whether it is a change in another group whose caller is still to get the outcome."""
-        has_failed = call.completed and not call.sent
-        return call.target.group != self.group and not (call.finished or call.abandoned or has_failed)
+        """Whether it is a change in another group whose outcome nobody has got. An undo may come too late."""
+        has_ended_unsent = (call.completed or call.abandoned) and not call.sent
+        return call.target.group != self.group and not (call.finished or has_ended_unsent)
 
 
 class FencedChange:
@@ -98,13 +102,14 @@ class FencedChange:
                 block.unreported.discard(self._call)
 
     def end(self) -> None:
-        """Removes the attempt from the blocks, unless its session has ended before anyone got its answer."""
+        """Removes the attempt from the blocks, unless a lost session has kept its caller from getting the answer."""
         call = self._call
         if call is None:
             return
         if call.finished or not _has_lost_session(call):
             for block in self._blocks:
-                block.unreported.discard(call)
+                if not (block.is_lost and block.is_in_flight_elsewhere(call)):
+                    block.unreported.discard(call)
 
 
 def change_of(request: Request) -> FencedChange | None:
