@@ -3,6 +3,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import time
 
 import pytest
@@ -10,9 +11,10 @@ import pytest
 import dthreading
 import dthreading.asyncio
 from dthreading.coordination import Config, Election, Members, follow, named
-from dthreading.errors import LockLost, ObjectMismatch
+from dthreading.errors import GroupUnreachable, LockLost, ObjectMismatch, OutcomeUnknown
 from dthreading.objects import awaited, caller, left, reads, replicated, reset
 from dthreading.objects.ready import Claim, Counter, RateLimiter
+from dthreading.testing import local
 from replicas.classes import batch
 from tests.dthreading.objects.test_ready import Picture, group, later
 from tests.dthreading.objects.test_session_losses import parked_calls, until_waiting, waiting
@@ -119,6 +121,27 @@ def test_close_ends_the_loop_and_its_call(group, settings, take):
     assert future.result() == take(follower) == END
     group.catch_up()
     assert not parked_calls(group)
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda election: list(itertools.islice(follow(election.leader), 2)),
+        lambda election: election.lead("standby"),
+        lambda election: asyncio.run(awaited(election).lead("standby")),
+        lambda election: election.leading("standby").__enter__(),
+        lambda election: asyncio.run(awaited(election).leading("standby").__aenter__()),
+    ],
+    ids=["follow", "lead", "awaited lead", "leading", "awaited leading"],
+)
+def test_wait_that_outlasts_its_test_group_reaches_no_other(group, wait):
+    with local.group() as inner:
+        election = named("leader", Election)
+        with inner.client():
+            election.lead("rival")
+        future = waiting(inner, lambda: wait(election))
+    assert isinstance(future.exception(), GroupUnreachable | OutcomeUnknown | RuntimeError)  # the last from a release
+    assert not group.machine.sessions
 
 
 def test_cancelled_follower_goes_on_where_it_was(settings):
