@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, ParamSpec, Self, TypeVar, overload
 
 from dthreading._client.calls import runtime
-from dthreading._client.calls.life_cycle import new_wake
+from dthreading._client.calls.life_cycle import CLOSED, new_wake
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import ANY_SESSION, READ, WAIT_EVENT, PendingCall, Request
 from dthreading._system.modules.lazy_import import loading
@@ -176,6 +176,8 @@ class _Fetch(Generic[T]):
             try:
                 if (yield from self._read_in_one_session()):
                     return
+                if not (self._follower._is_closed or runtime.is_current(self._client)):
+                    raise GroupUnreachable(CLOSED)
                 self._has_attached = False
             except (ClassMismatch, ObjectMismatch):
                 if self._has_attached:
