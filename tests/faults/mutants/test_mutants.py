@@ -23,6 +23,14 @@ from tests.faults.mutants.records import Recorded, SimulationRun
 from tests.faults.mutants.trial import BROKEN, CHANGING, NO_MUTANT, SIMULATIONS
 from tests.faults.mutants.unit_runner import FirstFailure
 from tests.faults.sim.conftest import CONSENSUS_SEEDS, GROUP_SEEDS, PROGRAM_SEEDS
+from tests.faults.sim.scenario_tests import (
+    test_containers,
+    test_coroutines,
+    test_deadlocks,
+    test_partitions,
+    test_queue_blocks,
+    test_read_write_lock,
+)
 
 MUTANTS = load()
 RECORDED = records.read()
@@ -112,6 +120,12 @@ TESTED_ANYWAY: Final = {
     "group": GROUP_SEEDS,
     "members": CHANGING,
     "programs": PROGRAM_SEEDS,
+    "containers": test_containers.SEEDS,
+    "coroutines": test_coroutines.SEEDS,
+    "deadlocks": test_deadlocks.SEEDS,
+    "partitions": test_partitions.SEEDS,
+    "queues": test_queue_blocks.SEEDS,
+    "read-write": test_read_write_lock.SEEDS,
 }
 """How many initial seeds of these simulations are already run by other tests."""
 
