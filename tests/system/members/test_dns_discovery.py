@@ -89,3 +89,8 @@ def test_dns_clients_survive_replacement_of_all_members(cluster: Cluster, start:
     for program in (busy, away):
         program.tell("end")
         program.ends(says=("released",), complains=None)  # on a busy machine a slow lookup may be logged
+
+
+def test_further_group_is_found_by_its_name(start: Programs, nobody: str) -> None:
+    start(f"threading.Group({DOMAIN!r}).Queue(name='jobs').put(7)", DTHREADING_SERVERS=nobody).ends(complains=None)
+    start("say(queue.Queue(name='jobs').get_nowait())").ends(says=("7",), complains=None)
