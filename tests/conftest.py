@@ -42,7 +42,8 @@ def nobody() -> Iterator[str]:
         yield address
 
 
-def pytest_collection_finish() -> None:
-    """Freeze the collected tests, so that the many tests that call `gc.collect` do not scan them each time."""
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_survivors() -> None:
+    """Freeze the collected tests and what earlier files have left, so that each `gc.collect` need not scan them."""
     gc.collect()
     gc.freeze()
