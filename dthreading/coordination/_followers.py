@@ -176,7 +176,7 @@ class _Fetch(Generic[T]):
             try:
                 if (yield from self._read_in_one_session()):
                     return
-                if not (self._follower._is_closed or runtime.is_current(self._client)):
+                if not (runtime.is_current(self._client) or self._follower._is_closed):
                     raise GroupUnreachable(CLOSED)
                 self._has_attached = False
             except (ClassMismatch, ObjectMismatch):
