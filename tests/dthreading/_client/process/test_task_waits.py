@@ -6,6 +6,7 @@ import asyncio
 import anyio
 import pytest
 
+from dthreading._client.process.loop_timers import timed_future_ids
 from dthreading._client.process.task_waits import endless_calls
 from dthreading._client.session.calls import ACQUIRE, WAIT_CONDITION, PendingCall
 from tests.call_helpers import target
@@ -71,7 +72,8 @@ def found_in(way, policy=ACQUIRE):
         begun = asyncio.Event()
         task = asyncio.create_task(way(wait_in_call(begun)))
         await begun.wait()
-        return [frames[0].f_code.co_name for _, frames in endless_calls(task, {})]
+        timed = timed_future_ids(task.get_loop(), lambda: None)
+        return [frames[0].f_code.co_name for _, frames in endless_calls(task, lambda _: timed)]
 
     return asyncio.run(main())
 
