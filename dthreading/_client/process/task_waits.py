@@ -16,7 +16,7 @@ from itertools import islice
 from types import FrameType, FunctionType, MethodType
 from typing import Any, Final, TypeVar
 
-from dthreading._client.process.loop_timers import cell_contents, futures_with_timers
+from dthreading._client.process.loop_timers import cell_contents
 from dthreading._client.process.stacks import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
 
@@ -29,20 +29,17 @@ FOLLOWED_MAX: Final = 100
 
 
 def endless_calls(
-    task: asyncio.Task[object], timed_by_loop: dict[object, set[int]]
+    task: asyncio.Task[object], timed_futures: Callable[[object], set[int]]
 ) -> Iterator[tuple[PendingCall, list[FrameType]]]:
     """The calls without a timeout that `task` awaits, directly or through other tasks, each with its frames.
 
-    `timed_by_loop` is a cache that this function fills, since a loop may have very many timers. For each loop it has
-    the ids of the futures that its timers may cancel.
+    `timed_futures` returns the ids of the futures that a loop's timers may cancel.
     """
     loop = task.get_loop()
     for future in _reachable(task, _awaited):
         for call in _locals_of_type(future, PendingCall):
-            if loop not in timed_by_loop:
-                timed_by_loop[loop] = set(map(id, futures_with_timers(loop)))
             # No timeout ends the wait of a Condition before it has its lock back.
-            if call.policy.interrupt_keeps or not _may_time_out(future, timed_by_loop[loop]):
+            if call.policy.interrupt_keeps or not _may_time_out(future, timed_futures(loop)):
                 yield call, frames_in(future)
 
 
