@@ -93,7 +93,7 @@ def test_wheel_includes_docs_with_working_links(wheel: zipfile.ZipFile, tmp_path
         ).stdout
 
     pages = {name: Path(path) for name, path in json.loads(docs("--json")).items()}
-    assert set(pages) == {"README", *(page.stem for page in (ROOT / "docs").glob("*.md"))}
+    assert set(pages) == {"README", "concoord", "development", *(page.stem for page in (ROOT / "docs").glob("*.md"))}
     for page in pages.values():
         assert page.is_relative_to(tmp_path.resolve())
         for link in re.findall(r"\]\(([^)#:\s]+\.md)(?:#[\w-]+)?\)", page.read_text(encoding="utf-8")):

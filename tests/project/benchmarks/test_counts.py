@@ -78,7 +78,7 @@ def test_each_process_is_charged_for_its_own_part(counted: dict[str, dict[str, C
 
 @pytest.mark.skipif(sys.version_info[:2] != opcodes.BUDGETS_PYTHON, reason="each version has other bytecodes")
 def test_operations_stay_within_their_bytecode_budgets(counted: dict[str, dict[str, Counts]]) -> None:
-    """See "Bytecode budgets" in docs/development.md."""
+    """See "Bytecode budgets" in DEVELOPMENT.md."""
     found, budgets = opcodes.totals(counted), opcodes.budgets()
     assert found.keys() == budgets.keys()
     limit = 1 + opcodes.TOLERANCE

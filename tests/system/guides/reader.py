@@ -114,6 +114,12 @@ class Reader(contextlib.ExitStack):
             self.steps.popleft()
         assert up_to is None, f"no command contains {up_to!r}"
 
+    def save_files(self) -> None:
+        """Saves all of the page's files, and leaves its commands to be followed."""
+        for file in [step for step in self.steps if isinstance(step, File)]:
+            self._save(file)
+            self.steps.remove(file)
+
     def take_command(self, containing: str) -> Command:
         """Follows the page up to that command, and leaves it to the test."""
         self.follow(up_to=containing)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The program of docs/howto-dask.md runs on a Dask cluster of local processes."""
+"""The program of docs/howto-celery-dask.md runs on a Dask cluster of local processes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from tests.system.guides.reader import Reader
 from tests.system.programs import until
 
-PAGE = "howto-dask.md"
+PAGE = "howto-celery-dask.md"
 pytestmark = pytest.mark.deep
 
 
@@ -18,14 +18,15 @@ def test_dask_guide_runs_on_local_cluster(reader: Reader) -> None:
     free_port = 'scheduler_kwargs={"dashboard_address": "127.0.0.1:0"}'
     reader.replacements["dashboard_address=None"] = f"dashboard_address=None, {free_port}"
 
-    second = reader.take_command("totals.py 10")
+    reader.save_files()
+    assert reader.run("python totals.py 5") == "0 days are known\nthe sum is 1000"
+
     permit = "dthreading lock --local --shared 2 'database connections' --"
     reader.run(f"{permit} {permit} sh -c 'echo held; exec sleep infinity' >permits.log & holder=$!")
     reader.wait_for("permits.log", "held")
-    reader.run(f"{second.line} >second.log &")
+    reader.run("python totals.py 10 >second.log &")
     until(lambda: "\n1. " in reader.run("dthreading why 'database connections'"))  # a task waits
-    assert reader.run("kill $holder; wait $! && cat second.log") == second.output.strip()
+    assert reader.run("kill $holder; wait $! && cat second.log") == "5 days are known\nthe sum is 4500"
 
-    refused = reader.take_command("dthreading lock")
-    assert reader.run(refused.line, check=False) == refused.output.strip()
-    reader.follow()
+    under_lock = "dthreading lock --local 'totals run' -- python totals.py 10 2>&1"
+    assert reader.run(under_lock, check=False) == "another run is under way"

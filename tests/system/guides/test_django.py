@@ -24,5 +24,9 @@ def test_django_guide_runs_under_gunicorn(reader: Reader) -> None:
     assert reader.run(f"{permit} curl -s 127.0.0.1:8000/invoice") == "rendered"
     assert reader.run(f"{permit} {permit} curl -s 127.0.0.1:8000/invoice") == "try again later"
 
+    at_once = "(for _ in 1 2 3 4 5 6; do curl -s 127.0.0.1:8000/price/milk & done; wait)"
+    assert reader.run(at_once).split() == ["42"] * 6
+    assert reader.read("web.log").count("asking for the price of milk") == 1
+
     assert "Traceback" not in reader.logs()
     reader.follow()

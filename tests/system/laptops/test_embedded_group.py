@@ -2,7 +2,6 @@
 """Programs that have nothing configured: their objects, their failures, and who can reach their group."""
 
 import contextlib
-import re
 import socket
 import sys
 import sysconfig
@@ -59,9 +58,8 @@ def port_of(laptop):
     return int(port)
 
 
-def test_counting_recipe_starts_anew_each_time(laptop):
-    recipes = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8")
-    program = laptop.write(re.search(r"## Counting each job once.*?```python\n(.*?)```", recipes, re.DOTALL)[1])
+def test_counting_example_starts_anew_each_time(laptop):
+    program = laptop.write((ROOT / "examples" / "count_once.py").read_text(encoding="utf-8"))
     for _ in range(2):
         both = [laptop.start(program), laptop.start(program)]
         assert [one.finish() for one in both] == ["100 jobs done"] * 2

@@ -11,7 +11,6 @@ import pytest
 
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
-from tests.project.test_documents import blocks
 from tests.replicas.daemon.database import postgres
 from tests.system.primitives.test_kept_locks import KEEPING, QUIET
 from tests.system.programs import Group, Programs, processes_with, temporary_home, unconfigured_environment
@@ -197,10 +196,8 @@ def test_object_outside_grant_refuses_whole_transaction(start, group, tmp_path):
     start(OBJECTS + program, pickled, DTHREADING_SECRET_FILE=str(grant)).ends(says=("refused 0",), complains=None)
 
 
-def test_counting_recipe_is_exact_after_kill(start, group, tmp_path):
-    script = tmp_path / "counting.py"
-    (recipe,) = [block for block in blocks(ROOT / "docs" / "recipes.md", "python") if block["file"] == script.name]
-    script.write_text(recipe["text"], encoding="utf-8")
+def test_counting_example_is_exact_after_kill(start, group):
+    script = ROOT / "examples" / "count_once.py"
     victim, survivor = start.run([str(script)]), start.run([str(script)])
 
     def is_half_done():

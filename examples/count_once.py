@@ -1,0 +1,31 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Counts each of 100 jobs exactly once, even if one of the processes is killed.
+
+python examples/count_once.py & python examples/count_once.py; wait
+
+The first process to get the lock puts the jobs, and then all share the work. The three objects have no names, so each
+run starts afresh.
+"""
+
+import time
+from contextlib import suppress
+
+import dthreading as threading
+import dthreading.queue as queue
+
+lock = threading.Lock()
+jobs: queue.Queue[int] = queue.Queue()
+totals: threading.Dict[str, int] = threading.Dict()
+
+with lock, threading.Transaction() as t:  # all its steps happen, or none
+    if "jobs" not in totals:
+        t.set(totals, "jobs", 0)
+        for job in range(100):
+            t.put(jobs, job)
+
+while jobs.unfinished_tasks:
+    with suppress(queue.Empty), jobs.task(timeout=0.1) as job, threading.Transaction(finish=jobs) as t:
+        time.sleep(0.02)  # if this process dies here, the job goes back
+        t.increment(totals, "jobs")
+
+print(f"{totals['jobs']} jobs done")
