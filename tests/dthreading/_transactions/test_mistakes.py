@@ -59,16 +59,27 @@ def test_changes_that_are_not_mistaken_for_steps_are_silent(data, caplog, backgr
     assert not caplog.text
 
 
+@pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("default", [None, 100])
-def test_expecting_default_of_get_warns_once(data, default):
-    with pytest.warns(RuntimeWarning, match="expect_missing") as warned:
-        retry(lambda t: [t.expect(data, key, data.get(key, default)) for key in "ab"])
-    assert [warning.filename for warning in warned] == [__file__]
+def test_expecting_default_of_get_is_logged_once(data, caplog, default):
+    retry(lambda t: [t.expect(data, key, data.get(key, default)) for key in "ab"])
+    assert caplog.text.count("expect_missing") == 1
 
 
-def test_waiting_for_key_is_silent(data, recwarn):
+@pytest.mark.parametrize(("base", "finish"), [(Dict, int), (asyncio.Dict, asyncio.run)])
+def test_expecting_result_of_missing_method_is_logged_once(data, caplog, base, finish):
+    class Counts(base):
+        def __missing__(self, key):
+            return 0
+
+    counts = Counts(name="counts")
+    retry(lambda t: t.expect(counts, "key", finish(counts["key"])))
+    assert caplog.text.count("expect_missing") == 1
+
+
+def test_waiting_for_key_is_silent(data, caplog):
     retry(lambda t: t.expect(data, "key", "ready"))
-    assert not recwarn
+    assert not caplog.text
 
 
 @pytest.mark.filterwarnings("error")
@@ -86,14 +97,14 @@ def test_expecting_substitute_for_default_is_logged_once(data, caplog):
     assert caplog.text.count("expect_missing") == 1
 
 
-def test_losing_every_race_for_key_is_silent(data, recwarn):
+def test_losing_every_race_for_key_is_silent(data, caplog):
     def lose_race(t):
         data["key"] = data.get("key", 1)
         t.expect(data, "key", data.get("key"))
         del data["key"]
 
     retry(lose_race)
-    assert not recwarn
+    assert not caplog.text
 
 
 @pytest.mark.parametrize(("key", "shallow_copy"), [("pair", tuple), ("row", dict)])

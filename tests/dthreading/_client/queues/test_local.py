@@ -17,6 +17,7 @@ import dthreading
 import dthreading.queue
 from dthreading._client.queues import local_sorted
 from dthreading._client.queues import move as queue_move
+from dthreading.wire.limits import ELEMENTS_MAX
 from tests.call_helpers import until
 from tests.dthreading._client.local.moves import emptied, is_local, moved
 
@@ -26,6 +27,18 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 # --- PriorityQueue
 
 ROWS = [(2, {}), (1, [3]), Fraction(1, 3), 0.5, (1, "b"), True, (1,), 0, -1, ((1, 2), None), 2**70, 1.0]
+
+
+@pytest.mark.parametrize("key", [None, tuple])
+def test_long_priority_is_accepted_while_private_and_kept_by_a_refused_move(late_group, key):
+    first, second, third = [(1, [0] * ELEMENTS_MAX + [last]) for last in range(3)]
+    line = dthreading.queue.PriorityQueue(key=key)
+    line.put(third)
+    line.put_many([second, (0, []), first, (2, [])])
+    with pytest.raises(dthreading.LimitExceeded, match="key="):
+        copy.copy(line)
+    assert line.get_many(4) == [(0, []), first, second, third]
+    assert copy.copy(line).get_many(9) == [(2, [])]
 
 
 def test_priority_queue_order_is_same_private_and_shared(late_group):

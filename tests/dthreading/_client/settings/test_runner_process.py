@@ -100,3 +100,17 @@ def test_doubtful_script_warns_once_that_it_ignores_client_file(
     with process(f"python {tmp_path}/test_shop.py", "bash", **configured):
         assert client_file.files() == client_file.files() == []
     assert caplog.text.count("looks like a file of tests") == warnings
+
+
+@pytest.mark.parametrize("children", [[], ["python -c pass"]])
+@pytest.mark.parametrize(
+    ("name", "function", "warnings"),
+    [("testorders", "testclear", 1), ("ordertests", "testclear", 1), ("orders", "testclear", 0), ("tests", "f", 0)],
+)
+def test_program_that_resembles_tests_warns_once_that_it_uses_client_file(
+    process, configured, tmp_path, caplog, children, name, function, warnings
+):
+    write(tmp_path / f"{name}.py", f"def {function}(orders): pass")
+    with process(*children, f"python {tmp_path}/{name}.py", "bash", **configured):
+        assert client_file.files() == client_file.files() != []
+    assert caplog.text.count("counts as a program") == warnings
