@@ -48,7 +48,7 @@ class Keyed(Container):
         encoded = self._proxy_key(key)
         value = yield from self._proxy_get(encoded)
         if missing_keys.watched:
-            missing_keys.note_get(self._proxy_target, encoded, default, is_missing=value is MISSING)
+            missing_keys.note_get(self._proxy_target, encoded, is_missing=value is MISSING)
         if value is MISSING:
             return _default_for(key, default)
         return value

@@ -1,17 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warns of a loop whose transaction expects the default that `get` has returned, and so conflicts for ever.
+"""Warns of a loop whose transaction expects the default of `get` or `__missing__`, and so conflicts for ever.
 
-A conflict counts only if `get` has missed the key since the previous one. So a loop that waits for a key to appear, or
-that loses a race for it, gets no warning. One that expects another value than the default, or removes the key, may be
-polling on purpose. Its warning is only logged, since `-W error` would turn it into an exception.
+A conflict counts only if such a read has missed the key since the previous one. So a loop that only expects the key, or
+that loses a race for it, gets no warning. Any other may still be polling on purpose, so the warning is only logged:
+`-W error` would turn it into an exception.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
-from dthreading._client.containers.nested_values import copies
 from dthreading._client.process import notices
 from dthreading._client.session.calls import Target
 
@@ -28,7 +26,6 @@ class _Loop:
     """What has happened since an expectation first failed on a missing key."""
 
     repetitions = 0
-    default: object = None
     has_got_default = False
 
 
@@ -36,12 +33,11 @@ watched: Final[dict[tuple[str, str, str, bytes], _Loop]] = {}
 """By group, namespace, container and key. Callers test whether it is empty, to save a call."""
 
 
-def note_get(target: Target, key: bytes, default: object, *, is_missing: bool) -> None:
-    """Notes the result of `get`."""
+def note_get(target: Target, key: bytes, *, is_missing: bool) -> None:
+    """Notes the result of a read that has a default."""
     if not is_missing:
         forget(target, key)
     elif (loop := watched.get((*target.address, key))) is not None:
-        loop.default = default
         loop.has_got_default = True
 
 
@@ -50,8 +46,8 @@ def forget(target: Target, key: bytes) -> None:
     watched.pop((*target.address, key), None)
 
 
-def note_conflict(target: Target, key: bytes, is_mistake: Callable[[object], bool]) -> None:
-    """Notes that a transaction has expected a value under a missing key. `is_mistake` is given the default."""
+def note_conflict(target: Target, key: bytes) -> None:
+    """Notes that a transaction has expected a value under a missing key."""
     if len(watched) >= WATCHED_MAX:
         watched.clear()
     loop = watched.setdefault((*target.address, key), _Loop())
@@ -60,8 +56,7 @@ def note_conflict(target: Target, key: bytes, is_mistake: Callable[[object], boo
     loop.has_got_default = False
     loop.repetitions += 1
     if loop.repetitions == REPETITIONS_BEFORE_WARNING:
-        report = copies.warn if is_mistake(loop.default) else notices.report
-        report(
+        notices.report(
             f"a transaction keeps expecting a value under a key that {target} does not have. A missing key equals no"
-            " value, not even the default of get(): use expect_missing()"
+            " value, not even the default of get() or __missing__(): use expect_missing()"
         )
