@@ -28,9 +28,9 @@ import adapters
 from harness.floor import floor
 from harness.turns import alternate
 from harness.worker import Pool
-from harness.workloads import Workloads, needs
+from harness.workloads import Workloads, is_in, needs
 
-ALL = ["W1", "W2", "W3", "W4", "W5", "W6", "W7", "W9"]
+ALL = ["W1", "W2", "W3", "W4", "W5", "W6", "W7", "W10", "W9"]  # W9 is last, since it kills a server
 
 
 def registry() -> dict[str, tuple[str, Any]]:
@@ -147,7 +147,7 @@ def compare(systems: dict[str, Workloads], args: Any, records: dict[str, Any], s
     run = time.time_ns()
     for workload in args.workloads:
         for cell in dict.fromkeys(cell for work in systems.values() for cell, _ in getattr(work, workload)()):
-            if args.cells and not cell.startswith(tuple(args.cells)):
+            if args.cells and not any(is_in(cell, prefix) for prefix in args.cells):
                 continue
             measures = {name: functools.partial(measure, work, cell, args.verbose) for name, work in systems.items()}
             turns = 1 if workload == "W9" else args.turns  # a killed server is not started again

@@ -48,6 +48,8 @@ ROWS = [
     ],
     ("W9 leader killed, longest gap s", "W9 leader", "gap_s", False),
     ("W9 holder killed, taken over after s", "W9 holder", "takeover_s", False),
+    *[(f"W10 {n} clients, single jobs/s", f"W10 single {n}", "ops_per_s", True) for n in (1, 8)],
+    ("W10 4 clients, jobs/s in batches of 100", "W10 batches 4", "ops_per_s", True),
 ]
 
 

@@ -43,6 +43,9 @@ class DthreadingClient(Client):
     def queue(self, name: str) -> Any:
         return self._queues.Queue(name=name)
 
+    def jobs(self, name: str, batch: int) -> Any:
+        return Jobs(self.queue(name))
+
     def barrier(self, name: str, parties: int) -> Any:
         return self._mirror.Barrier(parties, name=name)
 
@@ -53,10 +56,31 @@ class DthreadingClient(Client):
         self._store[key] = value
 
 
+class Jobs:
+    def __init__(self, queue: Any):
+        self.queue = queue
+
+    def put(self, jobs: list[bytes]) -> None:
+        if len(jobs) == 1:
+            self.queue.put(jobs[0])
+        else:
+            self.queue.put_many(jobs)
+
+    def finish(self, most: int) -> int:
+        if most == 1:
+            with self.queue.task():
+                return 1
+        with self.queue.tasks(most) as jobs:
+            return len(jobs)
+
+    def close(self) -> None:
+        """The connection belongs to the process."""
+
+
 class Dthreading(System):
     """Three `dthreading-server` processes."""
 
-    features = frozenset({"lock", "semaphore", "queue", "barrier", "counter", "put"})
+    features = frozenset({"lock", "semaphore", "queue", "jobs", "barrier", "counter", "put"})
     nodes = 3
     durability = "synced to the disks of a quorum"
     crash_ttl = 10.0

@@ -113,35 +113,23 @@ class Redis(System):
     crash_ttl = None
     notes = "one server; redis-py Lock polls every 0.1 s and has no timeout by default"
     packages = ("redis",)
-    client: type[RedisClient] = RedisClient
+    client: type[Client] = RedisClient
 
     def start(self) -> None:
-        (self.port,) = free_ports(1)
-        self.spawn(
-            "redis",
-            [
-                program(self.options, "redis.bin", "redis-server"),
-                "--port",
-                str(self.port),
-                "--bind",
-                HOST,
-                "--dir",
-                str(self.workdir),
-                "--save",
-                "",
-                "--appendonly",
-                "yes",
-                "--appendfsync",
-                self.fsync,
-            ],
-        )
-        wait_port(self.port, 10)
+        self.ports = free_ports(self.nodes)
+        for number, port in enumerate(self.ports):
+            folder = self.workdir / f"redis{number}"
+            folder.mkdir()
+            options = ["--port", str(port), "--bind", HOST, "--dir", str(folder)]
+            options += ["--save", "", "--appendonly", "yes", "--appendfsync", self.fsync]
+            self.spawn(folder.name, [program(self.options, "redis.bin", "redis-server"), *options])
+            wait_port(port, 10)
 
-    def endpoints(self) -> int:
-        return self.port
+    def endpoints(self) -> Any:
+        return self.ports[0]
 
     def kill_leader(self) -> str:
-        self.kill("redis")
+        self.kill("redis0")
         return "the only server"
 
     def versions(self) -> dict[str, str]:
@@ -157,7 +145,7 @@ class Redis(System):
         }
 
     @classmethod
-    def connect(cls, endpoints: int, client_id: str) -> Client:
+    def connect(cls, endpoints: Any, client_id: str) -> Client:
         return cls.client(endpoints)
 
 

@@ -23,14 +23,14 @@ class MyClient(Client):
     def lock(self, name: str) -> Any:
         raise NotImplementedError  # -> acquire(), release()
 
-    # likewise semaphore(name, value), queue(name), barrier(name, parties), counter(name), put(key, value)
+    # likewise semaphore(name, value), queue(name), and the other methods of Client
 
     def recover(self) -> Client:
         return self  # after an error in the failover workload
 
 
 class MySystem(System):
-    features = frozenset({"lock"})  # of lock semaphore queue barrier counter put
+    features = frozenset({"lock"})  # of lock semaphore queue jobs barrier counter put
     nodes = 3
     durability = "what is on disk when an operation returns"
     crash_ttl = None  # default seconds until a dead holder's lock is freed

@@ -9,6 +9,7 @@ thread only, and each thread makes its own.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
@@ -40,6 +41,13 @@ class Client:
         """Object with put(bytes) and get() -> bytes (blocking)."""
         raise Unsupported("queue")
 
+    def jobs(self, name: str, batch: int) -> Any:
+        """Object with put(jobs), which waits until they are stored, finish(most) and close().
+
+        finish() takes and acknowledges jobs, and returns how many.
+        """
+        raise Unsupported("jobs")
+
     def barrier(self, name: str, parties: int) -> Any:
         """Object with wait(); reusable for any number of cycles."""
         raise Unsupported("barrier")
@@ -63,7 +71,7 @@ class Client:
 class System:
     """Server side of a system.  Subclasses set the class attributes below."""
 
-    features: frozenset[str] = frozenset()  # lock queue semaphore barrier counter put
+    features: frozenset[str] = frozenset()  # lock queue jobs semaphore barrier counter put
     nodes = 1  # server processes that hold the data
     durability = ""  # what is on disk when an operation returns
     crash_ttl: float | None = None  # default seconds until a dead holder's lock frees
@@ -98,7 +106,9 @@ class System:
         raise NotImplementedError
 
     # -- shared ----------------------------------------------------------
-    def spawn(self, name: str, argv: list[str], env: dict[str, str] | None = None) -> subprocess.Popen:
+    def spawn(
+        self, name: str, argv: list[str], env: dict[str, str] | None = None, user: str | None = None
+    ) -> subprocess.Popen:
         with (self.workdir / f"{name}.log").open("ab") as log:
             proc = subprocess.Popen(
                 argv,
@@ -107,6 +117,7 @@ class System:
                 cwd=self.workdir,
                 env={**os.environ, **(env or {})},
                 start_new_session=True,
+                user=user,
             )
         self.procs[name] = proc
         return proc
@@ -117,7 +128,7 @@ class System:
         proc.wait()
 
     def server_pids(self) -> list[int]:
-        return [p.pid for p in self.procs.values() if p.poll() is None]
+        return [pid for p in self.procs.values() if p.poll() is None for pid in with_descendants(p.pid)]
 
     def stop(self) -> None:
         for proc in self.procs.values():
@@ -131,6 +142,15 @@ class System:
                 proc.kill()
                 proc.wait()
         self.procs.clear()
+
+
+def with_descendants(pid: int) -> list[int]:
+    pids = [pid]
+    for children in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):  # it has exited meanwhile
+            for child in children.read_text().split():
+                pids += with_descendants(int(child))
+    return pids
 
 
 def free_ports(count: int) -> list[int]:

@@ -205,6 +205,31 @@ class Consumer(Role):
         return {"ops": len(lat), "lat": lat}
 
 
+class JobLoop(Role):
+    """W10: puts a batch of jobs, and then takes and acknowledges as many, so that no backlog grows."""
+
+    CLOSE_AFTER_S = 0.2
+    """A server's process for this connection must still exist when its CPU time is read."""
+
+    def setup(self) -> None:
+        self.obj = self.client.jobs(self.params["name"], self.params["batch"])
+
+    def run(self, t0: float, t1: float) -> dict[str, Any]:
+        batch = [b"x" * 100] * self.params["batch"]
+        ops = left = 0
+        while now() < t1:
+            if not left:
+                self.obj.put(batch)
+                left = len(batch)
+            finished = self.obj.finish(left)
+            left -= finished
+            if t0 <= now() <= t1:
+                ops += finished
+        time.sleep(self.CLOSE_AFTER_S)
+        self.obj.close()
+        return {"ops": ops}
+
+
 class FailoverLoop(Role):
     """W9: lock pairs across a leader's death; the longest time without a success."""
 

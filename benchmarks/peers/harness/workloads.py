@@ -187,6 +187,17 @@ class Workloads:
             yield "W9 leader", lambda: self.failover(15.0)
         yield "W9 holder", lambda: self.crash(ttl * 1.5 + 10 if ttl else 15.0)
 
+    def jobs(self, clients: int, batch: int) -> dict:
+        task = [("JobLoop", {"name": self.name("w10"), "batch": batch})]
+        figures = rate(*self.pool.run([task] * clients, WARM, self.seconds), self.seconds)
+        figures["shape"] = f"{clients} processes x 1 thread"
+        return figures
+
+    def W10(self) -> Iterator[tuple[str, Callable[[], dict]]]:
+        yield "W10 single 1", lambda: self.jobs(1, batch=1)
+        yield "W10 single 8", lambda: self.jobs(8, batch=1)
+        yield "W10 batches 4", lambda: self.jobs(4, batch=100)
+
 
 NEEDS = {
     "W1": "lock",
@@ -198,8 +209,14 @@ NEEDS = {
     "W6": "semaphore",
     "W7": "barrier",
     "W9": "lock",
+    "W10": "jobs",
 }
 
 
+def is_in(cell: str, prefix: str) -> bool:
+    """Whether the cell's name begins with these words: "W2 1" is in "W2", but "W10" is not in "W1"."""
+    return f"{cell} ".startswith(f"{prefix} ")
+
+
 def needs(cell: str) -> str:
-    return next(f for prefix, f in NEEDS.items() if cell.startswith(prefix))
+    return next(f for prefix, f in NEEDS.items() if is_in(cell, prefix))
