@@ -55,6 +55,7 @@ MODULES = (
     "load.delayed_items",
     "load.session_expiry",
     "load.cpu_contention",
+    "load.pressure",
     "load.soak",
 )
 """The benchmarks, in the order in which they run."""

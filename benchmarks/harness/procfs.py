@@ -46,6 +46,11 @@ def rss_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE_BYTES
 
 
+def peak_rss_bytes(pid: int) -> int:
+    """Return the highest resident memory so far."""
+    return int(re.findall(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text())[0]) * 1024
+
+
 def wake_ups(pid: int) -> int:
     """Return the voluntary context switches of all threads, which is how often they were woken."""
     tasks = [task / "status" for task in Path(f"/proc/{pid}/task").iterdir()]
