@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One signal between a real session and a real machine, with up to three faults in every order."""
+
+import itertools
+from collections import deque
+
+import pytest
+
+from dthreading._client.primitives.permit_calls import ACQUIRE_SIGNAL
+from dthreading._client.session.calls import PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading.wire import messages as wire
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, SIGNAL
+from dthreading.wire.versions import PERMITS_SINCE
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import COMMAND, Configuration, Entry
+
+FAULTS = ("reconnect", "expire", "give up", "time out", "interrupt")
+STEPS = ("to client", "to group", "to client", "return")
+PRODUCER = 1
+HANDLE = 256
+
+
+class Exchange:
+    """A waiter whose grant is on its way."""
+
+    def __init__(self):
+        settings = Limits(machine_version=PERMITS_SINCE).to_settings()
+        self.machine = Machine(Configuration("test", epoch=0, members=(), settings=settings))
+        self.received = 0
+        items = Target("shop", "items", "Semaphore", (0,), wire.Lifetime.NAMED)
+        self.call = PendingCall(items, ACQUIRE_PERMITS, (True, 1, 1, SIGNAL), ACQUIRE_SIGNAL)
+        self.open(former=None)
+        self.apply(wire.Open(b"producer", 10_000, "shop", ""))
+        self.apply(wire.Attach(PRODUCER, HANDLE, *items.described()))
+        self.session.submit(self.call)
+        self.settle()
+        self.apply(wire.Call(PRODUCER, 0, 1, HANDLE, "release", (1,), tell=False))
+
+    def open(self, former):
+        self.session = ClientSession(namespace="shop", label="", ttl_ms=10_000, former=former)
+        self.do("reconnect")
+
+    def apply(self, message):
+        effects = self.machine.apply(Entry(self.machine.applied + 1, (1, 1), COMMAND, encode(message)))
+        self.inbox += [reply for session, reply in effects.replies if session != PRODUCER]
+
+    def do(self, event):
+        session, call = self.session, self.call
+        match event:
+            case "to group" if self.outbox:
+                if not isinstance(message := decode(self.outbox.popleft()[4:]), wire.Keepalive):
+                    self.apply(message)
+            case "to client" if self.inbox:
+                session.step(self.inbox.popleft(), 0)
+            case "return" if call.has_unread_answer and not call.abandoned:
+                self.received += bool(call.value)
+                call.session.finish(call)
+            case "reconnect":
+                self.outbox, self.inbox = deque(), deque()
+                if not session.over:
+                    session.connected(self.outbox, b"%d" % self.machine.applied, 0)
+            case "expire":
+                self.apply(wire.Close(session.id))
+            case "give up":
+                session.tick(100)
+                self.outbox.clear()
+            case "time out" if not call.abandoned:
+                session.withdraw(call)
+            case "interrupt" if not call.finished:
+                session.abandon(call)
+
+    def settle(self):
+        while self.outbox or self.inbox:
+            for event in STEPS:
+                self.do(event)
+
+    def count_signals_after(self, events):
+        for event in events:
+            self.do(event)
+        self.settle()
+        if self.session.over:
+            self.open(former=self.session)
+            self.settle()
+        assert not self.session.lent()
+        return self.received + self.machine.find("shop", "items").available
+
+
+def orders(faults):
+    for places in itertools.combinations(range(len(STEPS) + len(faults)), len(faults)):
+        events = list(STEPS)
+        for place, fault in zip(places, faults, strict=True):
+            events.insert(place, fault)
+        yield events
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_signal_is_never_doubled_and_lost_only_by_an_expiry_with_another_fault(count):
+    for faults in itertools.permutations(FAULTS, count):
+        for events in orders(faults):
+            exchange = Exchange()
+            session = exchange.session
+            signals = exchange.count_signals_after(events)
+            assert signals <= 1, events
+            if not signals:
+                assert {"expire"} < set(faults) - {"time out"}, events
+                assert session.unreceived_signals() == [exchange.call], "the loss would not be logged"
