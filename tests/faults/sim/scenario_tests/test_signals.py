@@ -14,7 +14,7 @@ def test_signals_are_neither_lost_nor_doubled(variant: Variant) -> None:
     simulation = simulation_of(variant.value)
     simulation.run()
     seen = simulation.kernel.seen
-    assert bool(seen["signals: refused by an old group"]) == (variant in {Variant.OLD_GROUP, Variant.UPGRADE})
+    assert bool(seen["signals: refused by an old group"]) == (variant is Variant.UPGRADE)
     if variant is Variant.PAUSES:
         assert seen["signal passed on"]
         assert seen[f"signals: held {MEMORY}"]
