@@ -18,19 +18,20 @@ DAY = dt.timedelta(days=1)
 class Authority:
     """Its own certificate is in `ca.pem`; what it issues is in `NAME.pem`, with the key."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, days: int = 3650, parent: Authority | None = None) -> None:
         self.folder = folder
         self.file = folder / "ca.pem"
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = _named("an authority")
+        self._name = _named("an authority" if parent is None else "an intermediate authority")
+        signer = parent or self
         certificate = (
-            self._builder(self._name, self._key.public_key(), 3650)
+            signer._builder(self._name, self._key.public_key(), days)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .sign(self._key, hashes.SHA256())
+            .sign(signer._key, hashes.SHA256())
         )
         self.file.write_bytes(certificate.public_bytes(PEM))
 
-    def issue(self, name: str, *hosts: str, days: int = 30) -> Path:
+    def issue(self, name: str, *hosts: str, days: int = 30, passphrase: bytes = b"") -> Path:
         """A certificate for that common name, good for these hosts (numeric addresses, or names)."""
         key = ec.generate_private_key(ec.SECP256R1())
         builder = self._builder(_named(name), key.public_key(), days)
@@ -39,7 +40,8 @@ class Authority:
                 x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False
             )
         certificate = builder.sign(self._key, hashes.SHA256())
-        private = key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+        encryption = serialization.BestAvailableEncryption(passphrase) if passphrase else serialization.NoEncryption()
+        private = key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, encryption)
         path = self.folder / f"{name}.pem"
         path.write_bytes(certificate.public_bytes(PEM) + private)
         return path

@@ -140,3 +140,25 @@ def test_folder_permissions_are_checked_before_each_dial(home: Path) -> None:
         found = Finder(settings, lambda: 0.0, lambda: None).next(0.0)
     assert found is not None
     assert found[0].address == str(data / "socket")
+
+
+@pytest.mark.parametrize(("machine_id", "warnings"), [("", 1), ("3d1219c7c4c5404aaa1f6d2a48adfda4", 0)])
+def test_new_folder_beside_another_hosts_warns_once_if_named_after_host(
+    monkeypatch: pytest.MonkeyPatch, home: Path, caplog: pytest.LogCaptureFixture, machine_id: str, warnings: int
+) -> None:
+    def start_on(host: str) -> str:
+        monkeypatch.setattr(socket, "gethostname", lambda: host)
+        folder = embedded._find_directory()
+        embedded.ensure_private_folder(folder)
+        return folder
+
+    monkeypatch.setattr(embedded, "MACHINE_ID_FILES", [f"{home}/machine-id"])
+    (home / "dthreading" / "server").mkdir(parents=True)
+    first = start_on("first")
+    assert not caplog.messages
+    (home / "machine-id").write_text(machine_id)
+    start_on("second")
+    start_on("second")
+    assert len(caplog.messages) == warnings
+    for message in caplog.messages:
+        assert all(part in message for part in (first, "hostname:", "DTHREADING_SERVERS"))

@@ -9,13 +9,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import dns.message
+import dns.rcode
 import pytest
 
 from dthreading._client.discovery import name_servers, resolve
 from dthreading._client.discovery.name_servers import NameServers, ServiceRecord
 from dthreading._client.discovery.resolve import Endpoint
+from dthreading._client.process import notices
 from dthreading.errors import GroupUnreachable
 from tests.dthreading._client.discovery.lookups import names
+from tests.fake_name_server import name_server, records
 
 
 def forget(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
@@ -77,6 +81,28 @@ def test_name_without_srv_uses_addresses_and_default_port(serve: Callable[..., N
     """Some DNS providers do not support SRV records."""
     serve("@ 60 A 192.0.2.1", "@ 60 A 192.0.2.2", "@ 60 AAAA 2001:db8::3")
     assert set(names()) == {"192.0.2.1:7450", "192.0.2.2:7450", "[2001:db8::3]:7450"}
+
+
+@pytest.mark.usefixtures("etc")
+@pytest.mark.parametrize(("failures", "warnings"), [(0, 0), (1, 0), (100, 1)])
+def test_failed_srv_lookup_is_logged_once_unless_a_retry_is_answered(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, failures: int, warnings: int
+) -> None:
+    codes = [dns.rcode.SERVFAIL] * failures
+
+    def answer(packet: bytes) -> bytes | None:
+        reply = dns.message.make_response(dns.message.from_wire(packet))
+        if reply.question[0].rdtype.name == "SRV" and codes:
+            reply.set_rcode(codes.pop())
+            return reply.to_wire()
+        return records("locks.example.org", "@ 60 A 192.0.2.1")(packet)
+
+    monkeypatch.setattr(notices, "_logged", set())
+    with name_server(answer) as address:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", address)
+        assert names() == names() == ["192.0.2.1:7450"]
+    assert len(caplog.messages) == warnings
+    assert all("SERVFAIL" in message and "port 7450" in message for message in caplog.messages)
 
 
 def test_hosts_file_overrides_dns(serve: Callable[..., None], etc: Path) -> None:

@@ -2,10 +2,13 @@
 """`dthreading backup`."""
 
 import json
+import os
+import sys
 
 import pytest
 
 from dthreading.wire.admin.backup_format import sealed
+from replicas.machine.core import Machine
 from tests.dthreading.commands.harness import FIRST, LEADER
 
 WHOLE = b"".join(sealed([b"state"], "g1", 0))
@@ -54,3 +57,75 @@ def test_unwritable_file_fails_without_asking_other_replicas(command, fake_group
 
 def test_empty_file_name_is_refused(command, fake_group):
     assert command("backup", "") == (2, "", "dthreading: the file's name is empty\n")
+
+
+def backup_of(group, slot):
+    machine = Machine()
+    machine.applied = slot
+    return b"".join(sealed([machine.dump()], group, 0))
+
+
+@pytest.mark.parametrize(("group", "leader"), [("g1", 2), ("g1", None), ("g1.restored", None)])
+def test_newer_backup_of_same_group_is_kept(command, fake_group, file, group, leader):
+    file.write_bytes(backup_of(group, 10))
+    fake_group.statuses[LEADER]["leader"] = leader
+    fake_group.answer("backup.next", WHOLE, b"")
+    result = command("backup", file)
+    assert (result.code, result.out) == (1, "")
+    assert f"{file} was kept" in result.err
+    assert {path: path.read_bytes() for path in file.parent.iterdir()} == {file: backup_of(group, 10)}
+
+
+@pytest.mark.parametrize(
+    "earlier",
+    [backup_of("g1", 8), backup_of("g1", 9), backup_of("g2", 10), backup_of("g1.copy", 10), backup_of("g1", 10)[:-1]],
+    ids=["older", "as old", "another group", "a copy of the live group", "damaged"],
+)
+def test_any_other_backup_is_replaced(command, fake_group, file, earlier):
+    file.write_bytes(earlier)
+    fake_group.answer("backup.next", WHOLE, b"")
+    assert command("backup", file).code == 0
+    assert file.read_bytes() == WHOLE
+
+
+@pytest.fixture
+def backup_to(command, monkeypatch, file):
+    """Runs `backup -` with a path or a descriptor as its standard output."""
+    monkeypatch.chdir(file.parent)
+
+    def run(output, *options):
+        with open(output, "w") as stream, monkeypatch.context() as patch:  # noqa: PTH123
+            patch.setattr(sys, "stdout", stream)
+            return command("backup", "-", *options)
+
+    return run
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)])
+def test_standard_output_gets_only_the_backup(backup_to, fake_group, file, options):
+    fake_group.answer("backup.next", ConnectionResetError("reset"), WHOLE[:10], WHOLE[10:], b"")
+    result = backup_to(file, *options)
+    assert (result.code, file.read_bytes()) == (0, WHOLE)
+    assert "g1" in result.err
+
+
+def test_backup_to_standard_output_does_not_start_over(backup_to, fake_group, file):
+    fake_group.answer("backup.next", WHOLE[:10], ConnectionResetError("reset"), WHOLE, b"")
+    result = backup_to(file)
+    assert (result.code, file.read_bytes()) == (1, WHOLE[:10])
+    assert "is incomplete: reset" in result.err
+
+
+def test_backup_to_closed_pipe_fails(backup_to, fake_group):
+    fake_group.answer("backup.next", WHOLE, b"")
+    reading, writing = os.pipe()
+    os.close(reading)
+    assert backup_to(writing) == (1, "", "dthreading: standard output cannot be written: Broken pipe\n")
+
+
+def test_backup_to_terminal_is_refused(backup_to, fake_group):
+    fake_group.answer("backup.next", WHOLE, b"")
+    controller, terminal = os.openpty()
+    result = backup_to(terminal)
+    os.close(controller)
+    assert (result.code, fake_group.queries) == (2, [])

@@ -28,7 +28,7 @@ def test_world_readable_secret_is_refused(mode: int, tmp_path: Path) -> None:
     path = tmp_path / "secret"
     make_keys(path)
     path.chmod(mode)
-    with pytest.raises(NotAuthenticated, match="chmod 600"):
+    with pytest.raises(NotAuthenticated, match=r"chmod 600.*on the host.*defaultMode: 0440.*copy"):
         load_keys(path)
 
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import time
@@ -12,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from dthreading.errors import NotAuthenticated
+from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.auth.rights import Rights
-from replicas.daemon.sockets.ca_certificates import NamesFile
+from replicas.daemon.sockets.ca_certificates import CertificateFiles, NamesFile
 from tests.cluster import ROOT, Cluster
 from tests.replicas.daemon.certificate_authority import Authority
 
@@ -147,3 +149,39 @@ def test_expired_certificate_is_refused_at_startup(authority: Authority) -> None
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=60)
     assert done.returncode == 2
     assert "old.pem ended on" in done.stderr
+
+
+@pytest.mark.parametrize("days", [(3, 60, 90), (60, 3, 90), (90, 60, 30)], ids=["root", "intermediate", "own"])
+def test_certificate_ends_with_first_of_its_chain(
+    tmp_path_factory: pytest.TempPathFactory, tmp_path: Path, days: tuple[int, int, int]
+) -> None:
+    """The authority's file also has two roots of the same name that have not signed the chain."""
+    root_days, intermediate_days, own_days = days
+    roots = [Authority(tmp_path_factory.mktemp("root"), each) for each in (root_days, 1, 3650)]
+    intermediate = Authority(tmp_path, intermediate_days, parent=roots[0])
+    own = intermediate.issue("replica", days=own_days)
+    own.write_bytes(own.read_bytes() + intermediate.file.read_bytes())
+    (tmp_path / "roots").write_bytes(b"".join(root.file.read_bytes() for root in roots))
+    (tmp_path / "names").write_text(NAMES)
+    files = CertificateFiles(Certificates(str(own), "", str(tmp_path / "roots")), tmp_path / "names", lambda _: None)
+    assert round((files.ends_s - time.time()) / 86400) == min(days)
+
+
+@pytest.mark.parametrize("typed", [b"", b"wrong\n", b"passphrase\n" * 20], ids=["nothing", "wrong", "right"])
+def test_encrypted_key_is_refused_without_its_passphrase(three: Cluster, authority: Authority, typed: bytes) -> None:
+    """The program has no terminal, and its standard input is a pipe that stays open."""
+    key = authority.issue("orders-2", passphrase=b"passphrase")
+    reading, writing = os.pipe()
+    os.write(writing, typed)
+    with os.fdopen(reading) as stdin, os.fdopen(writing, "w"):
+        done = subprocess.run(
+            [sys.executable, "-c", LOCK],
+            env=environment(three, authority, key, DTHREADING_NAMESPACE="orders"),
+            stdin=stdin, capture_output=True, text=True, start_new_session=True, check=True, timeout=60,
+        )  # fmt: skip
+    if b"passphrase" in typed:
+        assert done.stdout == "locked\n"
+    else:
+        assert done.stdout.startswith("NotAuthenticated")
+        assert f"the key in {key} is encrypted" in done.stdout
+    assert ("pass phrase:" in done.stderr) == bool(typed)

@@ -135,6 +135,13 @@ def test_admitted_learner_gets_id_despite_wrong_replace_target() -> None:
     assert answer["say"] == "this is replica 4"
 
 
+def test_learner_that_replaces_its_own_unused_address_joins() -> None:
+    made, leader = group(3)
+    new = [made.join(address, replaces=address) for address in ("fourth", "fifth")]
+    made.pass_ms(3 * PARTNER_MS)
+    assert made.members(leader) == (1, 2, 3, *new)
+
+
 def test_repeated_replace_reports_progress_and_admits_once() -> None:
     made, leader = group(3)
     old = leader % 3 + 1
