@@ -7,16 +7,18 @@
     length     of the metadata, in 4 bytes, big-endian
     checksum   BLAKE2b of all that precedes it, in 32 bytes
 
-The state is a snapshot, opaque here. The checksum is verified when the file is written and when it is restored.
+The state is a snapshot, of which only the slot is read here. The checksum is verified when the file is written and when
+it is restored.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+import io
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack, unpack
@@ -71,7 +73,9 @@ def sealed(state: Iterable[bytes], group: str, time_s: int) -> Iterator[bytes]:
 class Backup(NamedTuple):
     """A backup file whose checksum was verified."""
 
-    path: Path
+    name: str
+    """What messages call it."""
+    open_file: Callable[[], BinaryIO]
     size: int
     """The size of the state."""
     group: str
@@ -86,31 +90,58 @@ class Backup(NamedTuple):
             ProtocolError: it is not a backup, or is damaged.
 
         """
+        return cls._verify(str(path), lambda: path.open("rb"))
+
+    @classmethod
+    def read(cls, name: str, stream: BinaryIO) -> Backup:
+        """Like `open`, for a stream that can be read only once. The backup is kept in memory."""
+        copy = io.BytesIO()
+        copy.write(_read_header(name, stream))
+        while part := stream.read(PART_BYTES):
+            copy.write(part)
+        return cls._verify(name, lambda: io.BytesIO(copy.getvalue()))
+
+    @classmethod
+    def _verify(cls, name: str, open_file: Callable[[], BinaryIO]) -> Backup:
         checker = BackupChecker()
-        with path.open("rb") as file:
-            header = file.read(len(_HEADER))
-            if header != _HEADER:
-                problem = f"{path} is no backup"
-                if header.startswith(_MAGIC):
-                    problem += " that this version can read: it was made by a newer one"
-                raise ProtocolError(f"{problem}; `dthreading backup FILE` makes one")
-            checker.update(header)
+        with open_file() as file:
+            checker.update(_read_header(name, file))
             while part := file.read(PART_BYTES):
                 checker.update(part)
             if not checker.is_whole:
-                raise ProtocolError(f"{path} is damaged or cut short: its checksum does not match its contents")
+                raise ProtocolError(f"{name} is damaged or cut short: its checksum does not match its contents")
             metadata_end = checker.size - CHECKSUM_BYTES - _LENGTH_BYTES
             file.seek(metadata_end)
             length = int.from_bytes(file.read(_LENGTH_BYTES), "big")
             file.seek(metadata_end - length)
             group, time_s = unpack(file.read(length))
-        return cls(path, metadata_end - length - len(_HEADER), group, time_s)
+        return cls(name, open_file, metadata_end - length - len(_HEADER), group, time_s)
 
     def state(self) -> Iterator[bytes]:
         """Reads the state from the file, in parts of `PART_BYTES`."""
         left = self.size
-        with self.path.open("rb") as file:
+        with self.open_file() as file:
             file.seek(len(_HEADER))
             while part := file.read(min(left, PART_BYTES)):
                 left -= len(part)
                 yield part
+
+    def slot(self) -> int:
+        """Reads the state's slot from the snapshot's first record. Raises ProtocolError if it has none."""
+        head = next(self.state(), b"")
+        length = int.from_bytes(head[:_LENGTH_BYTES], "big")
+        match unpack(head[_LENGTH_BYTES : _LENGTH_BYTES + length]):
+            case (_record_type, _format, int(slot), *_):
+                return slot
+        raise ProtocolError(f"{self.name} holds no state of a group")
+
+
+def _read_header(name: str, file: BinaryIO) -> bytes:
+    """Reads and returns the header. Raises ProtocolError unless it is that of a backup."""
+    header = file.read(len(_HEADER))
+    if header != _HEADER:
+        problem = f"{name} is no backup"
+        if header.startswith(_MAGIC):
+            problem += " that this version can read: it was made by a newer one"
+        raise ProtocolError(f"{problem}; `dthreading backup FILE` makes one")
+    return header
