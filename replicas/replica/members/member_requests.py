@@ -250,6 +250,8 @@ class MemberRequests:
     def _admit_joiner(self, address: str, incarnation: bytes, old: str) -> RequestAnswer:
         """Admits a replica at its own request. If that is not possible, it waits for an operator to clear the way."""
         old_id = self._find(old) if old else NO_REPLICA
+        if old_id is None and old == address:  # a new pod has the same options as one that has lost its volume
+            old_id = NO_REPLICA
         if old_id is None:
             return wait(self._no_such_replica(old) + " (--replace)")
         why = self._why_no_room(address, old_id)
