@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 
 from dthreading._client.discovery import resolve
 from dthreading._client.discovery.resolve import Endpoint
+from dthreading._client.process.logger import in_background
 from dthreading._system.os_calls import NEVER, run_in_thread
 from dthreading.errors import DThreadingError, GroupUnreachable
 
@@ -134,7 +135,8 @@ class NameLookups:
 
     def _resolve(self, name: str, result: deque[_LookupResult]) -> None:
         try:
-            self._last_known[name] = endpoints = resolve.endpoints(name)
+            with in_background():  # a log handler may wait for the group, and so for this lookup
+                self._last_known[name] = endpoints = resolve.endpoints(name)
             result.append(endpoints)
         except DThreadingError as error:
             result.append(error)

@@ -88,7 +88,7 @@ class NameServers:
         """Each server once for each attempt that it has left. A failure to answer removes one occurrence."""
         self._try_s = CHOSEN_TRY_S if configured else SYSTEM_TRY_S
         self.last_error = ""
-        """Why the last failed query failed."""
+        """Why the last query failed to which no name server gave a definite answer."""
 
     def services(self, domain: str) -> list[ServiceRecord]:
         """The replicas of that domain in the order to try; empty if no SRV records are found."""
@@ -124,6 +124,7 @@ class NameServers:
             query = dns.message.make_query(name, kind)
         except (dns.exception.DNSException, UnicodeError):  # an invalid name, which getaddrinfo reports later
             return None
+        failure = self.last_error  # earlier queries may have used up all attempts
         for host, port in list(self._servers):  # a copy, since a failure removes an entry
             try:
                 reply = self._exchange(query, host, port)
@@ -134,7 +135,8 @@ class NameServers:
             except (OSError, EOFError, dns.exception.DNSException) as error:
                 self._servers.remove((host, port))
                 why = getattr(error, "strerror", None) or str(error)
-            self.last_error = f"asking the name server {host} for {name} failed: {why}"
+            failure = f"asking the name server {host} for {name} failed: {why}"
+        self.last_error = failure
         return None
 
     def _exchange(self, query: dns.message.Message, host: str, port: int) -> dns.message.Message:
