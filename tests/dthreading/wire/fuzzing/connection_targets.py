@@ -77,6 +77,9 @@ class _Daemon:
     def add(self, connection: Any) -> None:
         asyncio.get_running_loop().call_soon(connection.flush)
 
+    def flush(self) -> None:
+        pass
+
     # LogLimiter.
     def warn(self, now_s: float, line: str, level: int = logging.WARNING) -> None:
         assert now_s == self.clock_s
