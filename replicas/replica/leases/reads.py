@@ -4,31 +4,67 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from dthreading.wire import messages as wire
+from dthreading.wire.codec import encode
 from replicas.machine import reads
 from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
-from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.clients.client_table import PENDING_PER_CONNECTION_MAX, ClientTable
 from replicas.replica.executor import MethodExecutor
 from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, Reading
+from replicas.replica.leases.read_backlog import Line, ReadBacklog
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 
-__all__ = ["Reads"]
+__all__ = ["BURST_CALLS", "UNCONFIRMED", "Reads"]
+
+ANSWER_BYTES_AT_ONCE: Final = 1024 * 1024
+"""After answers of this size, further reads are put off until the shell has written them and read its sockets."""
+
+BURST_CALLS: Final = 8
+"""With so many calls under way, a read that needs a worker or the log goes through the backlog."""
+
+STARTED_MAX: Final = 32
+"""The most reads of one line that are in a worker or in the log, where the size of their answers is not known yet."""
+
+UNCONFIRMED: Final = -1
+"""The `slot` of a read that was put off on arrival."""
 
 
 class Reads:
-    """Takes one replica's reads and keepalives through their confirmation. `submit` puts a call into the log.
+    """Takes one replica's reads and keepalives through their confirmation.
 
     In all methods, `leadership` is None unless this replica leads. A `token` is the `Reading` or `PendingKeepalive`
     that was given to `Consensus.confirm`, which hands it back without knowing its type.
+
+    Args:
+        submit: puts a call into the log.
+        begin: handles a read that was put off on arrival.
+        executor: returns the executor of users' methods.
+        disconnect: ends a connection, with a reason.
+
     """
 
-    def __init__(self, paxos: Consensus, clients: ClientTable, submit: Callable[[bytes, int, wire.Call], None]) -> None:
+    def __init__(
+        self,
+        paxos: Consensus,
+        clients: ClientTable,
+        submit: Callable[[bytes, int, wire.Call], None],
+        begin: Callable[[bytes, int, wire.Call], None],
+        executor: Callable[[], MethodExecutor],
+        disconnect: Callable[[int, str], None],
+    ) -> None:
         self._paxos = paxos
         self._clients = clients
         self._submit = submit
+        self._begin = begin
+        self._executor = executor
+        self._disconnect = disconnect
+        self.backlog = ReadBacklog()
+        self.wants_iteration = False
+        """Whether the last `serve_backlog` has left work that needs no further input."""
 
     def read(self, reading: Reading) -> None:
         """Requests a heartbeat round for a read. If consensus declines, the read goes through the log."""
@@ -67,20 +103,24 @@ class Reads:
         else:
             output.send_now.append((source, KeepaliveConfirmed(session, beat)))
 
-    def answer(
-        self, reading: Reading, machine: Machine, executor: Callable[[], MethodExecutor], output: ReplicaOutput
-    ) -> None:
-        """Answers a confirmed read from the state, or else leaves it to a worker or to the log.
-
-        `executor` returns the executor of users' methods. It is called only if the state cannot answer.
-        """
-        if self._clients.connection(reading.call.session) != reading.connection:
-            return  # the client has left this connection, and repeats the read on its next one
-        answer = reads.read(machine, reading.call)
-        if answer is not None:
-            output.to_clients.append((reading.connection, answer))
-        elif not executor().try_take(reading.body, reading.call, reading):
-            self.unconfirmed(reading)
+    def answer(self, readings: list[Reading], machine: Machine, output: ReplicaOutput) -> None:
+        """Answers confirmed reads from the state, leaves them to a worker or to the log, or puts them off."""
+        room = ANSWER_BYTES_AT_ONCE
+        for reading in readings:
+            if self._clients.connection(reading.call.session) != reading.connection:
+                continue  # the client has left this connection, and repeats the read on its next one
+            if room <= 0 or reading.connection in self.backlog.full:
+                self.put_off(reading)
+            elif (answer := reads.read(machine, reading.call)) is not None:
+                output.to_clients.append((reading.connection, answer))
+                if reading is not readings[-1]:  # so a lone read is not measured
+                    room -= len(encode(answer))
+            else:
+                executor = self._executor()
+                if len(executor.calls_beside(reading.call)) >= BURST_CALLS:
+                    self.put_off(reading)
+                elif not executor.try_take(reading.body, reading.call, reading):
+                    self.unconfirmed(reading)
 
     def on_worker_answer(self, reading: Reading, answer: object, output: ReplicaOutput) -> None:
         """Replies to a read of a user's object. None means that the worker could not run it, so the log is used."""
@@ -90,3 +130,60 @@ class Reads:
         elif self._clients.connection(call.session) == reading.connection:
             reply = wire.Reply(call.call_slot, call.number, int(wire.Status.OK), answer)
             output.to_clients.append((reading.connection, reply))
+
+    # --- reads that are put off
+
+    def put_off(self, reading: Reading) -> None:
+        """Leaves a read to `serve_backlog`."""
+        if self.backlog.add(reading) > PENDING_PER_CONNECTION_MAX:
+            reason = f"more than PENDING_PER_CONNECTION_MAX = {PENDING_PER_CONNECTION_MAX} reads wait"
+            self._disconnect(reading.connection, reason)
+
+    def serve_backlog(self, machine: Machine, output: ReplicaOutput) -> None:
+        """Continues as many of the reads that were put off as there is room for."""
+        self.wants_iteration = False
+        room = ANSWER_BYTES_AT_ONCE
+        for line in self.backlog.turns():
+            while self._has_next(line, machine):
+                self.wants_iteration = True
+                reading = line.waiting.popleft()
+                answer = self._resume(reading, machine)
+                if answer is None:
+                    line.started.append(reading)
+                    continue
+                output.to_clients.append((reading.connection, answer))
+                room -= len(encode(answer))
+                if room <= 0:
+                    return
+
+    def _has_next(self, line: Line, machine: Machine) -> bool:
+        """Drops the line's finished reads, and returns whether another may start."""
+        while line.started and not self._is_under_way(line.started[0]):
+            line.started.popleft()
+        if not line.waiting:
+            return False
+        if reads.is_read(machine, line.waiting[0].call):
+            return len(line.started) < STARTED_MAX
+        return not line.started  # after one of them, the handle is attached, and the others may not need the log
+
+    def _is_under_way(self, reading: Reading) -> bool:
+        call = reading.call
+        if reading.body in self._clients.pending:
+            return True
+        return (call.session, call.call_slot, call.number) in self._executor().calls_beside(call)
+
+    def _resume(self, reading: Reading, machine: Machine) -> wire.ToClient | None:
+        """Returns the answer to a read that was put off, or None if the read is passed on or no longer wanted.
+
+        A confirmation holds even if this replica has ceased to lead, since it applies only what is chosen.
+        """
+        connection, call, body, slot = reading
+        if self._clients.connection(call.session) != connection or reads.is_given_up(machine, call):
+            return None
+        if slot == UNCONFIRMED:
+            self._begin(body, connection, call)
+            return None
+        answer = reads.read(machine, call)
+        if answer is None and not self._executor().try_take(body, call, reading):
+            self.unconfirmed(reading)
+        return answer
