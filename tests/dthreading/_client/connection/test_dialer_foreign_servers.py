@@ -163,3 +163,27 @@ def test_client_prefers_live_group_to_restored_copy(fake: Fake, second: Fake, ma
     until(lambda: isinstance(client._service.dialer.last_error, WrongGroup) or said(fake, Resume))
     client.call(target(), "echo", (), READ)
     assert client.cluster == "fake"
+
+
+def test_lost_session_names_the_restore(fake: Fake, make_client: MakeClient) -> None:
+    client = make_client(fake, lease=600.0)
+    client.call(target(), "acquire", (True, 1), ACQUIRE)
+    former = client._service.session
+    fake.state.cluster = "fake.restored"
+    fake.cut()
+    until(lambda: former.why_over)
+    assert all(word in former.why_over for word in ("restored", "Config", "Log", "follow"))
+    new = client.call(target(), "acquire", (True, 1), ACQUIRE).session
+    assert client.why_ended(former.id) == former.why_over
+    assert "restored" not in client.why_ended(new)
+
+
+def test_second_restore_raises_wrong_group_with_advice_to_restart(fake: Fake, make_client: MakeClient) -> None:
+    """Two groups that were restored from the same one may assign the same session ids."""
+    fake.state.cluster = "fake.first"
+    client = make_client(fake, lease=1.0)
+    client.call(target(), "echo", (), READ)
+    goes_away(fake, client)
+    fake.state.cluster, fake.deaf = "fake.second", False
+    with pytest.raises(WrongGroup, match="second restore, restart"):
+        client.call(target(), "acquire", (True, 1), ACQUIRE)
