@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["ProbeBudget"]
 
 ANSWER_S_MAX: Final = 1.0
-"""The most time for one answer, during which the thread reads no replies. It is enough for about 100,000 timers."""
+"""The most time for one answer, during which the thread reads no replies. It is enough for over 50,000 timers."""
 
 LEASE_SHARE_MAX: Final = 0.15
 """The largest part of a lease that one answer may take, so that it does not put the session in jeopardy."""

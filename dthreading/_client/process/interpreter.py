@@ -7,6 +7,7 @@ The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE
 - The private attributes of the classes in `threading` and `asyncio`, which are read when a private object is shared.
 - `dict.update` and `deque.extend` consume an iterator atomically, also without the GIL (`note_once`).
 - `os.environ._data`, which constructors read for speed (`config.is_naming_unconfigured`).
+- `multiprocessing.current_process()._config`, through which a spawned child inherits the settings and Groups.
 """
 
 import operator
