@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib
-import re
+import os
 import statistics
 import subprocess
 import sys
@@ -19,6 +19,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from benchmarks.harness import procfs
 from dthreading.futures import Executor
 
 WORKERS = 2
@@ -115,8 +116,7 @@ class Measurements:
     def peak_mb(self, calls: int) -> float:
         """Return this process's peak memory after a map with a buffer."""
         assert sum(self._pool.map(abs, range(calls), buffersize=BUFFER)) == sum(range(calls))
-        (kilobytes,) = re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())
-        return int(kilobytes) * 1024 / 1e6
+        return procfs.peak_rss_bytes(os.getpid()) / 1e6
 
     def _time_map(self, function: Callable[[float], float], items: list[float], chunksize: int = 1) -> float:
         began = time.perf_counter()
