@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION
+from dthreading.wire.versions import MACHINE_VERSION
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
@@ -15,9 +15,9 @@ def bench(request: pytest.FixtureRequest) -> Bench:
     return bench_of(request.param)
 
 
-@pytest.fixture(params=[EMBEDDED_VERSION, MACHINE_VERSION], ids=[pytest.HIDDEN_PARAM, "newest"])
+@pytest.fixture(params=[MACHINE_VERSION - 1, MACHINE_VERSION], ids=[pytest.HIDDEN_PARAM, "newest"])
 def served_version(request: pytest.FixtureRequest) -> int:
-    """The machine version of a new embedded group, and that of new servers."""
+    """The machine version of a group that is not upgraded yet, and that of a new one."""
     return request.param
 
 
