@@ -3,6 +3,8 @@
 
 import asyncio as plain
 
+import pytest
+
 import dthreading
 from dthreading import asyncio
 
@@ -21,3 +23,8 @@ def test_other_names_come_from_stdlib_asyncio(monkeypatch):
 def test_temporary_name_is_that_of_threads():
     assert asyncio.TemporaryName is dthreading.TemporaryName
     assert "TemporaryName" in asyncio.__all__
+
+
+def test_missing_rlock_is_explained():
+    with pytest.raises(AttributeError, match="no reentrant lock"):
+        _ = dthreading.asyncio.RLock

@@ -287,3 +287,9 @@ def test_misuse_is_refused(group):
     config.set("a", 1)
     with pytest.raises(ObjectMismatch):
         next(follow(dthreading.Dict(name="it")))
+
+
+@pytest.mark.parametrize("module", [dthreading, dthreading.asyncio])
+def test_method_of_dict_is_refused_with_advice(group, module):
+    with pytest.raises(TypeError, match=r"follow\(d, prefix\)"):
+        follow(module.Dict(name="it").get, "key")

@@ -96,3 +96,10 @@ def test_other_objects_are_refused(group):
     for other in "orders", threading.Lock(), named("it", Config):
         with pytest.raises(TypeError, match=r"usage\(\) takes"):
             usage(other)
+
+
+@pytest.mark.parametrize("module", [dthreading, dthreading.asyncio])
+@pytest.mark.parametrize("options", [{"name": "it"}, {"private": True}])
+def test_side_of_read_write_lock_is_refused_with_advice(group, module, options):
+    with pytest.raises(TypeError, match="pass the lock itself"):
+        usage(module.ReadWriteLock(**options).writer)

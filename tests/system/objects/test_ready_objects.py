@@ -140,5 +140,7 @@ def test_ready_object_is_shared_by_several_processes(name: str, home: Path, tmp_
 def test_name_argument_raises_type_error_suggesting_named() -> None:
     with pytest.raises(TypeError, match=r"^Counter\(\) takes no name: write named\('visits', Counter\)$"):
         ready.Counter(name="visits")  # type: ignore[call-arg]
+    with pytest.raises(TypeError, match=r"^Election\(\) takes no name: write named\('planner', Election\)$"):
+        ready.Election("planner")  # type: ignore[call-arg]
     with pytest.raises(TypeError, match=r"write named\('visits', Counter\)$"):
         named("visits", ready.Counter())  # type: ignore[call-overload, operator, unused-ignore]
