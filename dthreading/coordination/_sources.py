@@ -78,6 +78,8 @@ def source_of(subject: object, arguments: tuple[Any, ...], named: dict[str, Any]
     if isinstance(subject, Shared) and issubclass(type(subject), Config):
         return _Binder(subject)._shared_call(Method(CONFIG_VALUES, "look", READ), [_prefix_in(arguments, named)])
     owner, stub = _split_method(subject)
+    if isinstance(owner, DictBase):
+        raise TypeError("follow() takes a Dict itself, not one of its methods: write follow(d) or follow(d, prefix)")
     if not isinstance(owner, Shared) or not is_stub(stub):
         raise TypeError(
             "follow() takes a Dict, a Config, or a @reads method as in follow(election.leader), not"
