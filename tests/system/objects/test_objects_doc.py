@@ -42,7 +42,9 @@ def test_first_example_upgrades_to_second_version(home: Path, tmp_path: Path) ->
     first, second = [text for name, text in BLOCKS if not name]
     assert said(tmp_path, home, "visits.py", first) == "1\n"
     assert said(tmp_path, home, "visits.py", first) == "2\n"
-    newer = f"from dthreading.objects import named, replicated\n{second}print(named('visits', Visits).count('/'))\n"
+    newer = (
+        f"from dthreading.objects import named, replicated\n{second}print(named('page visits', Visits).count('/'))\n"
+    )
     assert said(tmp_path, home, "visits.py", newer) == "3\n"
 
 
