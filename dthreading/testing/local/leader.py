@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from dthreading.testing.local.class_workers import PAUSE_MAX_S, LocalWorkers
 from dthreading.testing.local.clients import CLUSTER
 from dthreading.testing.local.clocks import Clock
+from dthreading.wire.messages import Call
 from dthreading.wire.versions import MACHINE_VERSION
 
 if TYPE_CHECKING:
@@ -74,7 +75,7 @@ class LocalLeader:
         now_us = self._now_us()  # read first: once the command is answered, the caller may advance the clock
         self._fire_alarms(now_us)
         self._workers.run_until_idle()
-        self._apply_entry(command, kind)
+        self._apply_entry(self._checked(command) if kind is None else command, kind)
         self._workers.run_until_idle()
         self._fire_alarms(now_us)
 
@@ -100,6 +101,16 @@ class LocalLeader:
             pause_s = PAUSE_MAX_S
         remaining_s = max(0.0, (due_us - self._now_us()) / 1_000_000)
         return min(remaining_s, pause_s)
+
+    def _checked(self, command: bytes) -> bytes:
+        """Returns the command that a replica would propose for this one."""
+        from replicas.machine.log_commands import codec  # noqa: PLC0415
+
+        if b"release" in command and isinstance(call := codec.decode(command), Call):  # the first test is a shortcut
+            session = self.machine.sessions.get(call.session)
+            if failing := self.machine.returned_permits.refusal_of(call, session, attaches={}):
+                return codec.encode(failing)
+        return command
 
     def _now_us(self) -> int:
         return int(self._clock.now() * 1_000_000)
