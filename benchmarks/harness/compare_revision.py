@@ -38,6 +38,11 @@ def known_pair(fleet: Fleet, _clients: int) -> Tasks:
     return [[("Pairs", {"name": name, "times": True})], [("Bystander", {"name": name})]]
 
 
+def signals(fleet: Fleet, clients: int) -> Tasks:
+    name = fleet.name("signals")
+    return spread(clients, "Signals", lambda number: {"name": f"{name} {number}"})
+
+
 def tasks(fleet: Fleet, each: int) -> Tasks:
     name = fleet.name("tasks")
     consumer = ("Consumer", {"name": name, "reports": True})
@@ -55,6 +60,8 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
     "pairs-16": (pair, 16),
     "pairs-64": (pair, 64),
     "hand-offs-8": (throughput.shared, 8),
+    "signal": (signals, 1),
+    "signals-16": (signals, 16),
     "queue-4x4": (throughput.queue, 4),
     "tasks-1x1": (tasks, 1),
     "tasks-4x4": (tasks, 4),

@@ -64,6 +64,15 @@ class Pairs:
         return {"done": len(marks) - (not self._times), "times": took}
 
 
+class Signals(Pairs):
+    """Takes a signal from its own semaphore, and sends the next one."""
+
+    def __init__(self, name: str, **_: Any) -> None:
+        self._object = dthreading.Semaphore(0, name=name)
+        self._times = True
+        self._object.release()
+
+
 class Bystander:
     """Attaches to a lock but never acquires it."""
 
@@ -225,7 +234,8 @@ class Counting:
 
 
 ROLES: dict[str, Any] = {
-    each.__name__: each for each in (Pairs, Bystander, Shared, PingPong, Meeting, Producer, Consumer, Batches, Counting)
+    each.__name__: each
+    for each in (Pairs, Signals, Bystander, Shared, PingPong, Meeting, Producer, Consumer, Batches, Counting)
 }
 
 
