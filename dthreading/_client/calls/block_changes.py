@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from dthreading._client.session.calls import CallPolicy, PendingCall, Request
 
-__all__ = ["BlockChanges", "FencedChange", "change_of", "note_blocking"]
+__all__ = ["BlockChanges", "FencedChange", "change_of", "note_blocking", "open_blocks"]
 
 _entered: Final[ContextVar[tuple[weakref.ref[BlockChanges], ...]]] = ContextVar("dthreading.block_changes", default=())
 """The blocks that were entered in this context. Those that have ended are dropped when the next one is entered.
@@ -55,7 +55,7 @@ class BlockChanges:
         """Records the changes that are made in this context, until `is_open` is cleared. `group` is the hold's."""
         self.group = group
         self.is_open = True
-        _entered.set(tuple(map(weakref.ref, (*_open_blocks(), self))))
+        _entered.set(tuple(map(weakref.ref, (*open_blocks(), self))))
 
     def first_unknown(self) -> PendingCall | None:
         """The first unreported change that may have happened before its session was lost, or may yet happen."""
@@ -136,9 +136,10 @@ def _is_change(policy: CallPolicy) -> bool:
 
 def _blocks_around(call: Request | PendingCall) -> list[BlockChanges]:
     """The open blocks that record the call. A block of its own group does so only if it is tied to a session."""
-    blocks = _open_blocks()
+    blocks = open_blocks()
     return blocks if call.within else [block for block in blocks if block.group != call.target.group]
 
 
-def _open_blocks() -> list[BlockChanges]:
+def open_blocks() -> list[BlockChanges]:
+    """The blocks that were entered in this context, and have not ended."""
     return [block for reference in _entered.get() if (block := reference()) is not None and block.is_open]
