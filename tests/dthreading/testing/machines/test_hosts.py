@@ -42,3 +42,31 @@ def test_network_without_tun_device_raises_not_here(monkeypatch, tmp_path):
     monkeypatch.setattr(hosts, "TUN", tmp_path / "none")
     with pytest.raises(NotHere, match="machines in namespaces need"):
         Network()
+
+
+def connects(client, server, timeout_s):
+    with server.listen() as listener:
+        program = CONNECT.replace("60", str(timeout_s))
+        port = str(listener.getsockname()[1])
+        return not client.run(sys.executable, "-I", "-S", "-c", program, server.address, port, check=False).returncode
+
+
+def test_cut_from_everybody_holds_for_later_hosts_until_mended(network):
+    alone, other = network.host("alone"), network.host("other")
+    alone.cut()
+    other.cut(alone)
+    later = network.host("later")
+    assert not connects(later, alone, 0.2)
+    assert connects(later, other, 60)
+    alone.mend()
+    assert connects(later, alone, 60)
+    assert connects(network.host("last"), alone, 60)
+
+
+def test_delay_holds_for_later_hosts_until_healed(network):
+    network.delay(3600)
+    one, two = network.host("one"), network.host("two")
+    assert not connects(one, two, 0.2)
+    one.cut()
+    network.heal()
+    assert connects(network.host("last"), one, 60)

@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from dthreading.testing.machines import Machines
+from tests.pytest_runs import require_machines
 
 
 def test_run_waits_for_command_and_raises_on_failure(machines: Machines) -> None:
@@ -45,3 +47,31 @@ def test_put_and_get_copy_files(machines: Machines, tmp_path: Path) -> None:
     one.run("sort", "-o", "sorted", "orders")
     assert one.get("sorted", tmp_path).read_text() == "a\nb\n"
     assert not list(two.folder.iterdir())
+
+
+GREETS = """
+import socket, sys
+server = socket.create_server((sys.argv[1], 0), family=socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET)
+print(server.getsockname()[1])
+server.accept()[0].send(b"hello")
+"""
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "10.77.0.1", "::1"])
+def test_forward_reaches_port_of_machine_that_is_cut_off(machines: Machines, address: str) -> None:
+    require_machines()
+    web, _ = machines("web", "other")
+    server = web.start("python", "-c", GREETS, address)
+    port = int(server.wait_for(""))
+    web.cut()
+    assert web.forward(port) == web.forward(port)
+    for expected in b"hello", b"":  # the server exits after one connection
+        with socket.create_connection(web.forward(port).split(":")) as connection:
+            assert connection.recv(5) == expected
+        server.check()
+
+
+@pytest.mark.parametrize("port", [0, 65536, "8000"])
+def test_forward_refuses_invalid_port(machines: Machines, port: int) -> None:
+    with pytest.raises(ValueError, match="port must be an integer"):
+        machines("web").forward(port)

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import socket
 import subprocess
 import sys
@@ -27,3 +29,13 @@ def test_call_runs_function_on_machine(machines: Machines) -> None:
         web.call(sys.exit, 4)
     with socket.socket() as unsendable, pytest.raises(TypeError, match="cannot be sent to a machine"):
         web.call(print, unsendable)
+
+
+async def divide_later(a: int, by: int) -> float:
+    return await asyncio.to_thread(divide, a, by=by)
+
+
+def test_async_function_runs_on_machine(machines: Machines) -> None:
+    web = machines("web")
+    assert web.call(functools.partial(divide_later, 6), 3) == 2
+    assert "ZeroDivisionError" in web.run(divide_later, 1, 0, check=False).stderr
