@@ -137,7 +137,7 @@ def test_own_namespace_is_never_selected():
 
 def test_kill_spares_embedded_group_and_its_workers(machines):
     require_machines()
-    uses_class = "from dthreading.objects.ready import Counter; Counter(name='visits').increment(); print('up'); input()"
+    uses_class = "from dthreading.objects import ready, replicated; replicated(ready.Counter, name='n').add()"
     with temporary_home() as home:
         one, two = machines("one", "two")
         for machine in one, two:
