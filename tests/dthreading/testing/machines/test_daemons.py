@@ -13,7 +13,7 @@ import pytest
 
 from dthreading.testing.groups import reaper
 from tests.pytest_runs import require_machines
-from tests.system.programs import PATIENCE_S, temporary_home, until
+from tests.system.programs import PATIENCE_S, processes_with, temporary_home, until
 
 # It leaves its process group, and echoes until the test closes its connection.
 DAEMON = """
@@ -137,13 +137,12 @@ def test_own_namespace_is_never_selected():
 
 def test_kill_spares_embedded_group_and_its_workers(machines):
     require_machines()
-    uses_class = "from dthreading.objects import ready, replicated; replicated(ready.Counter, name='n').add()"
+    uses_class = "from dthreading.objects import named, ready; named('n', ready.Counter).add(); print('up'); input()"
     with temporary_home() as home:
         one, two = machines("one", "two")
         for machine in one, two:
             machine.start("python", "-c", uses_class, env={"HOME": str(home)}).wait_for("up")
-        commands = {process: " ".join(process.info["cmdline"] or ()) for process in psutil.process_iter(["cmdline"])}
-        (replica,) = [process for process, command in commands.items() if f"--embedded {home}" in command]
+        (replica,) = map(psutil.Process, processes_with("--embedded", str(home)))
         workers = replica.children()
         assert workers
         one.kill()

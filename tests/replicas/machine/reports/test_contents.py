@@ -30,3 +30,23 @@ def test_bad_arguments_raise_only_what_the_replica_refuses(served_version: int) 
         with suppress(KeyError, TypeError):
             assert len(machine.describe("contents", ("n", name, most, places))["rows"]) <= 1
     assert machine.describe("contents", ("n", "prices", 9, (b"sa",)))["rows"] == [(b"sa", b"m1", 2, None)]
+
+
+def test_taken_items_are_shown_for_their_session_only(served_version: int) -> None:
+    client = client_of(served_version)
+    jobs = client.attach("Queue", "jobs", 0, True)
+    describe = client.bench.machine.describe
+    (session,) = [row["session"] for row in describe("sessions")]
+    for item in b"first", b"second":
+        jobs.put(True, item)
+    assert describe("holds", (session,)) == describe("contents", ("n", "jobs", 9, (), session))["rows"] == []
+    jobs.get(True)
+    assert describe("holds", (session,)) == [
+        {"session": session, "title": "Queue jobs", "grant": 1, "queue": ("n", "jobs")}
+    ]
+    assert describe("contents", ("n", "jobs", 9, (), session))["rows"] == [(b"", b"first", 5, None)]
+    for odd in -1, 1.5, "a", {1: 2}:
+        with suppress(TypeError):
+            assert describe("holds", (odd,)) == []
+        with suppress(TypeError):
+            assert describe("contents", ("n", "jobs", 9, (), odd))["rows"] == []
