@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Five small applications, each with a usual bug and its correction.
+
+Workers repeat `step`, which calls `work` where the application would spend its time. `check` looks for the bug's harm.
+"""
+
+import contextlib
+import sqlite3
+
+import dthreading
+from dthreading.queue import Queue
+
+BACKLOG = 200
+"""Enough jobs to keep the workers busy during one strike."""
+
+jobs = Queue(name="jobs")
+invoices = dthreading.List(name="invoices")
+resized = dthreading.Set(name="resized")
+orders = dthreading.Lock(name="orders")
+stock = dthreading.Lock(name="stock")
+
+
+class Application:
+    def __init__(self, folder, is_correct):
+        self.path = folder / "shop.db"
+        self.is_correct = is_correct
+        self.job_count = 0
+        self.sql("CREATE TABLE rows (number)")
+        self.sql("CREATE TABLE fences AS SELECT 0 AS fence")
+
+    def sql(self, statement, *parameters):
+        with contextlib.closing(sqlite3.connect(self.path, timeout=300, isolation_level=None)) as database:
+            database.execute("PRAGMA synchronous = OFF")
+            return [value for (value,) in database.execute(statement, parameters)]
+
+    def feed(self, backlog=BACKLOG):
+        """Gives the workers their jobs, if they need any."""
+
+    def check(self):
+        """May be called while the workers run."""
+
+    def finish(self):
+        self.check()
+
+
+class JobApplication(Application):
+    def feed(self, backlog=BACKLOG):
+        new = range(self.job_count, self.job_count + backlog - jobs.qsize())
+        jobs.put_many(new)
+        self.job_count += len(new)
+
+    def finish(self):
+        with contextlib.suppress(dthreading.TasksLost):  # the results show whether the job was done
+            jobs.join()
+        self.check()
+        assert len(self.done()) == self.job_count, "a job was lost"
+
+
+def check_unique(numbers, message):
+    assert numbers, "nothing was written"
+    assert len(numbers) == len(set(numbers)), message
+
+
+class MissingFence(Application):
+    harm = "two invoices have one number"
+
+    def step(self, worker, work):
+        with orders:
+            fence = orders.fence if self.is_correct else 0
+            self.sql("UPDATE fences SET fence = max(fence, ?)", fence)
+            (number,) = self.sql("SELECT count(*) FROM rows")
+            work()
+            self.sql("INSERT INTO rows SELECT ? FROM fences WHERE fence = ?", number, fence)
+
+    def check(self):
+        check_unique(self.sql("SELECT number FROM rows"), self.harm)
+
+
+class GetInPlaceOfTask(JobApplication):
+    harm = "a job was lost"
+
+    def step(self, worker, work):
+        if self.is_correct:
+            with jobs.task() as picture:
+                self.resize(picture, work)
+        else:
+            self.resize(jobs.get(), work)
+            jobs.task_done()
+
+    def resize(self, picture, work):
+        if picture not in resized:
+            work()
+            resized.add(picture)
+
+    def done(self):
+        return resized
+
+
+class ReadOutsideLock(Application):
+    harm = "two invoices have one number"
+
+    def step(self, worker, work):
+        number = len(invoices)
+        with orders:
+            if self.is_correct:
+                number = len(invoices)
+            work()
+            invoices.append(number)
+
+    def check(self):
+        check_unique(invoices[:], self.harm)
+
+
+class UnsafeToRepeat(JobApplication):
+    harm = "an order was charged twice"
+
+    def __init__(self, folder, is_correct):
+        super().__init__(folder, is_correct)
+        if is_correct:
+            self.sql("CREATE UNIQUE INDEX once ON rows (number)")
+
+    def step(self, worker, work):
+        with jobs.task() as order:
+            work()
+            self.sql("INSERT OR IGNORE INTO rows VALUES (?)", order)
+
+    def done(self):
+        return self.sql("SELECT number FROM rows")
+
+    def check(self):
+        check_unique(self.done(), self.harm)
+
+
+class OppositeOrders(Application):
+    harm = "Deadlock"
+
+    def step(self, worker, work):
+        first, second = orders, stock
+        if worker == "web2" and not self.is_correct:
+            first, second = stock, orders
+        with first:
+            work()
+            with second:
+                invoices.append(len(invoices))
+
+
+APPLICATIONS = MissingFence, GetInPlaceOfTask, ReadOutsideLock, UnsafeToRepeat, OppositeOrders
