@@ -68,6 +68,6 @@ def test_data_with_option_is_reported_and_refused(start: Start) -> None:
     (problem,) = problems(running)
     assert problem.kind is ProblemKind.QUOTA_NEARLY_USED
     assert problem.text.endswith("The largest objects in namespace 'test' are 'jobs'")
-    code, message = call("put", b"more")
+    code, message, _ = call("put", b"more")
     assert code == "limit"
     assert "--total-mb-max" in message
