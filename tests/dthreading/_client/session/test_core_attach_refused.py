@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Attaching an object again after the group refused it for lack of capacity."""
+"""What a refusal says about an attachment, and when the object is attached again."""
 
 from __future__ import annotations
 
-from dthreading.wire.messages import Reply, Status
+import pytest
+
+from dthreading._client.session.calls import PendingCall
+from dthreading.wire.messages import Attach, Reply, Status
+from tests.dthreading._client.session.harness import Script
 from tests.dthreading._client.session.test_core import opened, target
 
 
@@ -16,5 +20,53 @@ def test_attach_refused_for_capacity_is_retried_with_new_handle() -> None:
     script.receive(Reply(call.call_slot.index, call.number, Status.ERROR, ("limit", "full", (handle,))))  # type: ignore[union-attr]
     script.session.finish(call)
     assert orders not in script.session.handles
+    script.call(orders)
+    assert script.session.handles[orders] > handle
+
+
+def refuse(script: Script, call: PendingCall, code: str, *details: int) -> None:
+    assert call.call_slot is not None
+    script.receive(Reply(call.call_slot.index, call.number, Status.ERROR, (code, "refused", details)))
+    script.session.finish(call)
+
+
+def resent_handles(script: Script) -> list[int]:
+    return [message.handle for message in script.reconnect() if isinstance(message, Attach)]
+
+
+@pytest.mark.parametrize("code", ["type", "limit", "not_allowed"], ids=["version", "quota", "grant"])
+def test_refusal_by_one_replica_confirms_no_attachment(code: str) -> None:
+    script, condition, lock = opened(), target("condition"), target("lock")
+    call = script.call(condition, "wait", lock, others=(lock,))
+    handles = list(script.session.handles.values())
+    refuse(script, call, code)
+    assert resent_handles(script) == handles
+
+
+def test_error_of_the_object_confirms_its_attachment() -> None:
+    """Otherwise a thread that polls an empty queue could never read its own answers."""
+    script = opened()
+    refuse(script, script.call(target()), "empty")
+    assert not resent_handles(script)
+
+
+def test_late_refusal_of_a_handle_does_not_confirm_its_successor() -> None:
+    script, orders = opened(), target()
+    first, second = script.call(orders), script.call(orders)
+    handle = script.session.handles[orders]
+    refuse(script, first, "limit", handle)
+    script.call(orders)
+    refuse(script, second, "limit", handle)
+    assert resent_handles(script) == [script.session.handles[orders]]
+
+
+def test_object_outside_the_grant_gets_a_new_handle_only_on_the_next_connection() -> None:
+    """That connection may have a wider grant, and the group ignores a handle below one that it has bound."""
+    script, orders = opened(), target()
+    call = script.call(orders)
+    handle = script.session.handles[orders]
+    refuse(script, call, "not_allowed", handle)
+    assert script.session.handles[orders] == handle
+    script.reconnect()
     script.call(orders)
     assert script.session.handles[orders] > handle
