@@ -27,6 +27,7 @@ def check_holds_elsewhere(target: Target, operation: str, policy: CallPolicy) ->
             continue
         if not runtime.client(group).holds_are_valid(held.session):
             raise fencing.refusal(target, operation, held, group)
+        fencing.check_not_forced(target, operation, group)
         if is_change and (group, target.group) not in _warned:
             warn(
                 f"{held.lock} cannot fence {describe(operation, target)}, which is in another group: the change may"

@@ -220,6 +220,10 @@ class SteppedClient:
     def holds_are_valid(self, session: int) -> bool:
         return session == self._session.id != 0
 
+    @property
+    def forced_fences(self) -> set[int]:
+        return self._session.forced_fences
+
     def was_forced(self, fence: int) -> bool | None:
         return self._session.was_forced(fence)
 
