@@ -83,3 +83,20 @@ def test_doubt_ends_with_starvation(session: ClientSession) -> None:
     session.allow_for_stalls(0.0)
     session.tick(12.0)
     assert session.over
+
+
+def test_loss_after_pause_names_the_pause_and_the_setting_also_in_the_next_session(session: ClientSession) -> None:
+    session.step(wire.Alive(5, 1), 60.0)  # from before the pause
+    session.step(wire.Ended(5), 60.0)
+    assert "stood still" in session.why_over
+    assert "DTHREADING_LEASE" in session.why_over
+    successor = ClientSession(namespace="", label="", ttl_ms=10_000, former=session)
+    assert successor.why_ended(5) == session.why_over
+
+
+def test_loss_in_an_outage_does_not_name_an_earlier_pause(session: ClientSession) -> None:
+    session.tick(60.0)
+    session.step(wire.Alive(5, 2), 60.1)
+    for now in range(61, 71):
+        session.tick(now)
+    assert session.why_over == "no keepalive was acknowledged for a whole lease"
