@@ -51,6 +51,7 @@ SIMULATIONS: Final = {
     "many_keys": ("many-keys",),
     "lifetimes": ("runs",),
     "signals": ("signals",),
+    "uploads": ("uploads",),
     "keeping": ("keeping",),
     "partitions": ("partitions",),
     "endings": ("programs",),

@@ -205,6 +205,12 @@ def _runs() -> Callable[[int], Any]:
     return lambda seed: scenario.RunsSimulation(scenario.plan_of(seed)).run()
 
 
+def _uploads() -> Callable[[int], Any]:
+    """Return a runner for the simulations of a slow link."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.uploads")
+    return lambda seed: scenario.simulation_of(seed).run()
+
+
 def _signals() -> Callable[[int], Any]:
     """Return a runner for the simulations in which semaphores carry signals."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.signals")
@@ -242,6 +248,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "several-queues": _several_queues,
     "runs": _runs,
     "signals": _signals,
+    "uploads": _uploads,
     "partitions": _partitions,
 }
 

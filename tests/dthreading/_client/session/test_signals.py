@@ -6,9 +6,11 @@ from collections import deque
 
 import pytest
 
+from dthreading._client.connection.service import Service
 from dthreading._client.primitives.permit_calls import ACQUIRE_SIGNAL
 from dthreading._client.session.calls import PendingCall, Target
 from dthreading._client.session.core import ClientSession
+from dthreading._client.settings.config import Settings
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, SIGNAL
@@ -107,3 +109,16 @@ def test_signal_is_never_doubled_and_lost_only_by_an_expiry_with_another_fault(c
             if not signals:
                 assert {"expire"} < set(faults) - {"time out"}, events
                 assert session.unreceived_signals() == [exchange.call], "the loss would not be logged"
+
+
+@pytest.mark.parametrize("is_confirming", [False, True])
+def test_lost_session_is_replaced_without_a_call_only_to_release_a_signal(is_confirming):
+    exchange = Exchange()
+    if is_confirming:
+        exchange.do("to client")
+    exchange.do("give up")
+    service = Service(Settings(servers=("unix:unused",), namespace="shop"), "", lambda: 100.0, threaded=False)
+    service.session = exchange.session
+    service.do_due_work(100.0)
+    service._run_requests(100.0)
+    assert (service.session is not exchange.session) == is_confirming
