@@ -13,6 +13,7 @@ import multiprocessing
 import os
 import queue
 import statistics
+import subprocess
 import tempfile
 import threading
 import time
@@ -26,6 +27,7 @@ from adapters.etcd import Etcd, field, fields
 PREFIX = "service/"
 PREFIX_END = "service0"
 KEY = f"{PREFIX}level"
+EARLIER = "Config, earlier release"
 VALUE_BYTES = 100
 WARM_WRITES = 3
 PATIENCE_S = 120
@@ -39,6 +41,21 @@ class Store(NamedTuple):
     """Yields None once it is ready, and then each value of `KEY`."""
 
 
+class EarlierDthreading(Dthreading):
+    """Replicas of the release that the interpreter `python` has. The clients are those of this release."""
+
+    def __init__(self, folder: Path, python: str) -> None:
+        super().__init__(folder, {})
+        self.python = [str(Path(python).absolute()), "-P"]
+
+    def spawn(self, name: str, command: list[str]) -> Any:
+        return super().spawn(name, [*self.python, *command[1:]])
+
+    def versions(self) -> dict[str, str]:
+        told = subprocess.check_output([*self.python, "-m", "replicas.cli", "--version"], text=True)
+        return {"earlier": told.strip()}
+
+
 def connect(way: str, endpoints: Any) -> Store:
     if way == "etcd":
         client = Etcd.connect(endpoints, "")
@@ -47,7 +64,7 @@ def connect(way: str, endpoints: Any) -> Store:
     from dthreading.coordination import Config, follow, named
 
     Dthreading.connect(endpoints, "")
-    shared = named(way, Config) if way == "Config" else Dict(name=way)
+    shared = Dict(name=way) if way == "Dict" else named(way, Config)
     return Store(shared.set, lambda: (values.get(KEY) for values in follow(shared, PREFIX)))
 
 
@@ -143,11 +160,14 @@ def measure(options: argparse.Namespace) -> dict[str, list[Sample]]:
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=options.workdir)))
         ours, etcd = Dthreading(folder, {}), Etcd(folder, {"etcd.bin": options.etcd})
-        for system in ours, etcd:
+        systems = {"Config": ours, "Dict": ours, "etcd": etcd}
+        if options.earlier:
+            (folder / "earlier").mkdir()
+            systems[EARLIER] = EarlierDthreading(folder / "earlier", options.earlier)
+        for system in dict.fromkeys(systems.values()):
             stack.callback(system.stop)
             system.start()
             print(system.versions())
-        systems = {"Config": ours, "Dict": ours, "etcd": etcd}
         ways = {way: Clients(stack, way, system, options) for way, system in systems.items()}
         turns = [{way: clients.measure() for way, clients in ways.items()} for _ in range(WARM_WRITES + options.writes)]
         assert all(ways[way].leader == system.leader() for way, system in systems.items()), "a leader has changed"
@@ -160,6 +180,7 @@ def main() -> None:
     parser.add_argument("--threads", type=int, default=10, help="followers in each process (default 10)")
     parser.add_argument("--writes", type=int, default=50, help="writes for each system (default 50)")
     parser.add_argument("--etcd", metavar="PATH", help="the etcd program (default: from PATH)")
+    parser.add_argument("--earlier", metavar="PYTHON", help="an interpreter with an earlier release to compare with")
     parser.add_argument("--workdir", help="where the servers keep their data (default: the temporary folder)")
     options = parser.parse_args()
     samples = measure(options)
@@ -170,6 +191,9 @@ def main() -> None:
     for way, figures in medians.items():
         cells = [f"{figure:.1f} | {figure / base:.2f}" for figure, base in zip(figures, medians["etcd"], strict=True)]
         print(f"| {way} | {' | '.join(cells)} |")
+    if options.earlier:
+        ratio = Sample(*medians["Config"]).leader_cpu_ms / Sample(*medians[EARLIER]).leader_cpu_ms
+        print(f"\nWith a Config, the leader and its worker take {ratio:.2f} of the earlier release's CPU time.")
 
 
 if __name__ == "__main__":
