@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from replicas.classes.worker_messages import Tag
 from replicas.machine.state import MachineState
 from replicas.objects.base import Refused, Replicated, Waiter
 from replicas.objects.registry import GONE
@@ -44,6 +45,8 @@ def quarantine(state: MachineState, broken: Replicated, error: Exception) -> Ref
     broken.fault = fault
     note_fault(state, error)
     evict(state, broken, fault)
+    if broken.unlogged_waiters():
+        state.notify_worker(broken, Tag.DROP, None)
     return fault
 
 

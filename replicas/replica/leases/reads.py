@@ -117,7 +117,7 @@ class Reads:
                     room -= len(encode(answer))
             else:
                 executor = self._executor()
-                if len(executor.calls_beside(reading.call)) >= BURST_CALLS:
+                if executor.count_running(reading.call) >= BURST_CALLS:
                     self.put_off(reading)
                 elif not executor.try_take(reading.body, reading.call, reading):
                     self.unconfirmed(reading)
@@ -167,10 +167,7 @@ class Reads:
         return not line.started  # after one of them, the handle is attached, and the others may not need the log
 
     def _is_under_way(self, reading: Reading) -> bool:
-        call = reading.call
-        if reading.body in self._clients.pending:
-            return True
-        return (call.session, call.call_slot, call.number) in self._executor().calls_beside(call)
+        return reading.body in self._clients.pending or self._executor().is_running(reading.call)
 
     def _resume(self, reading: Reading, machine: Machine) -> wire.ToClient | None:
         """Returns the answer to a read that was put off, or None if the read is passed on or no longer wanted.

@@ -54,13 +54,14 @@ class Followed(Boxes):
         machine = self.core.machine
         census = Census(machine, None, 0)
         list(census.work())
+        usage = machine.registry.usage_of("test")
         (count,) = {
             sum(shown["waiting"] for shown in machine.describe("locks")),
             sum(len(shown["waiters"]) for shown in machine.describe("locks")),
             sum(len(shown["waits"]) for shown in machine.describe("sessions")),
             sum(report.length for report in census.wait_queues),
             machine.describe("status")["waiting"],
-            machine.registry.usage_of("test").waiters,
+            usage.waiters + usage.followers,
         }
         return count
 

@@ -30,7 +30,7 @@ from tests.faults.sim.group.plan import ClassInstall, Part, Plan
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 
-__all__ = ["ElectionsSimulation", "plan_of"]
+__all__ = ["ElectionsSimulation", "VirtualWake", "plan_of"]
 
 POLL_S: Final = 0.3
 SharedOffice: Final = replicated(OFFICE.cls)
@@ -102,7 +102,7 @@ class Candidates(Program):
             assert not has_successor, "a former leader was not told"
 
 
-class _VirtualWake:
+class VirtualWake:
     """The lock on which a follower sleeps, in virtual time."""
 
     def __init__(self) -> None:
@@ -124,6 +124,6 @@ class ElectionsSimulation(ClassesSimulation, user_programs.ProgramsSimulation):
         with (
             mock.patch.object(locks, "logger"),
             mock.patch.object(with_statement, "logger"),
-            mock.patch.object(_followers, "new_wake", _VirtualWake),
+            mock.patch.object(_followers, "new_wake", VirtualWake),
         ):
             super().run()
