@@ -142,6 +142,13 @@ def test_steps_for_lost_volume_turn_off_rolling_updates_first() -> None:
     assert yaml.safe_load(setting) == {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}
 
 
+def test_update_command_first_waits_for_every_pod_by_name() -> None:
+    """A selector would not notice a pod that is missing."""
+    steps = (ROOT / "docs" / "kubernetes.md").read_text().partition("## Updating")[2]
+    (pods,) = re.findall(r"kubectl wait --for=condition=Ready pod (.*) && kubectl apply", steps)
+    assert pods.split() == [f"locks-{number}" for number in range(workload("statefulset.yaml")["spec"]["replicas"])]
+
+
 def test_pods_meet_restricted_security_level() -> None:
     templates = [workload(manifest)["spec"]["template"] for manifest in ("statefulset.yaml", "deployment.yaml")]
     for pod in (*templates, documented_pod()):
