@@ -11,6 +11,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
+from dthreading import asyncio
 from dthreading._client.primitives import arguments
 
 
@@ -101,3 +102,14 @@ def test_positional_name_from_subclass_without_parameters_suggests_keyword():
 
     with pytest.raises(TypeError, match="name='orders'"):
         OrdersLock()
+
+
+@pytest.mark.parametrize("module", [dthreading, asyncio])
+def test_count_in_the_place_of_blocking_takes_one_permit_and_is_logged_once(module, placement, caplog, monkeypatch):
+    monkeypatch.setattr("dthreading._client.primitives.arguments._logged_counts", [])
+    memory = module.Semaphore(4, **placement)
+    for blocking in 0, 1, 512, 256:
+        acquired = memory.acquire(blocking)
+        assert asyncio.run(acquired) if module is asyncio else acquired
+    (message,) = caplog.messages
+    assert "n=512" in message

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 import dthreading
-from dthreading import queue
+from dthreading import asyncio, queue
 from dthreading._client.session.calls import RELEASE
 from dthreading.errors import GroupUnreachable, LockLost, ObjectGone, OutcomeUnknown
 
@@ -89,3 +89,50 @@ def test_pickled_private_object_with_state_is_gone_after_its_maker(group, make, 
     received = pickle.loads(pickled_by_ended_process(group, make))
     with pytest.raises(ObjectGone):
         getattr(received, method)()
+
+
+@pytest.mark.parametrize(
+    "make",
+    [dthreading.Lock, dthreading.Semaphore, lambda name: queue.Queue(name="jobs").task()],
+    ids=["lock", "permit", "task"],
+)
+def test_end_of_a_lost_block_says_why_the_session_has_ended(group, make):
+    queue.Queue(name="jobs").put(1)
+    with pytest.raises(LockLost, match="its lease ran out"), make(name="guard"):
+        group.lose(group.own)
+
+
+@pytest.mark.parametrize(("error", "lines"), [(LockLost, 0), (OutcomeUnknown, 0), (KeyError, 1)])
+@pytest.mark.parametrize("kind", ["Lock", "Semaphore", "Condition"])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_lost_block_that_ends_with_an_error_logs_no_traceback(group, caplog, is_async, kind, error, lines):
+    def in_thread():
+        with getattr(dthreading, kind)(name="guard"):
+            group.lose(group.own)
+            raise error
+
+    async def in_task():
+        async with getattr(asyncio, kind)(name="guard"):
+            group.lose(group.own)
+            raise error
+
+    with pytest.raises(error):
+        asyncio.run(in_task()) if is_async else in_thread()
+    assert [record.exc_info for record in caplog.records] == [None] * lines
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknown, GroupUnreachable])
+@pytest.mark.parametrize("owned", [True, False])
+def test_task_whose_permit_is_lost_during_release_gets_lock_lost_and_the_former_error(group, monkeypatch, error, owned):
+    def fail(_call, on_outcome):
+        group.lose(group.own)
+        on_outcome(error("no answer"))
+
+    async def main():
+        async with asyncio.Semaphore(2, name="permits", owned=owned):
+            monkeypatch.setattr("dthreading._client.calls.async_call.AsyncCall.run", fail)
+
+    with pytest.raises(error) as raised:
+        asyncio.run(main())
+    assert isinstance(raised.value, LockLost) is owned
+    assert isinstance(pickle.loads(pickle.dumps(raised.value)), error)
