@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 from queue import Empty
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar, cast, overload
 
 from dthreading._client.calls import event_loops
 from dthreading._client.proxies.holding import fencing
@@ -28,6 +28,14 @@ __all__ = ["task_from"]
 T = TypeVar("T")
 
 
+@overload
+def task_from(
+    *queues: Queue[T], block: bool = True, timeout: float | None = None
+) -> AbstractAsyncContextManager[tuple[Queue[T], T]]: ...
+@overload  # for queues of different item types
+def task_from(
+    *queues: Queue[Any], block: bool = True, timeout: float | None = None
+) -> AbstractAsyncContextManager[tuple[Queue[Any], Any]]: ...
 def task_from(
     *queues: Queue[T], block: bool = True, timeout: float | None = None
 ) -> AbstractAsyncContextManager[tuple[Queue[T], T]]:

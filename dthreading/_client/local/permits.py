@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from dthreading._client.local.monitor import Monitor
+from dthreading._client.primitives.arguments import check_blocking
 
 __all__ = ["Permits"]
 
@@ -32,8 +33,8 @@ class Permits:
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """As `threading.Semaphore.acquire`."""
-        if not blocking and timeout is not None:
-            raise ValueError("can't specify timeout for non-blocking acquire")
+        if blocking is not True:
+            check_blocking(blocking, timeout)
         taken = False
         try:
             with self._cond:
