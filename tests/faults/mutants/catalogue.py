@@ -34,6 +34,7 @@ SIMULATIONS: Final = {
     "members": ("members",),
     "classes": ("classes",),
     "deploys": ("deploys",),
+    "followers": ("followers",),
     "class_lifetimes": ("classes",),
     "coroutines": ("coroutines",),
     "queues": ("queues",),

@@ -81,6 +81,12 @@ def _deploys() -> Callable[[int], Any]:
     return lambda seed: scenario.DeploysSimulation(scenario.plan_of(seed)).run()
 
 
+def _followers() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which threads follow a method."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.followers")
+    return lambda seed: scenario.FollowersSimulation(scenario.plan_of(seed)).run()
+
+
 def _guests() -> Callable[[int], Any]:
     """Return a runner for the simulations whose clients connect over the network and must authenticate."""
     plan = importlib.import_module("tests.faults.sim.group.plan")
@@ -229,6 +235,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "members": _members,
     "classes": _classes,
     "deploys": _deploys,
+    "followers": _followers,
     "guests": _guests,
     "programs": _programs,
     "coroutines": _coroutines,
