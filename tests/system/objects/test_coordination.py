@@ -48,6 +48,23 @@ def test_commands_show_the_leader_and_the_standby(group, start):
     assert "held" not in said
 
 
+def test_json_lists_callers_as_holders_except_those_of_an_election(group, start):
+    def shown(*words):
+        return json.loads(command(group, *words, "--json"))
+
+    program = start(CLIENT)
+    asked(program, "election.lead(), election.resign(), settings.set('a', 1, ephemeral=True)")
+    entry = shown("why", "settings", "--namespace", group.namespace)["object"]
+    (caller,) = entry["used_by"]
+    assert entry["holders"] == [caller]
+    for name in "locks", "top":
+        holders = {row["name"]: row["holders"] for row in shown(name)["objects"] if row["namespace"] == group.namespace}
+        assert (holders["settings"], holders["planner"]) == ([caller], [])
+    holds = {row["session"]: row["holds"] for row in shown("sessions")["sessions"]}
+    assert holds[caller["session"]] == ["Object settings"]
+    assert "Object settings" in shown("release", "--force", "--session", str(caller["session"]))["taken_from"]["holds"]
+
+
 def test_release_deposes_a_leader_only_with_its_session(group, start):
     def refusal(*words):
         return run(group, "dthreading.commands", "release", "--namespace", group.namespace, *words).stderr

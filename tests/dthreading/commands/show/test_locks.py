@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 from tests.cluster import Cluster
@@ -36,3 +37,11 @@ def test_locks_has_row_for_each_party_and_counts_unlisted_waiters(command, fake_
 
 def test_locks_says_when_there_are_no_objects(command, fake_group) -> None:
     assert command("locks").out.startswith("no objects: ")
+
+
+def test_lock_of_a_listed_election_is_shown_only_in_json(command, fake_group) -> None:
+    election = entry("planner", "Election", **{"class": "Election"})
+    fake_group.objects = [election, entry("planner (leading)"), entry("unlisted (leading)")]
+    _, *rows = (re.split(r"  +", line) for line in command("locks").out.splitlines())
+    assert [name for _, name, *_ in rows] == ["planner", "unlisted (leading)"]
+    assert len(json.loads(command("locks", "--json").out)["objects"]) == 3

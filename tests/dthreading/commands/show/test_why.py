@@ -187,6 +187,7 @@ def test_ending_session_releases_all_its_holds(group: Cluster, programs: Program
     holder.hears("holds")
     assert "Semaphore 'permits' of shop is not a lock: --session takes" in release(group, "permits")
     (party,) = group.leader().ask("locks", "permits")[0]["holders"]
+    assert party["permits"] == 2
     session = str(party["session"])
     assert "hoarder.py" in release(group, "--session", session)
     assert "took Semaphore permits from hoarder.py " in release(group, "--session", session, "--force")
@@ -304,3 +305,20 @@ def test_why_shows_where_busy_and_idle_workers_of_a_pool_stand(group: Cluster, p
     for place in (holder_place, waiter_place):
         assert place.startswith("  at "), place
         assert "dthreading/futures/" in place
+
+
+@pytest.mark.parametrize(
+    ("fields", "holder", "free"),
+    [
+        ({"holders": [party(1, thread=0, permits=700)]}, "held by job1.py (session 1): 700 permits", ["324 of 1024"]),
+        ({"holders": [party(1, thread=0)]}, "held by job1.py (session 1)", ["324 of 1024"]),
+        ({"counter": True}, "held by nobody", ["324"]),
+        ({"holders": [party(1, thread=0)], "kept": True}, "kept by job1.py (session 1)", []),
+    ],
+    ids=["limit", "older replica", "signals", "kept"],
+)
+def test_why_counts_the_permits_of_a_semaphore(command, fake_group, fields, holder, free) -> None:
+    fake_group.objects = [entry("memory", "BoundedSemaphore", value=324, initial=1024, counter=False) | fields]
+    first, *others = command("why", "memory").out.splitlines()
+    assert first.endswith(holder)
+    assert others == [f"Free permits: {count}" for count in free]
