@@ -6,13 +6,15 @@ from __future__ import annotations
 import argparse
 from collections.abc import Iterator
 
+from dthreading.commands.json_entries import object_for_json
 from dthreading.commands.lookup import list_objects, similar_name_hint
 from dthreading.commands.phrases import place_of, who
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
 from dthreading.commands.queries import configure_client
 from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.answers import ShownObject
-from dthreading.wire.admin.listing import by_urgency, state_of
+from dthreading.wire.admin.listing import by_urgency, key_of, state_of
+from dthreading.wire.kinds.elections import is_leadership, lock_name
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 
 __all__ = ["add_parser"]
@@ -29,7 +31,8 @@ def _run(arguments: argparse.Namespace) -> int:
     settings = configure_client(arguments)
     status, objects = list_objects(settings, arguments.name)
     if arguments.json:
-        print_json({"asked": status["asked"], "replica": status.get("replica"), "objects": objects})
+        entries = list(map(object_for_json, objects))
+        print_json({"asked": status["asked"], "replica": status.get("replica"), "objects": entries})
     elif arguments.name and not objects:
         hint = similar_name_hint(settings, status["asked"], arguments.name)
         say(escaped(f"no objects whose name contains {arguments.name!r}{hint}"))
@@ -57,8 +60,17 @@ def _print_objects(objects: list[ShownObject], *, is_embedded: bool) -> None:
         return
     # In the embedded group, a namespace is a project or one of its files.
     place = "project" if is_embedded else "namespace"
-    rows = [row for entry in by_urgency(objects) for row in _rows(entry)]
+    rows = [row for entry in by_urgency(_without_locks_of_elections(objects)) for row in _rows(entry)]
     print_table(("kind", "name", place, "state", "held by, then waiting", "waiting"), rows)
+
+
+def _without_locks_of_elections(objects: list[ShownObject]) -> Iterator[ShownObject]:
+    """Leaves out the lock of each listed election, whose own rows show the leader and the standbys."""
+    locks = {(entry["namespace"], lock_name(entry["name"])) for entry in objects if "class" in entry}
+    for entry in objects:
+        is_repeated = key_of(entry) in locks and is_leadership(entry["kind"], entry["name"])
+        if not is_repeated or entry["fault"]:
+            yield entry
 
 
 def _rows(entry: ShownObject) -> Iterator[tuple[str, ...]]:

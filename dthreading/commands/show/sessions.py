@@ -6,6 +6,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
+from dthreading.commands.json_entries import session_for_json
 from dthreading.commands.phrases import and_more, duration_cell
 from dthreading.commands.printing import print_error, print_json, print_table, say
 from dthreading.commands.queries import best_answer, configure_client
@@ -30,7 +31,8 @@ def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     status, sessions = best_answer(configure_client(arguments), "sessions")
     if arguments.json:
-        print_json({"asked": status["asked"], "replica": status.get("replica"), "sessions": sessions})
+        entries = list(map(session_for_json, sessions))
+        print_json({"asked": status["asked"], "replica": status.get("replica"), "sessions": entries})
     elif sessions:
         print_table(COLUMNS, map(_row, sessions))
     else:

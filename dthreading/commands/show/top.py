@@ -14,6 +14,7 @@ from typing import Final
 
 from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import CommandFailed
+from dthreading.commands.json_entries import object_for_json
 from dthreading.commands.lookup import add_projects
 from dthreading.commands.phrases import and_more, described, duration_cell, duration_of, place_of, who
 from dthreading.commands.printing import escaped, print_json, say, table_of
@@ -45,7 +46,7 @@ def _run(arguments: argparse.Namespace) -> int:
     overviews = _Overviews(configure_client(arguments), arguments.name)
     overview = overviews.fetch()
     if arguments.json:
-        print_json(overview)
+        print_json({**overview, "objects": list(map(object_for_json, overview["objects"]))})
     elif not _can_redraw():
         say("\n".join(line.text for line in _lines_of(overview)))
     else:

@@ -64,6 +64,8 @@ class OverviewObject(ObjectName):
     is_kept: bool
     """Whether a process keeps the lock between its uses."""
     holders: list[ShownParty]
+    used_by: NotRequired[list[ShownParty]]
+    """As in `ShownObject`."""
     waiters: list[ShownParty]
     is_stuck: NotRequired[bool]
     """Whether it is shown in detail because its holders keep others waiting."""

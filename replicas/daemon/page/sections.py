@@ -97,6 +97,8 @@ def listed_objects(
         waiters = entry["waiters"] if is_open else entry["waiters"][:1]
         shown = _overview_object(entry, waiters)
         shown |= {"is_stuck": is_stuck, "is_open": is_open, "is_deadlocked": key in deadlocked_waits}
+        if callers := entry.get("used_by"):
+            shown["used_by"] = callers
         if is_stuck or is_open:
             shown["chain"] = [_overview_object(link, waiters=[]) for link in chain_of(entry, busiest)]
         if is_stuck:

@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Objects and sessions as `--json` prints them.
+
+Scripts look for the callers of a replicated object under "holders" and "holds", although the text lists them apart.
+"""
+
+from __future__ import annotations
+
+from dthreading.wire.admin.answers import ShownObject, ShownSession
+from dthreading.wire.admin.overview import OverviewObject
+
+__all__ = ["object_for_json", "session_for_json"]
+
+
+def object_for_json(entry: ShownObject | OverviewObject) -> dict[str, object]:
+    """A copy of the object whose holders include its callers."""
+    return {**entry, "holders": [*entry["holders"], *entry.get("used_by", ())]}
+
+
+def session_for_json(session: ShownSession) -> ShownSession:
+    """A copy of the session whose holds include the objects that it has called."""
+    return {**session, "holds": [*session["holds"], *session.get("uses", ())]}
