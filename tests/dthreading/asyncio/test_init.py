@@ -28,3 +28,12 @@ def test_temporary_name_is_that_of_threads():
 def test_missing_rlock_is_explained():
     with pytest.raises(AttributeError, match="no reentrant lock"):
         _ = dthreading.asyncio.RLock
+
+
+def test_errors_are_those_of_threads_and_a_star_import_gains_none():
+    errors = {name for name in dthreading.errors.__all__ if hasattr(dthreading, name)}
+    assert {"Busy", "GroupUnreachable", "LockLost", "OutcomeUnknown"} <= errors <= set(dir(asyncio))
+    assert all(getattr(asyncio, name) is getattr(dthreading, name) for name in errors)
+    imported = {}
+    exec("from dthreading.asyncio import *", imported)
+    assert errors & imported.keys() == {"Conflict"}

@@ -2,6 +2,7 @@
 """`usage`, on a group inside the test's process."""
 
 import threading
+from unittest import mock
 
 import pytest
 
@@ -103,3 +104,18 @@ def test_other_objects_are_refused(group):
 def test_side_of_read_write_lock_is_refused_with_advice(group, module, options):
     with pytest.raises(TypeError, match="pass the lock itself"):
         usage(module.ReadWriteLock(**options).writer)
+
+
+@pytest.mark.parametrize("make", [lambda: dthreading.asyncio.Lock(name="lock"), lambda: named("leader", Election)])
+def test_usage_in_an_event_loop_waits_only_briefly_after_a_timeout(group, make):
+    async def main():
+        shared = make()
+        with mock.patch.object(group.own, "call_ordered", side_effect=dthreading.GroupUnreachable) as call:
+            for _ in range(2):
+                with pytest.raises(dthreading.GroupUnreachable):
+                    usage(shared)
+        _request, seconds = call.call_args.args
+        assert seconds == group.own.settings.patience / 2
+        assert usage(shared) == UNUSED
+
+    dthreading.asyncio.run(main())

@@ -7,6 +7,7 @@ import asyncio as plain
 from typing import Literal, assert_type
 
 import dthreading.asyncio as asyncio  # noqa: PLR0402 - as users write it
+from dthreading import queue
 from dthreading.objects import awaited, named
 from dthreading.objects.ready import Counter
 
@@ -43,3 +44,20 @@ async def main() -> None:
 
 
 asyncio.run(main())
+
+
+async def serve_in_task(numbers: asyncio.Queue[int], words: asyncio.Queue[str]) -> None:
+    try:
+        async with asyncio.task_from(numbers, numbers) as (_, number):
+            assert_type(number, int)
+        async with asyncio.task_from(numbers, words, timeout=1) as (source, item):
+            await source.put(item)
+    except (asyncio.LockLost, asyncio.OutcomeUnknown):
+        return
+
+
+def serve_in_thread(numbers: queue.Queue[int], words: queue.Queue[str]) -> None:
+    with queue.task_from(numbers, numbers) as (_, number):
+        assert_type(number, int)
+    with queue.task_from(numbers, words, timeout=1) as (source, item):
+        source.put(item)
