@@ -18,6 +18,7 @@ from tests.system.situations import (
     cancellations,
     in_flight,
     interrupts,
+    pressure,
     processes,
     second_process,
     trials,
@@ -142,4 +143,6 @@ SITUATIONS = [
     in_child("exit_after_call", second_process.why_no_exit),
     Situation("pause", processes.pause, is_batch=True),
     Situation("failover", processes.failover, is_batch=True),
+    Situation("many_large_answers", pressure.many_large_answers, pressure.why_no_transfer, is_batch=True),
+    Situation("slow_link", pressure.slow_link, pressure.why_no_slow_link, is_batch=True),
 ]
