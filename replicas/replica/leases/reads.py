@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dthreading.wire import messages as wire
+from dthreading.wire.classes.following import FOLLOW
 from dthreading.wire.codec import encode
 from replicas.machine import reads
 from replicas.machine.core import Machine
@@ -15,6 +16,7 @@ from replicas.replica.clients.client_table import PENDING_PER_CONNECTION_MAX, Cl
 from replicas.replica.executor import MethodExecutor
 from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, Reading
 from replicas.replica.leases.read_backlog import Line, ReadBacklog
+from replicas.replica.leases.returning_followers import ReturningFollowers
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 
@@ -63,6 +65,7 @@ class Reads:
         self._executor = executor
         self._disconnect = disconnect
         self.backlog = ReadBacklog()
+        self.returning = ReturningFollowers()
         self.wants_iteration = False
         """Whether the last `serve_backlog` has left work that needs no further input."""
 
@@ -106,6 +109,7 @@ class Reads:
     def answer(self, readings: list[Reading], machine: Machine, output: ReplicaOutput) -> None:
         """Answers confirmed reads from the state, leaves them to a worker or to the log, or puts them off."""
         room = ANSWER_BYTES_AT_ONCE
+        executor = None  # fetched once, since that reads the clocks
         for reading in readings:
             if self._clients.connection(reading.call.session) != reading.connection:
                 continue  # the client has left this connection, and repeats the read on its next one
@@ -116,7 +120,7 @@ class Reads:
                 if reading is not readings[-1]:  # so a lone read is not measured
                     room -= len(encode(answer))
             else:
-                executor = self._executor()
+                executor = executor or self._executor()
                 if executor.count_running(reading.call) >= BURST_CALLS:
                     self.put_off(reading)
                 elif not executor.try_take(reading.body, reading.call, reading):
@@ -130,8 +134,20 @@ class Reads:
         elif self._clients.connection(call.session) == reading.connection:
             reply = wire.Reply(call.call_slot, call.number, int(wire.Status.OK), answer)
             output.to_clients.append((reading.connection, reply))
+            if call.operation == FOLLOW:
+                self.returning.expected += 1
 
     # --- reads that are put off
+
+    def follow(self, reading: Reading, machine: Machine) -> None:
+        """Begins a follower's call, now or together with others."""
+        for ready in self.returning.add(reading):
+            self._resume(ready, machine)
+
+    def tick(self, machine: Machine) -> None:
+        """Begins the followers' calls that were gathered."""
+        for ready in self.returning.tick():
+            self._resume(ready, machine)
 
     def put_off(self, reading: Reading) -> None:
         """Leaves a read to `serve_backlog`."""

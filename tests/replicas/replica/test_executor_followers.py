@@ -19,6 +19,7 @@ from replicas.machine.reports.census import Census
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.messages import Accepted
 from replicas.replica.clients.quota_limits import QuotaLimits
+from replicas.replica.core import PERIODIC_TASKS_MS
 from tests.replicas.classes.harness import module_of
 from tests.replicas.replica.harness import TTL_MS, other_than
 from tests.replicas.replica.test_executor import DATA, Boxes
@@ -82,6 +83,22 @@ def test_followers_are_listed_and_not_logged(box: Followed) -> None:
     box.put()
     assert box.answers(FOLLOWER) == {call_slot: ["a", "b"] for call_slot in range(50)}
     assert (box.waiting(), box.core.machine.applied) == (0, before + 1)
+
+
+@pytest.mark.parametrize(("answered", "returning", "at_once"), [(20, 20, 20), (20, 19, 0), (3, 1, 1)])
+def test_returning_followers_are_gathered_briefly_if_many(
+    box: Followed, answered: int, returning: int, at_once: int
+) -> None:
+    for call_slot in range(1, answered):
+        box.follow(call_slot)
+    box.put()
+    for call_slot in range(answered, answered + returning):
+        box.follow(call_slot)
+    assert len(box.answers(FOLLOWER)) == answered + at_once
+    assert at_once or box.core.wake_ms <= box.now_ms + PERIODIC_TASKS_MS
+    box.pass_ms(PERIODIC_TASKS_MS)
+    box.run()
+    assert len(box.answers(FOLLOWER)) == answered + returning
 
 
 def test_follower_waits_until_its_state_is_chosen(box: Followed) -> None:

@@ -17,6 +17,7 @@ from unittest import mock
 from dthreading.coordination import _followers, follow
 from dthreading.objects import named
 from dthreading.wire.classes.data import DataCodec
+from replicas.replica.leases import returning_followers
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Part, Plan
@@ -95,7 +96,10 @@ class FollowersSimulation(ClassesSimulation, user_programs.ProgramsSimulation):
         program.is_installed = lambda: all(installer.over for installer in self.installers)
         program.chosen = self._chosen
         self._check_and_fill(self.kernel.rng("full connections"))
-        with mock.patch.object(_followers, "new_wake", VirtualWake):
+        with (
+            mock.patch.object(_followers, "new_wake", VirtualWake),
+            mock.patch.object(returning_followers, "GATHERED_MIN", 1),
+        ):
             super().run()
 
     def _check_and_fill(self, rng: random.Random) -> None:
