@@ -53,8 +53,6 @@ def _wait_for_session_end() -> None:
 def why_no_wait(subject: Subject) -> str:
     if subject.is_private:
         return "a private object that reaches another process is a shared one"
-    if issubclass(subject.row.cls, dthreading.Condition | dthreading.asyncio.Condition):
-        return "its waiter is inside a `with` block, whose lock it loses"
     return "" if any(use.meanwhile for use in subject.row.uses) else "none of its uses waits"
 
 
@@ -76,6 +74,9 @@ def _wait_in_all(waits: list[tuple[str, int, Any]], parent: Connection) -> None:
             time.sleep(POLL_S)
             dthreading.Event(name="round trip").clear()  # the calls that outlast it are parked
             earlier, waiting = waiting, [call for call in runtime.client().service.session.pending if call.policy.parks]
+        for trial in trials:
+            if issubclass(trial.row.cls, dthreading.Condition | dthreading.asyncio.Condition):
+                trial.used.is_ready = True  # its predicate reads this attribute, which the parent cannot set
         parent.send("waiting")
     parent.send([result.result() for result in results])
     parent.recv()
