@@ -17,7 +17,8 @@ from typing import Any, ClassVar, Final
 from unittest import mock
 
 from dthreading._client.calls import event_loops
-from dthreading.asyncio import _blocks, _cancellation
+from dthreading._client.primitives import with_statement
+from dthreading.asyncio import _cancellation
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
 from tests.dthreading.asyncio.random_cancellation import Rounds
@@ -128,7 +129,7 @@ class CoroutinesSimulation(ProgramsSimulation):
         unheard = SimpleNamespace(warning=lambda *_, **__: None, error=lambda *_: None)
         with (
             mock.patch.multiple(event_loops, _unanswered=set(), logger=unheard),
-            mock.patch.object(_blocks, "logger", unheard),
+            mock.patch.object(with_statement, "logger", unheard),
             mock.patch.object(_cancellation, "logger", unheard),
         ):
             super().run()
