@@ -30,6 +30,7 @@ MODULES = (
     "cost.several_groups",
     "load.scale",
     "cost.memory_footprint",
+    "cost.peak_memory",
     "cost.bounded_growth",
     "cost.idle_cpu",
     "cost.status_page",
