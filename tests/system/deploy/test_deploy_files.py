@@ -17,9 +17,12 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from dthreading.wire.admin.problems import SNAPSHOT_SPACE_FACTOR
 from dthreading.wire.auth.keys import load_keys
+from replicas.daemon.process.memory_limit import fitting_mb
 from replicas.daemon.settings import options
 from replicas.installing.systemd_service import SystemdService
+from replicas.replica.clients.quota_limits import QUEUED_MB_MAX
 from tests.cluster import ROOT, Cluster
 from tests.system.deploy.install_helpers import service_of
 
@@ -118,6 +121,22 @@ def test_status_service_reaches_pods_that_are_not_ready() -> None:
     (service,) = [document for document in others if document["spec"].get("publishNotReadyAddresses")]
     assert service["spec"]["selector"] == deployment["spec"]["template"]["metadata"]["labels"]
     assert f"--servers {service['metadata']['name']}:7450" in (ROOT / "docs" / "postgres.md").read_text()
+
+
+@pytest.mark.parametrize("manifest", ["statefulset.yaml", "deployment.yaml"])
+def test_default_quota_fits_memory_limit_and_volume(manifest: str) -> None:
+    def megabytes(quantity: str) -> int:
+        return int(quantity.removesuffix("Gi")) * 1024
+
+    *_, workload = yaml.safe_load_all((ROOT / "deploy" / manifest).read_text())
+    (container,) = workload["spec"]["template"]["spec"]["containers"]
+    claims = workload["spec"].get("volumeClaimTemplates", [])
+    limit_mb = megabytes(container["resources"]["limits"]["memory"])
+    assert not [word for word in container["args"] if "-mb-max" in word]
+    assert fitting_mb(limit_mb, is_single=False, has_disk=bool(claims)) >= QUEUED_MB_MAX
+    for claim in claims:
+        free_mb = megabytes(claim["spec"]["resources"]["requests"]["storage"]) - 2 * QUEUED_MB_MAX  # snapshot and log
+        assert free_mb > SNAPSHOT_SPACE_FACTOR * QUEUED_MB_MAX
 
 
 def documented_pod() -> dict[str, Any]:

@@ -9,9 +9,12 @@ import pytest
 
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.transactions import FINISH, PUT
+from dthreading.wire.messages import Resume
 from dthreading.wire.versions import MACHINE_VERSION
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
 
+NEW = 9
+"""A connection that has sent no keepalive yet."""
 TOTAL = 100_000
 REFUSAL = f"total_bytes_max = {TOTAL} is reached by all namespaces together"
 
@@ -50,10 +53,11 @@ def test_total_ends_batch_of_unchecked_calls(two: Two) -> None:
 
 def test_total_does_not_refuse_resent_call(two: Two) -> None:
     fill(two)
-    resending = 9
-    two.sessions[resending] = two.group.open(two.leader, resending)
-    two.attach(resending, 1, "jobs", "Queue", 0, False)
-    assert two.call(resending, 1, 1, "put", True, b"x") is None
+    session = two.core.machine.sessions[two.sessions[ANN]]
+    two.sessions[NEW] = session.id
+    two.send(NEW, Resume(session.id, session.nonce))
+    assert two.call(NEW, 1, 1, "put", True, b"x") is None
+    assert two.core.machine.registry.usages["test"].bytes == TOTAL + 1
 
 
 def test_total_allows_new_lock_but_no_initial_content(two: Two) -> None:
