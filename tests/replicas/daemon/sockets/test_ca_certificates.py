@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import time
@@ -167,21 +166,24 @@ def test_certificate_ends_with_first_of_its_chain(
     assert round((files.ends_s - time.time()) / 86400) == min(days)
 
 
-@pytest.mark.parametrize("typed", [b"", b"wrong\n", b"passphrase\n" * 20], ids=["nothing", "wrong", "right"])
-def test_encrypted_key_is_refused_without_its_passphrase(three: Cluster, authority: Authority, typed: bytes) -> None:
-    """The program has no terminal, and its standard input is a pipe that stays open."""
+@pytest.mark.parametrize("typed", ["", "wrong\n", "passphrase\n" * 20], ids=["nothing", "wrong", "right"])
+def test_encrypted_key_is_refused_without_its_passphrase(three: Cluster, authority: Authority, typed: str) -> None:
+    """The program has no terminal. Its standard input is the null device, or a pipe that is empty until it asks."""
     key = authority.issue("orders-2", passphrase=b"passphrase")
-    reading, writing = os.pipe()
-    os.write(writing, typed)
-    with os.fdopen(reading) as stdin, os.fdopen(writing, "w"):
-        done = subprocess.run(
-            [sys.executable, "-c", LOCK],
-            env=environment(three, authority, key, DTHREADING_NAMESPACE="orders"),
-            stdin=stdin, capture_output=True, text=True, start_new_session=True, check=True, timeout=60,
-        )  # fmt: skip
-    if b"passphrase" in typed:
-        assert done.stdout == "locked\n"
+    with subprocess.Popen(
+        [sys.executable, "-c", LOCK],
+        env=environment(three, authority, key, DTHREADING_NAMESPACE="orders"),
+        stdin=subprocess.PIPE if typed else subprocess.DEVNULL,
+        stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
+    ) as program:  # fmt: skip
+        assert program.stderr is not None
+        errors = ""
+        while "pass phrase:" not in errors and (character := program.stderr.read(1)):
+            errors += character
+        output, _ = program.communicate(typed, timeout=60)
+    if "passphrase" in typed:
+        assert output == "locked\n"
     else:
-        assert done.stdout.startswith("NotAuthenticated")
-        assert f"the key in {key} is encrypted" in done.stdout
-    assert ("pass phrase:" in done.stderr) == bool(typed)
+        assert output.startswith("NotAuthenticated")
+        assert f"the key in {key} is encrypted" in output
+    assert ("pass phrase:" in errors) == bool(typed)
