@@ -41,9 +41,11 @@ class Followed(Boxes):
         self.attach(self.at, FOLLOWER, self.follower, "Object", *self.made_of)
         self.follow(0)
 
-    def follow(self, call_slot: int, *, at: int = 0, connection: int = FOLLOWER, method: str = "all") -> None:
+    def follow(
+        self, call_slot: int, *, at: int = 0, connection: int = FOLLOWER, method: str = "all", number: int = 1
+    ) -> None:
         arguments = method, DATA.dumps([]), digest_of(DATA.dumps(["a"]))
-        self.send(at or self.at, connection, wire.Call(self.follower, call_slot, 1, 1, FOLLOW, arguments, False))
+        self.send(at or self.at, connection, wire.Call(self.follower, call_slot, number, 1, FOLLOW, arguments, False))
         self.run()
 
     def put(self) -> None:
@@ -148,6 +150,31 @@ def test_followers_count_for_quota(box: Followed, limit: str) -> None:
     box.follow(2)
     box.pass_ms(2_000)
     assert (box.answers(FOLLOWER), box.waiting()) == ({2: "limit"}, 2)
+
+
+def test_follower_acknowledges_item_of_its_call_slot(box: Followed) -> None:
+    """The client's own `Acknowledge` may be lost with a replica, and is not repeated once the call slot is reused."""
+    box.send(box.at, FOLLOWER, wire.Attach(box.follower, 2, "test", "jobs", "SimpleQueue", (), 0, True))
+    box.send(box.at, FOLLOWER, wire.Call(box.follower, 1, 1, 2, "put", (False, b"job"), False))
+    box.send(box.at, FOLLOWER, wire.Call(box.follower, 1, 2, 2, "get", (False,), False))
+    assert box.received[FOLLOWER][-1].value == b"job"
+    box.follow(1, number=3)
+    assert box.waiting() == 2
+    box.send(box.at, 1, wire.Attach(box.session, 2, "test", "jobs", "SimpleQueue", (), 0, True))
+    box.send(box.at, FOLLOWER, wire.Close(box.follower))
+    box.send(box.at, 1, wire.Call(box.session, 1, 1, 2, "qsize", (), False))
+    assert box.received[1][-1] == wire.Reply(1, 1, wire.Status.OK, 0)
+
+
+def test_followers_of_two_objects_with_same_number_are_both_forgotten(box: Followed) -> None:
+    """Only a faulty client repeats a number."""
+    box.send(box.at, FOLLOWER, wire.Attach(box.follower, 2, "test", "y", "Object", box.made_of, 0, True))
+    arguments = "all", DATA.dumps([]), digest_of(DATA.dumps([]))
+    box.send(box.at, FOLLOWER, wire.Call(box.follower, 0, 1, 2, FOLLOW, arguments, False))
+    box.run()
+    box.send(box.at, FOLLOWER, wire.Close(box.follower))
+    box.put()
+    assert box.waiting() == 0
 
 
 def test_follower_of_writing_method_is_refused(box: Followed) -> None:
