@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from dthreading.wire.classes.following import FOLLOW, FOLLOW_PREFIX
 from dthreading.wire.messages import Call
-from replicas.classes.worker_messages import Tag
 from replicas.machine.sessions import Session
-from replicas.machine.state import MachineState
 from replicas.objects.base import Waiter
-from replicas.objects.kinds.user_object import UserObject, key_of
+from replicas.objects.kinds.user_object import UserObject
 
-__all__ = ["UnloggedFollower", "report_gone"]
+__all__ = ["UnloggedFollower"]
 
 
 class UnloggedFollower(Waiter):
@@ -41,8 +39,3 @@ class UnloggedFollower(Waiter):
         self._usage.followers -= 1
         del self._record.follows[self.call_slot, self.number]
         del self.owner.followers[self]
-
-
-def report_gone(state: MachineState, follower: Waiter) -> None:
-    """Tells the leader's executor that nobody waits for the follower's answer any more."""
-    state.notify_worker(follower.owner, Tag.GONE, key_of(follower))

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from replicas.classes.worker_messages import Tag
 from replicas.machine.state import MachineState
 from replicas.objects.base import Refused, Replicated, Waiter
+from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.registry import GONE
 
 __all__ = ["evict", "note_fault", "quarantine", "run_hook"]
@@ -45,8 +45,8 @@ def quarantine(state: MachineState, broken: Replicated, error: Exception) -> Ref
     broken.fault = fault
     note_fault(state, error)
     evict(state, broken, fault)
-    if broken.unlogged_waiters():
-        state.notify_worker(broken, Tag.DROP, None)
+    if isinstance(broken, UserObject):
+        broken.report_quarantine()
     return fault
 
 

@@ -12,10 +12,10 @@ from collections.abc import Iterator
 
 from replicas.replica.leases.leader_tasks import Reading
 
-__all__ = ["Line", "ReadBacklog"]
+__all__ = ["ReadBacklog", "ReadLine"]
 
 
-class Line:
+class ReadLine:
     """The reads of one connection at one object, in order."""
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class ReadBacklog:
     """The lines of all connections."""
 
     def __init__(self) -> None:
-        self.lines: OrderedDict[int, OrderedDict[int, Line]] = OrderedDict()
+        self.lines: OrderedDict[int, OrderedDict[int, ReadLine]] = OrderedDict()
         """By connection and handle, in the order of their turns."""
         self.full: set[int] = set()
         """The connections that have no room for an answer."""
@@ -38,11 +38,11 @@ class ReadBacklog:
         lines = self.lines.setdefault(reading.connection, OrderedDict())
         handle = reading.call.handle
         if handle not in lines:
-            lines[handle] = Line()
+            lines[handle] = ReadLine()
         lines[handle].waiting.append(reading)
         return len(lines[handle].waiting)
 
-    def turns(self) -> Iterator[Line]:
+    def turns(self) -> Iterator[ReadLine]:
         """Yields the lines whose connections have room. If the caller stops early, the others come first next time."""
         for connection, lines in list(self.lines.items()):
             if connection in self.full:

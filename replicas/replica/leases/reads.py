@@ -15,7 +15,7 @@ from replicas.paxos.consensus import Consensus
 from replicas.replica.clients.client_table import PENDING_PER_CONNECTION_MAX, ClientTable
 from replicas.replica.executor import MethodExecutor
 from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, Reading
-from replicas.replica.leases.read_backlog import Line, ReadBacklog
+from replicas.replica.leases.read_backlog import ReadBacklog, ReadLine
 from replicas.replica.leases.returning_followers import ReturningFollowers
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
@@ -172,7 +172,7 @@ class Reads:
                 if room <= 0:
                     return
 
-    def _has_next(self, line: Line, machine: Machine) -> bool:
+    def _has_next(self, line: ReadLine, machine: Machine) -> bool:
         """Drops the line's finished reads, and returns whether another may start."""
         while line.started and not self._is_under_way(line.started[0]):
             line.started.popleft()

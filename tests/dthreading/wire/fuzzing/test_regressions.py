@@ -73,7 +73,7 @@ def _accepted(role: wire.ConnectorRole, monkeypatch: pytest.MonkeyPatch) -> Any:
             return None
 
         def __getattr__(self, name: str) -> Any:
-            return (lambda *_: wire.Welcome("", 1, "", ())) if name == "welcome" else lambda *_: 0.0
+            return (lambda *_: wire.Welcome("", 1, "", ())) if name == "welcome" else lambda *_, **_named: 0.0
 
     table = clients.Clients(Nobody(), Nobody(), Credentials(None), Nobody(), 10)  # type: ignore[arg-type]
     accepted = clients._Accepted(table)
