@@ -14,7 +14,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 
-__all__ = ["begin_confirmation", "unreceived"]
+__all__ = ["begin_confirmation", "uncollected", "unreceived"]
 
 
 def begin_confirmation(session: int, call_slot: CallSlot, call: PendingCall, handle: int) -> None:
@@ -23,6 +23,12 @@ def begin_confirmation(session: int, call_slot: CallSlot, call: PendingCall, han
     call.number = call_slot.number = call.number + 1
     call.frame = frame(encode(wire.Withdraw(session, call_slot.index, call.number, undo=False)))
     call.give_back = wire.Call(session, call_slot.index, call.number + 1, handle, "release", (n,), tell=False)
+
+
+def uncollected(call_slots: CallSlots) -> list[PendingCall]:
+    """The calls for signals whose callers have yet to read an answer."""
+    calls = [call_slot.call for call_slot in list(call_slots.in_use)]
+    return [call for call in calls if call and call.policy.is_signal and not (call.finished or call.abandoned)]
 
 
 def unreceived(call_slots: CallSlots) -> list[PendingCall]:
