@@ -48,9 +48,13 @@ async def reads(count: int) -> str:
     return await all_at_once(read() for _ in range(count))
 
 
-async def uploads(count: int) -> str:
+async def puts(count: int) -> str:
     jobs = Queue(name="jobs")
     return await all_at_once(jobs.put(bytes(MB)) for _ in range(count))
+
+
+async def uploads(count: int) -> str:
+    return await puts(count)
 
 
 async def uploads_to_full_queue(count: int) -> str:

@@ -33,6 +33,8 @@ class Load(NamedTuple):
 
 LOADS = (
     Load("{:,} concurrent reads of 1 MB", "reads", 1200),
+    Load("{:,} concurrent puts of 1 MB", "puts", 500),
+    Load("{:,} such puts, far beyond `--total-mb-max`", "puts", 500, total_mb_max=40),
     Load("{:,} concurrent puts of 1 MB over a slow link", "uploads", 200),
     Load("{:,} such puts at a full queue", "uploads_to_full_queue", 160),
     Load("a backlog of {:,} MB, far beyond `--total-mb-max`", "backlog", 4000, total_mb_max=420),

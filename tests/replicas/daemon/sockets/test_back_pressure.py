@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How much a daemon reads of a burst of large commands while its log makes no progress."""
+
+import pytest
+
+from dthreading.wire.messages import Alive, Call, Keepalive, Reply, Status
+from replicas.daemon.sockets import back_pressure
+
+ITEM_BYTES = 100_000
+PUTS = 20
+
+
+class Burst:
+    """A client sends `PUTS` items at once, to a leader that proposes nothing until `unblock_log`."""
+
+    def __init__(self, running, monkeypatch):
+        self.loop, self.core = running.loop, running.daemon.core
+        self.client, self.other = running.client(), running.client()
+        self.queue = self.client.attach("Queue", "jobs", 0, False)
+        assert self.client.call(self.queue, "qsize") == 0
+        self._is_blocked = False
+        propose = type(self.core._rounds).propose
+        monkeypatch.setattr(type(self.core._rounds), "propose", lambda *given: self._is_blocked or propose(*given))
+
+    def renew(self, client):
+        client.write(Keepalive(client.session, 1))
+        return client.take(Alive)
+
+    def send(self):
+        self._is_blocked = True
+        for number in range(PUTS):
+            item = bytes([number]) * ITEM_BYTES
+            self.client.write(Call(self.client.session, 100 + number, 1, self.queue, "put", (True, item), False))
+
+    def unblock_log(self):
+        self._is_blocked = False
+
+    def pending_after(self, seconds):
+        self.loop.advance(seconds)
+        for _ in range(5 * PUTS):  # enough iterations to read everything
+            self.loop.run_ready()
+        return len(self.core.clients.pending)
+
+
+@pytest.fixture
+def burst(running, monkeypatch):
+    monkeypatch.setattr(back_pressure, "PENDING_BYTES_MAX", 4 * ITEM_BYTES)
+    return Burst(running, monkeypatch)
+
+
+def test_burst_waits_in_its_client_and_is_then_answered_in_order(burst):
+    burst.renew(burst.client)
+    burst.send()
+    assert burst.pending_after(0) == burst.pending_after(0.5) == 4
+    burst.unblock_log()
+    for _ in range(PUTS):
+        burst.pending_after(0.01)
+    replies = [burst.client.take(Reply) for _ in range(PUTS)]
+    assert [(reply.call_slot, reply.status) for reply in replies] == [(100 + n, Status.OK) for n in range(PUTS)]
+
+
+def test_other_client_is_read_during_a_pause(burst):
+    burst.renew(burst.client)
+    burst.send()
+    assert burst.pending_after(0) == 4
+    burst.other.attach("Lock", "report")
+    assert burst.pending_after(0) == 5
+
+
+def test_pause_ends_although_its_command_stays_pending(burst):
+    burst.renew(burst.client)
+    burst.send()
+    assert burst.pending_after(0) == 4
+    assert burst.pending_after(1.125) == 5
+
+
+def test_connection_is_read_once_its_keepalive_is_due(burst):
+    burst.core.machine.sessions[burst.client.session].ttl_ms = 1500
+    burst.renew(burst.client)
+    burst.send()
+    assert burst.pending_after(0) == burst.pending_after(0.25) == 4
+    assert burst.pending_after(0.25) == PUTS
+
+
+def test_resent_calls_ahead_of_the_first_keepalive_are_all_read(burst):
+    burst.send()
+    assert burst.pending_after(0) == PUTS
+
+
+def test_connection_may_end_during_its_pause(burst, running):
+    burst.renew(burst.client)
+    burst.send()
+    assert burst.pending_after(0) == 4
+    running.daemon.clients.disconnect(burst.core.clients.connection(burst.client.session), "")
+    burst.unblock_log()
+    assert burst.pending_after(0.125) == burst.pending_after(0.125) == 0
