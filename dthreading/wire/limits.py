@@ -75,6 +75,9 @@ ATTACHMENTS_PER_SESSION_MAX: Final = 1_000_000
 OBJECTS_LISTED_MAX: Final = 1000
 """The objects or sessions that a command lists. The list must fit a frame."""
 
+KEEPALIVES_PER_LEASE: Final = 3
+"""How many keepalives are sent during one lease, so that a single late one does not end it."""
+
 PROBED_MAX: Final = 2000
 """The holds and waits of one process that are checked for deadlocks. They must fit a frame."""
 
