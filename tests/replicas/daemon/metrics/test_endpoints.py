@@ -23,6 +23,7 @@ def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.Mon
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     monkeypatch.delitem(sys.modules, "replicas.daemon.metrics.exposition", raising=False)
     daemon: Any = SimpleNamespace(core=None, log=SimpleNamespace())
+    daemon.on_state_discarded = []
     pages = Monitoring(daemon, daemon)._pages
     answers = {path: asyncio.run(make("")) for path, make in pages.items()}  # type: ignore[arg-type]
     assert [(page.status, page.body.decode().strip()) for page in answers.values()] == [
