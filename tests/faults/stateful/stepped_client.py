@@ -42,6 +42,8 @@ class SteppedGroup:
         self.machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())
         self.clients: list[SteppedClient] = []
         self._by_session: dict[int, SteppedClient] = {}
+        self.sent: deque[tuple[SteppedClient, bytes]] = deque()
+        """The frames of all clients that the current exchange has yet to handle, in order."""
         self.on_the_way: deque[tuple[SteppedClient, bytes]] | None = None
         """The withdrawals in flight, or None if they are delivered immediately."""
         self._apply(EntryKind.LEADS, encode_ballot(Ballot(1, 1)))
@@ -104,6 +106,11 @@ class SteppedClient:
 
     def hear(self, message: wire.Message) -> None:
         self._session.step(message, NEVER)
+        self._send()  # a signal's grant is confirmed at once
+
+    def _send(self) -> None:
+        while self._outbox:
+            self._group.sent.append((self, self._outbox.popleft()))
 
     def call(
         self,
@@ -209,8 +216,9 @@ class SteppedClient:
 
     def exchange(self) -> None:
         """Send all pending messages, and wake the answered threads in the order of their answers."""
-        while self._outbox:
-            self._group.said(self, self._outbox.popleft())
+        self._send()
+        while self._group.sent:
+            self._group.said(*self._group.sent.popleft())
         for client in self._group.clients:
             news, client._news[:] = list(client._news), []
             for call in news:
