@@ -49,7 +49,6 @@ WRITER = """
     raised = [error("a sentence") for error in raised]
     raised += [errors.TasksLost("a sentence", 3), errors.ItemUnreadable("a sentence", b"payload")]
     Path("errors").write_bytes(pickle.dumps(raised))
-    say([(type(error).__name__, error.args, vars(error)) for error in raised])
 
     items = [None, 1 << 70, ("a", b"b", 2.5, [True]), {1: {"two"}}, queue.Empty]
     Path("items").write_bytes(pickle.dumps([encode_item(item) for item in items]))
@@ -58,6 +57,7 @@ WRITER = """
     lock = history.watch(threading.Lock(name="watched"))
     lock.acquire(), lock.release()
     Path("history").write_text(history.to_json())
+    say([(type(error).__name__, error.args, vars(error)) for error in raised])  # last, since the reader then starts
     told()
 """
 
