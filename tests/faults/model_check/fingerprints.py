@@ -17,6 +17,7 @@ import types
 from collections import deque
 from collections.abc import Hashable
 from typing import Any
+from weakref import WeakSet
 
 from replicas.objects.operations import Operation
 from replicas.paxos.consensus import Timing
@@ -79,7 +80,7 @@ class _Freezer:
     def _freeze_mutable(self, kind: type, value: Any) -> Any:
         freeze = self.freeze
         leaves = _leaves
-        if isinstance(value, list | deque):
+        if isinstance(value, list | deque | WeakSet):
             return (kind.__name__, *[item if type(item) in leaves else freeze(item) for item in value])
         if isinstance(value, itertools.count):
             return repr(value)
@@ -124,6 +125,8 @@ class _Pickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, itertools.count):  # pickling these is deprecated
             return itertools.count, (int(repr(value)[len("count(") : -1]),)
+        if isinstance(value, WeakSet):  # its own state has a local function
+            return WeakSet, (list(value),)
         return NotImplemented
 
 

@@ -208,7 +208,10 @@ class ClientProcess(Process):
         lease = live.session._lease
         lease.beat, lease.unanswered, lease.keepalive_at = 0, {}, float("inf")
         live.session.news.clear()
+        in_use = live.session._call_slots.in_use
         for call_slot in live.session._call_slots.all():
+            if call_slot in in_use:
+                in_use[call_slot] = in_use.pop(call_slot)  # sorts them, since their order has no effect
             if call_slot.call is not None and call_slot.call.finished:
                 call_slot.call = None  # it is never read again
 
