@@ -32,7 +32,7 @@ def released(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) ->
     return unpacked(revisions.RELEASES[request.param])
 
 
-@pytest.fixture(scope="session", params=list(revisions.RELEASES)[2:])
+@pytest.fixture(scope="session", params=revisions.WITH_WORKERS)
 def release_with_workers(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
     """Each release from 0.2.0 on, which stores the objects of users' classes in today's way."""
     return unpacked(revisions.RELEASES[request.param])

@@ -60,8 +60,8 @@ def version_after_upgrade(programs: Programs, old_tree: Path, how: str) -> str:
     return new.hears()
 
 
-def test_new_program_replaces_replica_under_an_old_program(programs: Programs, released: Path) -> None:
-    assert version_after_upgrade(programs, released, "plain") == dthreading.__version__
+def test_new_program_replaces_replica_under_an_old_program(programs: Programs, previous_release: Path) -> None:
+    assert version_after_upgrade(programs, previous_release, "plain") == dthreading.__version__
 
 
 def test_program_that_cannot_start_a_replica_uses_the_old_one(programs: Programs, previous_release: Path) -> None:
