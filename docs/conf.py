@@ -11,7 +11,14 @@ project = "dthreading"
 release = dthreading.__version__
 
 root_doc = "docs/index"
-include_patterns = ["*.md", "docs/*.md", "docs/*.rst", "benchmarks/peers/README.md", "compat/concoord/README.md"]
+include_patterns = [
+    "*.md",
+    "docs/*.md",
+    "docs/*.rst",
+    "benchmarks/README.md",
+    "benchmarks/peers/README.md",
+    "compat/concoord/README.md",
+]
 exclude_patterns = ["README.md", ".*", "build", "dist", "tests"]
 
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_copybutton"]
