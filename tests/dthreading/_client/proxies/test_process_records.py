@@ -6,11 +6,14 @@ from collections import deque
 
 import pytest
 
+import dthreading
+from dthreading import queue
 from dthreading._client.proxies import process_records
 from dthreading._client.proxies.holding.holds import Holds
 from dthreading._client.proxies.holding.permits_and_tasks import Taken
 from dthreading._client.proxies.process_records import USES, is_own, record_of
 from dthreading._client.session.calls import READ, Target
+from dthreading.testing import local
 from dthreading.wire.messages import Lifetime
 
 
@@ -30,6 +33,45 @@ def test_record_is_shared_by_kind_namespace_and_name():
     assert record_of(Holds, target()) is record
     assert record_of(Holds, target("other")) is not record
     assert record_of(Taken, target()) is not record
+
+
+def test_item_of_a_queue_with_the_name_of_a_former_semaphore_fences_nothing(group):
+    with (permits := dthreading.Semaphore(name="jobs")):
+        pass
+    dthreading.delete(permits.name)
+    jobs = queue.Queue(name="jobs")
+    jobs.put_many([1, 2])
+    assert jobs.get() == 1
+    group.lose(group.own)
+    assert jobs.get() == 2
+
+
+def use_as_counter(name):
+    with dthreading.Semaphore(name=name):
+        pass
+    with dthreading.Semaphore(name=name, owned=False):
+        pass
+    dthreading.Event(name="used").set()  # a change makes the thread forget its ended holds
+
+
+def check_that_permit_fences(group, name):
+    dthreading.Semaphore(name=name).acquire()
+    group.lose(group.own)
+    with pytest.raises(dthreading.LockLost):
+        dthreading.Event(name="done").set()
+
+
+def test_semaphore_with_the_name_of_a_deleted_counter_fences(group):
+    use_as_counter("slots")
+    dthreading.delete("slots")
+    check_that_permit_fences(group, "slots")
+
+
+def test_semaphore_with_the_name_of_a_counter_in_a_former_group_fences():
+    with local.group():
+        use_as_counter("slots")
+    with local.group() as group:
+        check_that_permit_fences(group, "slots")
 
 
 def test_unused_record_ends_with_last_reference():
