@@ -49,13 +49,13 @@ class Keepable(WithBlock, Proxy):
         return getattr(self, "_proxy_target", self)  # a local object may have none, and its repr makes no call
 
     def _join_keeping(self, kept: Kept) -> bool:
-        """Lets this proxy use the line. Returns False if it has another kind or value, which the group would refuse.
+        """Lets this proxy use the line. Returns False if it has another value, which the group would refuse.
 
         An unattached proxy adopts the line's attachment. If it attached later, after the object was deleted and made
         again, it would release holds of the old object into the new one.
         """
         target = self._proxy_target
-        if target.kind != kept.target.kind or target.arguments != kept.target.arguments:
+        if target.arguments != kept.target.arguments:
             return False
         if (pin := kept.pin_for(target)) is not None:
             self._proxy_target = pin.target
