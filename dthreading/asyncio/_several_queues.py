@@ -62,6 +62,12 @@ class _AsyncSeveralQueues(SeveralQueues):
     def _proxy(self) -> Any:
         return self.queue
 
+    async def _resolve(self, proxy: Any, timer: Timer) -> None:
+        if timer.waits_for_ever:
+            await proxy._proxy_resolve_in_task()
+        else:
+            proxy._proxy_resolve()
+
     async def _send(self, request: Request, seconds: float | None) -> Answer:
         request = fencing.prepare(request)
         if seconds is None:
