@@ -88,10 +88,10 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
-            # Only the request is reserved, so raise it to seven times the backlog that you expect.
+            # Only the request is reserved, so raise it to nine times the backlog that you expect.
             requests: {cpu: 100m, memory: 256Mi}
             # The default quota of 2 GiB fits. With a lower limit, or several large namespaces, add --total-mb-max.
-            limits: {memory: 15Gi}
+            limits: {memory: 19Gi}
           volumeMounts:
             - {name: secret, mountPath: /etc/dthreading, readOnly: true}
       volumes:
