@@ -23,6 +23,7 @@ import dns.rcode
 import dns.resolver
 import dns.rrset
 
+from dthreading._system.modules.lazy_import import looking_up
 from dthreading._system.text import family_of, is_numeric, rows_of
 
 __all__ = ["NameServers", "ServiceRecord"]
@@ -144,7 +145,8 @@ class NameServers:
         with socket.socket(family_of(host) or socket.AF_INET, socket.SOCK_DGRAM) as udp:
             udp.settimeout(self._try_s)
             # Connected, so that a closed port fails at once. getaddrinfo parses a scope such as `%eth0`.
-            *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
+            with looking_up():
+                *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
             udp.connect(address)
             udp.send(query.to_wire())
             try:

@@ -2,7 +2,8 @@
 """Modules that are loaded late, since few programs need them: `with loading(): from ... import ...`.
 
 Such an import may run in one thread while another forks. The child would inherit an import that never ends, and block
-when it needs the module. So a fork waits for imports in progress.
+when it needs the module. So a fork waits for imports in progress. It also waits for `getaddrinfo`, which holds locks of
+the C library, for example while it loads the resolver's modules.
 """
 
 import contextlib
@@ -11,12 +12,15 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["loading"]
+from dthreading._system.os_calls import monotonic
+
+__all__ = ["loading", "looking_up"]
 
 TIMEOUT_S: Final = 1.0
 """How long an import waits for the lock before it goes on without it.
 
 This prevents a deadlock: while a forking thread holds the lock, another fork hook may wait for the importing thread.
+It is also how long a lookup delays forks. One that takes longer is waiting for a name server, without those locks.
 """
 
 
@@ -26,6 +30,8 @@ class _ImportLock:
     lock: threading.RLock
     process: int
     """The pid of the process that has made `lock`."""
+    lookups: "dict[threading.Lock, float]"
+    """Each lookup in progress holds one of these locks. The value is when forks stop waiting for it."""
 
     def __init__(self) -> None:
         self.reset()
@@ -33,10 +39,13 @@ class _ImportLock:
     def reset(self) -> None:
         """Makes a new lock. A forked child needs one, since it inherits the old lock in its held state."""
         self.lock = threading.RLock()
+        self.lookups = {}
         self.process = os.getpid()
 
     def before_fork(self) -> None:
         self.lock.acquire()
+        for running, until in self.lookups.copy().items():
+            running.acquire(timeout=max(0.0, until - monotonic()))
 
     def after_fork(self) -> None:
         self.lock.release()
@@ -58,6 +67,19 @@ def loading() -> Iterator[None]:
     finally:
         if is_held:
             lock.release()
+
+
+@contextlib.contextmanager
+def looking_up() -> Iterator[None]:
+    """Makes forks wait briefly for the body, which calls `getaddrinfo`. Other lookups and imports do not wait."""
+    running = threading.Lock()
+    with running:
+        try:
+            with loading():  # so that no lookup begins during a fork
+                _import_lock.lookups[running] = monotonic() + TIMEOUT_S
+            yield
+        finally:
+            _import_lock.lookups.pop(running, None)
 
 
 if hasattr(os, "register_at_fork"):

@@ -14,9 +14,13 @@ def pause_import(event, arguments):
         importing.set()
         forking.wait()
 
+def look_up():
+    resolve.endpoints("localhost:1")
+    threading.main_thread().join()  # no fork waits for glibc to free the resolver of a thread that exits
+
 sys.addaudithook(pause_import)
 os.register_at_fork(before=forking.set)
-threading.Thread(target=resolve.endpoints, args=["localhost:1"]).start()
+threading.Thread(target=look_up).start()
 assert importing.wait(20)
 if not os.fork():
     signal.alarm(20)
