@@ -63,10 +63,7 @@ class _AsyncSeveralQueues(SeveralQueues):
         return self.queue
 
     async def _resolve(self, proxy: Any, timer: Timer) -> None:
-        if timer.waits_for_ever:
-            await proxy._proxy_resolve_in_task()
-        else:
-            proxy._proxy_resolve()
+        await proxy._proxy_resolve_in_task(waits_for_ever=timer.waits_for_ever)
 
     async def _send(self, request: Request, seconds: float | None) -> Answer:
         request = fencing.prepare(request)
