@@ -21,6 +21,7 @@ from replicas.paxos.values import COMMAND, Configuration, Entry
 
 FAULTS = ("reconnect", "expire", "give up", "time out", "interrupt")
 STEPS = ("to client", "to group", "to client", "return")
+TASKS_STEPS = ("to client", "resume", *STEPS[1:])
 PRODUCER = 1
 HANDLE = 256
 
@@ -28,12 +29,14 @@ HANDLE = 256
 class Exchange:
     """A waiter whose grant is on its way."""
 
-    def __init__(self):
+    def __init__(self, *, confirms_late=False):
         settings = Limits(machine_version=PERMITS_SINCE).to_settings()
         self.machine = Machine(Configuration("test", epoch=0, members=(), settings=settings))
         self.received = 0
         items = Target("shop", "items", "Semaphore", (0,), wire.Lifetime.NAMED)
-        self.call = PendingCall(items, ACQUIRE_PERMITS, (True, 1, 1, SIGNAL), ACQUIRE_SIGNAL)
+        policy = ACQUIRE_SIGNAL._replace(confirms_late=confirms_late)
+        self.call = PendingCall(items, ACQUIRE_PERMITS, (True, 1, 1, SIGNAL), policy, tell=confirms_late)
+        self.steps = TASKS_STEPS if confirms_late else STEPS
         self.open(former=None)
         self.apply(wire.Open(b"producer", 10_000, "shop", ""))
         self.apply(wire.Attach(PRODUCER, HANDLE, *items.described()))
@@ -60,6 +63,8 @@ class Exchange:
             case "return" if call.has_unread_answer and not call.abandoned:
                 self.received += bool(call.value)
                 call.session.finish(call)
+            case "resume" if call.has_late_grant and not call.abandoned:
+                session.withdraw(call)
             case "reconnect":
                 self.outbox, self.inbox = deque(), deque()
                 if not session.over:
@@ -75,8 +80,9 @@ class Exchange:
                 session.abandon(call)
 
     def settle(self):
+        self.do("resume")
         while self.outbox or self.inbox:
-            for event in STEPS:
+            for event in self.steps:
                 self.do(event)
 
     def count_signals_after(self, events):
@@ -90,9 +96,9 @@ class Exchange:
         return self.received + self.machine.find("shop", "items").available
 
 
-def orders(faults):
-    for places in itertools.combinations(range(len(STEPS) + len(faults)), len(faults)):
-        events = list(STEPS)
+def orders(steps, faults):
+    for places in itertools.combinations(range(len(steps) + len(faults)), len(faults)):
+        events = list(steps)
         for place, fault in zip(places, faults, strict=True):
             events.insert(place, fault)
         yield events
@@ -101,14 +107,21 @@ def orders(faults):
 @pytest.mark.parametrize("count", [1, 2, 3])
 def test_signal_is_never_doubled_and_lost_only_by_an_expiry_with_another_fault(count):
     for faults in itertools.permutations(FAULTS, count):
-        for events in orders(faults):
-            exchange = Exchange()
+        for events in [*orders(STEPS, faults), *orders(TASKS_STEPS, faults)]:
+            exchange = Exchange(confirms_late="resume" in events)
             session = exchange.session
             signals = exchange.count_signals_after(events)
             assert signals <= 1, events
             if not signals:
                 assert {"expire"} < set(faults) - {"time out"}, events
                 assert session.unreceived_signals() == [exchange.call], "the loss would not be logged"
+
+
+def test_signal_of_a_parked_task_passes_on_if_the_task_has_not_resumed():
+    exchange = Exchange(confirms_late=True)
+    for event in ("to client", "to group", "expire"):
+        exchange.do(event)
+    assert exchange.machine.find("shop", "items").available == 1
 
 
 @pytest.mark.parametrize("is_confirming", [False, True])
