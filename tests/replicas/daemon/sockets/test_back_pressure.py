@@ -3,10 +3,13 @@
 
 import pytest
 
+from dthreading._system.platforms import IS_LINUX
 from dthreading.wire.messages import Alive, Call, Keepalive, Reply, Status
 from replicas.daemon.sockets import back_pressure
+from replicas.machine.log_commands import METHOD_CALL
 
 ITEM_BYTES = 100_000
+METHOD_CALL_BYTES = 60_000
 PUTS = 20
 
 
@@ -26,11 +29,11 @@ class Burst:
         client.write(Keepalive(client.session, 1))
         return client.take(Alive)
 
-    def send(self):
+    def send(self, operation="put", item_bytes=ITEM_BYTES, count=PUTS):
         self._is_blocked = True
-        for number in range(PUTS):
-            item = bytes([number]) * ITEM_BYTES
-            self.client.write(Call(self.client.session, 100 + number, 1, self.queue, "put", (True, item), False))
+        for number in range(count):
+            item = bytes([number]) * item_bytes
+            self.client.write(Call(self.client.session, 100 + number, 1, self.queue, operation, (True, item), False))
 
     def unblock_log(self):
         self._is_blocked = False
@@ -94,3 +97,48 @@ def test_connection_may_end_during_its_pause(burst, running):
     running.daemon.clients.disconnect(burst.core.clients.connection(burst.client.session), "")
     burst.unblock_log()
     assert burst.pending_after(0.125) == burst.pending_after(0.125) == 0
+
+
+def test_method_calls_below_their_own_bound_are_all_read(burst):
+    burst.renew(burst.client)
+    burst.send(METHOD_CALL, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == PUTS
+
+
+def test_method_calls_above_their_own_bound_wait_in_their_client(burst, monkeypatch):
+    monkeypatch.setattr(back_pressure, "METHOD_BYTES_MAX", 10 * METHOD_CALL_BYTES)
+    burst.renew(burst.client)
+    burst.send(METHOD_CALL, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == burst.pending_after(0.5) == 10
+
+
+def test_few_method_calls_are_read_although_another_client_has_reached_the_bound(burst, monkeypatch):
+    monkeypatch.setattr(back_pressure, "METHOD_BYTES_MAX", 10 * METHOD_CALL_BYTES)
+    burst.renew(burst.client)
+    burst.renew(burst.other)
+    burst.send(METHOD_CALL, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == 10
+    for number in range(3):
+        burst.other.write(Call(burst.other.session, number, 1, 1, METHOD_CALL, (bytes(METHOD_CALL_BYTES),), False))
+    assert burst.pending_after(0) == 13
+
+
+def test_connection_of_a_process_that_has_exited_is_read_to_its_end(burst):
+    burst.renew(burst.client)
+    burst.send()
+    assert burst.pending_after(0) == 4
+    burst.core.process_ended(burst.client.session)
+    assert burst.pending_after(0.125) == PUTS
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="only Linux reports a hang-up before the data is read")
+def test_connection_that_its_client_has_closed_is_read_to_its_end(burst):
+    """The process may be on another host, whose replica ends its session."""
+    burst.renew(burst.client)
+    burst.send(count=5)
+    assert burst.pending_after(0) == 4
+    burst.client.disconnect()
+    for _ in range(3):
+        burst.pending_after(0.015625)
+    assert burst.pending_after(0) == 5
+    assert not burst.core.clients.is_connected(burst.client.session)
