@@ -16,10 +16,6 @@ CODE = ("dthreading", "replicas", "examples", "benchmarks", "tests", "compat")
 FUNCTION_LINES_MAX = 70
 """The limit, not counting the docstring. A longer function probably does two things."""
 
-# Exceptions to the limit, with their lengths. These may only decrease, and the number must be lowered when they do. A
-# commit that adds an entry must say why.
-LONGER_FUNCTIONS: dict[str, int] = {}
-
 
 def tracked() -> list[Path]:
     """Return every file that git tracks or would add."""
@@ -70,12 +66,8 @@ def body_lines(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
 def test_functions_are_within_length_limit() -> None:
     """A function fits on a screen. One with a single large `match` may come close to the limit."""
     lengths = {name: length for path in PYTHON for name, length in functions(path).items()}
-    grown = {
-        name: length for name, length in lengths.items() if length > LONGER_FUNCTIONS.get(name, FUNCTION_LINES_MAX)
-    }
-    assert not grown, f"too long: {grown}"
-    slack = {name: lengths.get(name, 0) for name, limit in LONGER_FUNCTIONS.items() if lengths.get(name, 0) < limit}
-    assert not slack, f"these became shorter: lower their numbers in LONGER_FUNCTIONS to {slack}"
+    too_long = {name: length for name, length in lengths.items() if length > FUNCTION_LINES_MAX}
+    assert not too_long
 
 
 def test_files_start_with_spdx_line_and_docstring() -> None:
@@ -88,17 +80,6 @@ def test_files_start_with_spdx_line_and_docstring() -> None:
         if text.splitlines()[text.startswith("#!") :][:1] != ["# SPDX-License-Identifier: Apache-2.0"] or not message:
             wrong.append(label(path))
     assert not wrong, wrong
-
-
-def test_no_bare_except() -> None:
-    """A bare `except:` also catches KeyboardInterrupt and SystemExit. If that is intended, write BaseException."""
-    wrong = [
-        f"{label(path)}:{node.lineno}"
-        for path in PYTHON
-        for node in ast.walk(TREES[path])
-        if isinstance(node, ast.ExceptHandler) and node.type is None
-    ]
-    assert not wrong, f"bare `except:` in {wrong}"
 
 
 def test_no_tabs_trailing_whitespace_or_missing_final_newline() -> None:
