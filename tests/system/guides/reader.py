@@ -42,8 +42,12 @@ def blocks(page: str, language: str) -> list[str]:
 
 
 def steps_of(page: str) -> deque[File | Command]:
+    return steps_in((DOCS / page).read_text(encoding="utf-8"))
+
+
+def steps_in(markdown: str) -> deque[File | Command]:
     steps: deque[File | Command] = deque()
-    for language, text in BLOCK.findall((DOCS / page).read_text(encoding="utf-8")):
+    for language, text in BLOCK.findall(markdown):
         if language == "python":
             heading = FILE_HEADING.match(text)
             assert heading, f"this block does not name its file:\n{text}"
