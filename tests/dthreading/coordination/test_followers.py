@@ -16,7 +16,7 @@ from dthreading.objects import awaited, caller, left, reads, replicated, reset
 from dthreading.objects.ready import Claim, Counter, RateLimiter
 from dthreading.testing import local
 from replicas.classes import batch
-from tests.dthreading.objects.test_ready import Picture, group, later
+from tests.dthreading.objects.ready_helpers import Picture, group, later
 from tests.dthreading.objects.test_session_losses import parked_calls, until_waiting, waiting
 
 __all__ = ["group"]

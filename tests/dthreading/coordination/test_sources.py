@@ -12,7 +12,7 @@ from dthreading._client.containers import steps
 from dthreading.coordination import follow
 from replicas.objects.kinds.containers import pages
 from tests.dthreading.coordination.test_followers import pending
-from tests.dthreading.objects.test_ready import group, later
+from tests.dthreading.objects.ready_helpers import group, later
 
 __all__ = ["group"]
 

@@ -11,7 +11,7 @@ from dthreading import PrivateNameWarning
 from dthreading.errors import ObjectMismatch
 from dthreading.objects import attaching, awaited, named, reset
 from dthreading.objects.ready import Counter, Log
-from tests.dthreading.objects.test_ready import group
+from tests.dthreading.objects.ready_helpers import group
 from tests.replicas.classes.harness import module_of
 
 __all__ = ["group"]

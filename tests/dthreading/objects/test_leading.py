@@ -13,7 +13,7 @@ from dthreading.errors import Busy, LockLost
 from dthreading.objects import awaited, named, replicated, reset, when, within
 from dthreading.objects.class_proxy import Shared
 from dthreading.objects.ready import Election
-from tests.dthreading.objects.test_ready import group
+from tests.dthreading.objects.ready_helpers import group
 from tests.dthreading.objects.test_session_losses import until_waiting, wait_through_loss, waiting
 from tests.replicas.classes.harness import module_of
 

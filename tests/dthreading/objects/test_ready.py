@@ -4,8 +4,6 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -14,20 +12,10 @@ import pytest
 from dthreading.errors import LimitExceeded, ObjectMismatch
 from dthreading.objects import items, named, replicated, reset, within
 from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
-from dthreading.testing import local
 from dthreading.testing.local.local_group import LocalGroup
+from tests.dthreading.objects.ready_helpers import Picture, group, later
 
-
-@pytest.fixture
-def group() -> Iterator[LocalGroup]:
-    with local.group() as group:
-        yield group
-        assert not group.faults
-
-
-def later(group: LocalGroup, seconds: float) -> None:
-    group.clock.advance(seconds)
-    group.tell_time()
+__all__ = ["group"]
 
 
 def admitted(limiter: RateLimiter) -> int:
@@ -41,11 +29,6 @@ def admitted(limiter: RateLimiter) -> int:
 
 
 # --- items
-
-
-@dataclass
-class Picture:
-    path: str
 
 
 STOP = object()

@@ -9,7 +9,7 @@ import textwrap
 import pytest
 
 from tests.cluster import ROOT, Cluster
-from tests.project.test_documents import blocks
+from tests.project.pages import blocks
 from tests.system.programs import Group, Programs
 
 pytestmark = pytest.mark.deep

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster import ROOT
-from tests.project.test_documents import blocks
+from tests.project.pages import blocks
 
 pytestmark = pytest.mark.deep
 

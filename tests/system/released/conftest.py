@@ -1,15 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fixtures that unpack the released code once per test process."""
+"""Fixtures that unpack the released code once per test process, and start programs on it."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.cluster import Cluster
+from tests.system.programs import Programs
 from tests.system.released import revisions
+
+PATIENCE_S = "120"
+"""A lease that is long enough for any busy machine."""
 
 
 @pytest.fixture(scope="session")
@@ -48,3 +53,20 @@ def first_release(unpacked: Callable[[str], Path]) -> Path:
 def previous_release(unpacked: Callable[[str], Path]) -> Path:
     """The latest release, from which groups are upgraded."""
     return unpacked(revisions.PREVIOUS)
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[[Cluster, Path], Programs]]:
+    """Starts programs on the code of a tree, against a group."""
+    made = []
+
+    def programs(cluster: Cluster, tree: Path) -> Programs:
+        folder = tmp_path / str(len(made))
+        folder.mkdir()
+        environment = cluster.client_environment(DTHREADING_LEASE=PATIENCE_S, **revisions.environment(tree))
+        made.append(Programs(environment, folder))
+        return made[-1]
+
+    yield programs
+    for each in made:
+        each.close()

@@ -9,8 +9,8 @@ import pytest
 
 from tests.system.programs import Programs
 from tests.system.released import revisions
+from tests.system.released.groups import group
 from tests.system.released.revisions import ROOT
-from tests.system.released.test_mixed_versions import group
 
 COUNT = """
     import pickle

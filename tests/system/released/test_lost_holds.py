@@ -3,10 +3,8 @@
 
 import pytest
 
+from tests.system.released.groups import group, typed
 from tests.system.released.revisions import ROOT
-from tests.system.released.test_mixed_versions import group, start, typed
-
-__all__ = ["start"]
 
 HOLDER = """
     data = threading.Dict(name="data")

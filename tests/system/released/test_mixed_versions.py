@@ -11,21 +11,19 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.cluster import Cluster, Node, UnixCluster
-from tests.project.test_documents import program_of
+from tests.cluster import Cluster, UnixCluster
+from tests.project.pages import program_of
 from tests.system.busy_clients import Busy
 from tests.system.programs import Program, Programs, end_embedded, temporary_home, unconfigured_environment
 from tests.system.released import revisions
+from tests.system.released.groups import group, typed, upgraded
 from tests.system.released.revisions import ROOT
-
-PATIENCE_S = "120"
-"""A lease that is long enough for any busy machine."""
 
 COMMON = """
     from fractions import Fraction
@@ -121,40 +119,6 @@ VISITOR = f"""{COMMON}
 
 WAITING = {"later": 1, "barrier": 1, "condition": 1, "full": 1, "undone": 1}
 """The number of waiters that the holder leaves in each object."""
-
-
-@pytest.fixture
-def start(tmp_path: Path) -> Iterator[Callable[[Cluster, Path], Programs]]:
-    """Starts programs on the code of a tree, against a group."""
-    made = []
-
-    def programs(cluster: Cluster, tree: Path) -> Programs:
-        folder = tmp_path / str(len(made))
-        folder.mkdir()
-        environment = cluster.client_environment(DTHREADING_LEASE=PATIENCE_S, **revisions.environment(tree))
-        made.append(Programs(environment, folder))
-        return made[-1]
-
-    yield programs
-    for each in made:
-        each.close()
-
-
-def group(tree: Path, size: int = 1, *, memory: bool = False, kind: type[Cluster] = Cluster) -> Cluster:
-    """Return a cluster, not yet started, that runs the code of a tree."""
-    cluster = kind(size, memory=memory)
-    cluster.terms.environment |= revisions.environment(tree)
-    return cluster
-
-
-def typed(cluster: Cluster, tree: Path, *words: str) -> str:
-    """Run that version's `dthreading` against the running replicas, and return its output."""
-    servers = ",".join(node.address for node in cluster.nodes if node.running)
-    environment = cluster.client_environment(DTHREADING_SERVERS=servers, **revisions.environment(tree))
-    command = [*revisions.command(tree, "dthreading"), *words]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def objects(cluster: Cluster) -> dict[str, dict[str, Any]]:
@@ -290,13 +254,6 @@ def test_rolling_upgrade_keeps_objects_and_members(
             node.wait_ready()
         assert addresses(cluster, ROOT) == listed
         taken_up(holder, fence, start(cluster, ROOT))
-
-
-def upgraded(cluster: Cluster, node: Node) -> None:
-    """Restart that replica with the current code."""
-    assert node.stop() == 0
-    cluster.terms.environment |= revisions.environment(ROOT)
-    node.start()
 
 
 @pytest.mark.deep

@@ -11,7 +11,7 @@ import yaml
 from dthreading.wire.admin import problems
 from replicas.daemon.metrics.table import METRICS, PREFIX, MetricType
 from tests.cluster import ROOT
-from tests.project.test_documents import code, rows
+from tests.project.pages import code, rows
 from tests.replicas.daemon.metrics.promql import selectors
 
 ENDS = {MetricType.GAUGE: ("",), MetricType.COUNTER: ("_total",), MetricType.HISTOGRAM: ("_bucket", "_sum", "_count")}
