@@ -37,14 +37,14 @@ WAITER = """
 """
 
 
-@pytest.mark.parametrize(("older", "outcome"), [("neither", "refused"), ("client", "written"), ("replica", "written")])
-def test_change_after_forced_release_is_refused_if_both_sides_are_current(previous_release, start, older, outcome):
+@pytest.mark.parametrize("older", ["neither", "client", "replica"])
+def test_change_after_forced_release_is_refused(previous_release, start, older):
     with group(previous_release if older == "replica" else ROOT, 1) as cluster:
         holder = start(cluster, previous_release if older == "client" else ROOT)(HOLDER)
         holder.hears("holds")
         typed(cluster, ROOT, "release", "--force", "report")
         holder.tell()
-        holder.ends(says=(outcome,))
+        holder.ends(says=("refused",))
 
 
 def test_wait_for_outlasts_its_session_on_previous_replicas(previous_release, start):
