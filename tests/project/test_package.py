@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import os
+import posixpath
 import re
 import subprocess
 import sys
@@ -76,8 +77,20 @@ def test_wheel_has_entry_points_and_license(wheel: zipfile.ZipFile) -> None:
     assert "share/doc/dthreading/deploy/statefulset.yaml" in shared
 
 
-def test_wheel_includes_docs_with_working_links(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
-    """The installed package contains every page, and the links between them resolve."""
+def test_installed_manual_has_no_dead_links(wheel: zipfile.ZipFile) -> None:
+    """The wheel has the target of every link, whether that is a page, a picture or another file."""
+    files = set(wheel.namelist())
+    links = [
+        (page, target)
+        for page in sorted(files)
+        if page.endswith(".md")
+        for target in re.findall(r"\]\(([^)#:\s]+)(?:#[\w-]+)?\)", wheel.read(page).decode())
+    ]
+    assert links
+    assert [(page, target) for page, target in links if posixpath.normpath(f"{page}/../{target}") not in files] == []
+
+
+def test_docs_command_prints_installed_pages(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-index", "--target", str(tmp_path)]
     subprocess.run([*command, str(wheel.filename)], check=True, capture_output=True, timeout=100)
 
@@ -93,11 +106,10 @@ def test_wheel_includes_docs_with_working_links(wheel: zipfile.ZipFile, tmp_path
         ).stdout
 
     pages = {name: Path(path) for name, path in json.loads(docs("--json")).items()}
-    assert set(pages) == {"README", "concoord", "development", *(page.stem for page in (ROOT / "docs").glob("*.md"))}
+    outside = {"README", "benchmarks", "concoord", "development", "peers"}
+    assert set(pages) == {*outside, *(page.stem for page in (ROOT / "docs").glob("*.md"))}
     for page in pages.values():
         assert page.is_relative_to(tmp_path.resolve())
-        for link in re.findall(r"\]\(([^)#:\s]+\.md)(?:#[\w-]+)?\)", page.read_text(encoding="utf-8")):
-            if "benchmarks/" not in link:  # the benchmarks are run from a clone
-                assert (page.parent / link).exists(), (page.name, link)
+        assert page.is_file()
     assert docs("mistakes") == docs("troubleshooting")
     assert docs("errors") == pages["errors"].read_text(encoding="utf-8")
