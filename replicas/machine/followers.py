@@ -1,8 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Followers of methods that wait in the leader's worker without a log entry.
+"""Followers of methods: the calls of `follow` loops, which wait in the leader's worker without a log entry.
 
 The leader notes them at their objects and sessions, where listings and quotas count them as waiters. They are no part
 of the replicated state, so no entry's outcome may depend on them.
+
+Such a call is logged like any other in three cases:
+
+- Its client is connected to another replica than the leader.
+- The leader steps down while it waits.
+- An object has yet to learn that the previous answer in the same call slot has arrived. Only a logged call tells it so.
 """
 
 from __future__ import annotations

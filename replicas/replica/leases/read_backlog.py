@@ -3,6 +3,10 @@
 
 A read is small, but its answer may be a copy of many megabytes. It changes nothing and may see any later state, so it
 can wait while other calls go on. Reads wait in one *line* for each connection and handle, and the lines take turns.
+
+A read is put off while its connection is full, and once an iteration has made `ANSWER_BYTES_AT_ONCE` of answers. Other
+replies might keep a connection full for ever. So it counts as having room whenever the messages that it held at its
+reads' last turn have been sent, even if newer ones are held by then (`daemon/sockets/clients.py`).
 """
 
 from __future__ import annotations
