@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Prints results.json: python table.py results.json [--systems a,b] [--subject dthreading] [--markdown]
 
-With --subject, every other column shows the subject's advantage over it, as the median and range of the turns:
-above 1 the subject is better (more per second, or less time or CPU).
+Each cell has a system's own measurement with its unit: the median of the turns, and then their range.
+With --subject, every other column also shows the subject's advantage over it, as the median and range of the turns'
+ratios: above 1 the subject is better (more per second, or less time or CPU).
 """
 
 from __future__ import annotations
@@ -12,12 +13,12 @@ import json
 from pathlib import Path
 from typing import Any
 
-from harness.turns import advantage, two_digits
+from harness.turns import advantage, measurement
 
 # (label, cell, key, True where more is better)
 ROWS = [
-    ("W1 pair p50 us", "W1", "p50_us", False),
-    ("W1 pair p99 us", "W1", "p99_us", False),
+    ("W1 pair p50", "W1", "p50_us", False),
+    ("W1 pair p99", "W1", "p99_us", False),
     ("W1 pairs/s", "W1", "ops_per_s", True),
     *[(f"W2 {n} clients, own locks, pairs/s", f"W2 {n}", "ops_per_s", True) for n in (1, 4, 16, 64)],
     *[
@@ -32,8 +33,8 @@ ROWS = [
     ("W3 overlapping holders seen", "", "overlaps", False),
     ("W4 queue 1x1 items/s", "W4 1x1", "ops_per_s", True),
     ("W4 queue 4x4 items/s", "W4 4x4", "ops_per_s", True),
-    ("W4 put->get p50 us", "W4 latency", "p50_us", False),
-    ("W4 put->get p99 us", "W4 latency", "p99_us", False),
+    ("W4 put->get p50", "W4 latency", "p50_us", False),
+    ("W4 put->get p99", "W4 latency", "p99_us", False),
     *[
         (f"W5 {kind} {n} clients, ops/s", f"W5 {kind} {n}", "ops_per_s", True)
         for kind in ("counter", "put")
@@ -42,12 +43,12 @@ ROWS = [
     ("W6 semaphore(8), 32 clients, pairs/s", "W6", "ops_per_s", True),
     ("W7 barrier of 8, cycles/s", "W7", "ops_per_s", True),
     *[
-        (f"W8 {side} CPU s/1000 pairs, {n}", cell, f"{side}_cpu_s_per_1000", False)
+        (f"W8 {side} CPU for a pair, {n}", cell, f"{side}_cpu_s_per_1000", False)
         for cell, n in (("W1", "1 client"), ("W2 16", "16 clients"))
         for side in ("server", "client")
     ],
-    ("W9 leader killed, longest gap s", "W9 leader", "gap_s", False),
-    ("W9 holder killed, taken over after s", "W9 holder", "takeover_s", False),
+    ("W9 leader killed, longest gap", "W9 leader", "gap_s", False),
+    ("W9 holder killed, taken over after", "W9 holder", "takeover_s", False),
     *[(f"W10 {n} clients, single jobs/s", f"W10 single {n}", "ops_per_s", True) for n in (1, 8)],
     ("W10 4 clients, jobs/s in batches of 100", "W10 batches 4", "ops_per_s", True),
 ]
@@ -76,12 +77,14 @@ def value(record: dict[str, Any], cell: str, key: str) -> float | str | None:
     return figures.get(key)
 
 
-def text(v: float | str | None) -> str:
-    if v is None:
+def text(record: dict[str, Any], cell: str, key: str) -> str:
+    found = value(record, cell, key)
+    if found is None:
         return ""
-    if isinstance(v, str):
-        return v
-    return two_digits(v)
+    if isinstance(found, str):
+        return found
+    turns = record["cells"].get(cell, {}).get("turns", ())
+    return measurement(found, [turn[key] for turn in turns if turn.get(key) is not None], key)
 
 
 def main() -> None:
@@ -98,12 +101,12 @@ def main() -> None:
         names = [args.subject] + [n for n in names if n != args.subject]
     table = [["", *names]]
     for label, cell, key, more in ROWS:
-        got = [value(systems[n], cell, key) for n in names]
-        if all(v is None for v in got):
+        got = [text(systems[n], cell, key) for n in names]
+        if not any(got):
             continue
         row = [label]
-        for n, v in zip(names, got, strict=False):
-            out = text(v)
+        for n, own in zip(names, got, strict=True):
+            out = own
             if args.subject and n != args.subject:
                 ours, theirs = (systems[each]["cells"].get(cell, {}) for each in (args.subject, n))
                 if ratio := advantage(ours, theirs, key, more_is_better=more):

@@ -9,6 +9,14 @@ from typing import Any
 
 Figures = dict[str, Any]
 
+UNITS = {
+    "_per_s": (1, "/s"),
+    "_us": (0.001, " ms"),
+    "_s_per_1000": (1, " ms"),
+    "_s": (1, " s"),
+}
+"""By the first ending that matches a figure's key: the factor that converts the figure, and the unit to print."""
+
 
 def alternate(measures: Mapping[str, Callable[[], Figures]], turns: int) -> dict[str, Figures]:
     """Measures each system once in each turn, every second turn in reverse order. Returns each one's summary."""
@@ -42,6 +50,15 @@ def advantage(ours: Figures, theirs: Figures, key: str, *, more_is_better: bool)
     if not more_is_better:
         ratios = [1 / ratio for ratio in ratios]
     return f"{two_digits(median(ratios))} ({two_digits(min(ratios))} to {two_digits(max(ratios))})"
+
+
+def measurement(middle: float, turns: list[float], key: str) -> str:
+    """The median with the unit of `key`, and the range of the turns if there are several."""
+    factor, unit = next((found for ending, found in UNITS.items() if key.endswith(ending)), (1, ""))
+    text = two_digits(middle * factor) + unit
+    if len(turns) > 1:
+        text += f" ({two_digits(min(turns) * factor)} to {two_digits(max(turns) * factor)})"
+    return text
 
 
 def two_digits(number: float) -> str:
