@@ -64,7 +64,10 @@ KEY_BYTES_MAX: Final = 64 * 1024
 """The size of a key of a Dict. A key is never sent in parts, so it must fit one call with the largest value."""
 
 LANES_PER_SESSION_MAX: Final = 65_536
-"""The calls that one process has in progress at a time. Each takes a call slot (lane): 200 bytes on a replica."""
+"""The calls that one process has in progress at a time (the name is historical: a lane is the record of one call).
+
+That record is now called a call slot. It takes 200 bytes on a replica.
+"""
 
 SESSIONS_MAX: Final = 100_000
 """The open sessions of one group. A session costs about 1 KB on a replica, 3.5 KB where its client is connected."""
