@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """`dthreading backup`."""
 
+import errno
 import json
 import os
+import stat
 import sys
 
 import pytest
@@ -59,6 +61,64 @@ def test_empty_file_name_is_refused(command, fake_group):
     assert command("backup", "") == (2, "", "dthreading: the file's name is empty\n")
 
 
+@pytest.mark.parametrize("target", ["last", "missing"])
+def test_links_are_followed_and_kept(command, fake_group, file, target):
+    fake_group.answer("backup.next", WHOLE, b"")
+    outer, inner = file.parent.with_name("outer"), file.with_name("inner")
+    outer.symlink_to("backups/inner")
+    inner.symlink_to(target)
+    assert command("backup", outer).code == 0
+    assert outer.is_symlink()
+    assert inner.is_symlink()
+    assert file.with_name(target).read_bytes() == WHOLE
+
+
+def test_loop_of_links_fails(command, fake_group, file):
+    file.with_name("loop").symlink_to("loop")
+    result = command("backup", file.with_name("loop"))
+    assert (result.code, fake_group.queries) == (1, [])
+    assert "symbolic links" in result.err
+
+
+@pytest.mark.parametrize("name", ["pipe", "link"])
+def test_pipe_is_refused_and_kept(command, fake_group, file, name):
+    os.mkfifo(file.with_name("pipe"))
+    file.with_name("link").symlink_to("pipe")
+    result = command("backup", file.with_name(name))
+    assert (result.code, fake_group.queries) == (2, [])
+    assert "is not a regular file" in result.err
+    assert file.with_name(name).is_fifo()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a link away")
+def test_link_of_another_user_is_refused(command, file):
+    link = file.with_name("link")
+    link.symlink_to(file)
+    os.lchown(link, 12345, 12345)
+    result = command("backup", link)
+    assert (result.code, file.read_bytes()) == (2, b"earlier")
+    assert "another user's link" in result.err
+
+
+def test_folder_is_synced_after_the_rename(command, fake_group, file, monkeypatch):
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append((os.fstat(descriptor).st_ino, file.read_bytes())))
+    fake_group.answer("backup.next", WHOLE, b"")
+    assert command("backup", file).code == 0
+    assert synced == [(file.stat().st_ino, b"earlier"), (file.parent.stat().st_ino, WHOLE)]
+
+
+@pytest.mark.parametrize(("error", "code"), [(errno.EIO, 1), (errno.EINVAL, 0)])
+def test_failed_sync_of_folder_is_reported_unless_unsupported(command, fake_group, file, monkeypatch, error, code):
+    def fsync(descriptor):
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            raise OSError(error, os.strerror(error))
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    fake_group.answer("backup.next", WHOLE, b"")
+    assert command("backup", file).code == code
+
+
 def backup_of(group, slot):
     machine = Machine()
     machine.applied = slot
@@ -107,6 +167,16 @@ def test_standard_output_gets_only_the_backup(backup_to, fake_group, file, optio
     result = backup_to(file, *options)
     assert (result.code, file.read_bytes()) == (0, WHOLE)
     assert "g1" in result.err
+
+
+@pytest.mark.parametrize(("before", "after"), [(0o644, 0o600), (0o664, 0o600), (0o640, 0o640)])
+def test_redirected_backup_is_synced_and_closed_to_others(backup_to, fake_group, file, monkeypatch, before, after):
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
+    fake_group.answer("backup.next", WHOLE, b"")
+    file.chmod(before)
+    assert backup_to(file).code == 0
+    assert (file.stat().st_mode & 0o777, synced) == (after, [len(WHOLE)])
 
 
 def test_backup_to_standard_output_does_not_start_over(backup_to, fake_group, file):
