@@ -10,10 +10,11 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+import sys
 
 from dthreading._system.platforms import IS_POSIX
 
-__all__ = ["chown_to_folder_owner", "home_folder", "make_folders"]
+__all__ = ["chown_to_folder_owner", "home_folder", "make_folders", "make_output_private"]
 
 
 def home_folder() -> str:
@@ -71,3 +72,13 @@ def chown_to_folder_owner(descriptor: int, folder: str | os.PathLike[str]) -> No
         return  # the folder's owner may have planted a hard link to one of root's files, in order to obtain it
     with contextlib.suppress(OSError):  # a file system without owners
         os.fchown(descriptor, owner.st_uid, owner.st_gid)
+
+
+def make_output_private() -> None:
+    """If standard output is redirected to a file, makes that private: the usual umask lets others read it."""
+    if sys.stdout is None:  # it was closed
+        return
+    with contextlib.suppress(OSError, ValueError):  # the output has no descriptor, or is another user's file
+        output = sys.stdout.fileno()
+        if IS_POSIX and stat.S_ISREG(os.fstat(output).st_mode):
+            os.fchmod(output, 0o600)

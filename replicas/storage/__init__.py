@@ -4,6 +4,7 @@
 from replicas.storage.files import (
     Disk,
     File,
+    NoRoom,
     SnapshotDamaged,
     StorageError,
     StorageFailed,
@@ -22,6 +23,7 @@ __all__ = [
     "Identity",
     "JournalMark",
     "MemoryStorage",
+    "NoRoom",
     "Recovered",
     "SnapshotDamaged",
     "SnapshotFileWriter",

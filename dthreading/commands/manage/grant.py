@@ -4,17 +4,13 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import hashlib
-import os
 import secrets
-import stat
-import sys
 import time
 from typing import Final
 
 from dthreading._client.discovery.client_credentials import read_key
-from dthreading._system.platforms import IS_POSIX
+from dthreading._system.private_files import make_output_private
 from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import say
 from dthreading.commands.queries import configure_client
@@ -54,19 +50,9 @@ def _run(arguments: argparse.Namespace) -> int:
         raise CommandRefused(str(error)) from None
     except ImportError:  # making a certificate needs an optional package, which the message names
         raise CommandRefused(NEEDED) from None
-    _make_output_private()
+    make_output_private()  # programs refuse a secret file that others can read
     say(line)
     return 0
-
-
-def _make_output_private() -> None:
-    """Makes a redirected output file private: the usual umask lets others read it, and programs refuse such a file."""
-    if sys.stdout is None:  # it was closed
-        return
-    with contextlib.suppress(OSError, ValueError):  # the output has no descriptor, or is another user's file
-        output = sys.stdout.fileno()
-        if IS_POSIX and stat.S_ISREG(os.fstat(output).st_mode):
-            os.fchmod(output, 0o600)
 
 
 def _make_grant_line(arguments: argparse.Namespace) -> str:
