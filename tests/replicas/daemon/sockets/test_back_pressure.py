@@ -4,9 +4,10 @@
 import pytest
 
 from dthreading._system.platforms import IS_LINUX
-from dthreading.wire.messages import Alive, Call, Keepalive, Reply, Status
+from dthreading.wire.messages import Alive, Call, Close, ConnectorRole, Keepalive, Reply, Resume, Resumed, Status
 from replicas.daemon.sockets import back_pressure
 from replicas.machine.log_commands import METHOD_CALL
+from tests.replicas.daemon.harness import Client
 
 ITEM_BYTES = 100_000
 METHOD_CALL_BYTES = 60_000
@@ -17,7 +18,7 @@ class Burst:
     """A client sends `PUTS` items at once, to a leader that proposes nothing until `unblock_log`."""
 
     def __init__(self, running, monkeypatch):
-        self.loop, self.core = running.loop, running.daemon.core
+        self.loop, self.daemon, self.core = running.loop, running.daemon, running.daemon.core
         self.client, self.other = running.client(), running.client()
         self.queue = self.client.attach("Queue", "jobs", 0, False)
         assert self.client.call(self.queue, "qsize") == 0
@@ -28,6 +29,13 @@ class Burst:
     def renew(self, client):
         client.write(Keepalive(client.session, 1))
         return client.take(Alive)
+
+    def reconnect(self):
+        session = self.core.machine.sessions[self.client.session]
+        self.client = Client(self.loop, self.daemon, ConnectorRole.CLIENT)
+        self.client.session = session.id
+        self.client.write(Resume(session.id, session.nonce))
+        self.client.take(Resumed)
 
     def send(self, operation="put", item_bytes=ITEM_BYTES, count=PUTS):
         self._is_blocked = True
@@ -85,7 +93,32 @@ def test_connection_is_read_once_its_keepalive_is_due(burst):
     assert burst.pending_after(0.25) == PUTS
 
 
-def test_resent_calls_ahead_of_the_first_keepalive_are_all_read(burst):
+def test_calls_ahead_of_a_new_sessions_first_keepalive_are_all_read(burst):
+    burst.send()
+    assert burst.pending_after(0) == PUTS
+
+
+def test_resent_calls_after_a_mere_reset_are_all_read(burst):
+    burst.loop.advance(back_pressure.RESUMING_MS / 1000)
+    burst.reconnect()
+    burst.send()
+    assert burst.pending_after(0) == PUTS
+
+
+def test_resent_calls_after_an_election_wait_in_their_client(burst):
+    """The replica has just elected itself. The calls still wait when the time for resuming is over."""
+    burst.reconnect()
+    burst.send()
+    assert burst.pending_after(0) == 4
+    for _ in range(4):
+        pending = burst.pending_after(1.125)
+    assert pending == 8
+
+
+def test_resent_calls_of_the_only_session_are_all_read_after_an_election(burst):
+    burst.other.write(Close(burst.other.session))
+    burst.loop.until(lambda: len(burst.core.machine.sessions) == 1)
+    burst.reconnect()
     burst.send()
     assert burst.pending_after(0) == PUTS
 
