@@ -13,9 +13,6 @@ pytestmark = pytest.mark.deep
 
 
 def test_readme_runs_from_start_to_end(reader: Reader) -> None:
-    for command in ("pip install", "make demo", "make test"):
-        reader.take_command(command)
-
     first, second, kill = (reader.take_command(words) for words in ("first.py", "first.py", "kill -9"))
     reader.run("export PYTHONUNBUFFERED=1")  # a terminal shows each line at once
     reader.replacements["4101"] = reader.run(f"{{ {first.line}\n}} >first.log; echo $!")
