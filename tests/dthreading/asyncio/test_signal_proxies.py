@@ -93,6 +93,25 @@ async def test_wait_for_raises_under_another_lost_hold(monitor):
         await consumer
 
 
+@pytest.mark.parametrize("run", [lambda wait: wait, asyncio.create_task], ids=["same task", "inner task"])
+async def test_wait_for_raises_only_in_the_task_whose_item_has_returned_to_its_queue(monitor, run):
+    jobs = asyncio.Queue(name="jobs", redeliver=True)
+    await jobs.put("job")
+
+    async def consume(*, takes):
+        if takes:
+            await jobs.get()
+        async with monitor.condition:
+            await run(monitor.wait())
+
+    taker, bystander = [asyncio.create_task(consume(takes=takes)) for takes in (True, False)]
+    await monitor.lose_waiters(2)
+    monitor.release()
+    await bystander
+    with pytest.raises(LockLost):
+        await taker
+
+
 @pytest.mark.parametrize("is_granted", [False, True])
 async def test_cancellation_during_the_new_acquire_leaves_the_lock_free(group, monitor, is_granted):
     async def consume():

@@ -69,6 +69,25 @@ def test_changes_of_a_task_and_of_the_work_that_it_starts_are_refused(forced, ki
     asyncio.run(main())
 
 
+def test_changes_of_a_task_happen_once_it_has_acquired_the_lock_again(group, forced):
+    async def main():
+        gate, data = asyncio.Lock(name="guard"), asyncio.Dict(name="data")
+        await gate.acquire()
+        forced.add(gate.fence)
+        with group.client("operator"):
+            dthreading.Lock(name="guard").release()
+        await gate.acquire()
+        await data.set("key", 1)
+        await gate.release()
+        await data.set("key", 2)
+        await gate.acquire()
+        forced.add(gate.fence)
+        with refused():
+            await data.set("key", 3)
+
+    asyncio.run(main())
+
+
 def test_holders_of_other_locks_and_of_permits_go_on(forced, lock, background):
     data = dthreading.Dict(name="data")
 
