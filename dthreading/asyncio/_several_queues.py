@@ -17,7 +17,7 @@ from dthreading._client.queues.tasks import Block
 from dthreading._client.session.calls import Answer, Request
 from dthreading.asyncio._errors import as_asyncio
 from dthreading.asyncio._queue_blocks import AsyncTaskBlock, overrides
-from dthreading.asyncio._queue_calls import TaskCalls, call_with_timeout
+from dthreading.asyncio._queue_calls import TaskCalls, call_with_timeout, resolve_in_task
 from dthreading.asyncio._shareable import make_shared
 from dthreading.asyncio.classes import Queue
 from dthreading.asyncio.task_holds import new_ticket
@@ -63,7 +63,7 @@ class _AsyncSeveralQueues(SeveralQueues):
         return self.queue
 
     async def _resolve(self, proxy: Any, timer: Timer) -> None:
-        await proxy._proxy_resolve_in_task(waits_for_ever=timer.waits_for_ever)
+        await resolve_in_task(proxy, timer, Empty)
 
     async def _send(self, request: Request, seconds: float | None) -> Answer:
         request = fencing.prepare(request)

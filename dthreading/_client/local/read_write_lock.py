@@ -154,11 +154,11 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
     def _local_begin(self) -> None:
         self._local_open(MonitoredReadWriteLock())
 
-    def _held_levels(self, seconds: float | None = 0) -> tuple[Level, ...]:
+    def _held_levels(self) -> tuple[Level, ...]:
         local = self._local
         if not local._cond.is_closed:
             return local.levels.get(_thread.get_ident(), ())
-        return moved_to(self)._held_levels(seconds)
+        return moved_to(self)._held_levels()
 
     def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
         try:
