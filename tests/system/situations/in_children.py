@@ -174,6 +174,11 @@ def exit_after_call(subjects: list[Subject]) -> None:
         report(subject, second_process.exit_after_call(subject))
 
 
+def exit_behind_uploads(subjects: list[Subject]) -> None:
+    for subject in subjects:
+        report(subject, second_process.exit_after_call(subject, has_uploads=True))
+
+
 def failover(subjects: list[Subject]) -> None:
     """All uses are made at once, each by its own thread or task, while the test pauses the leader and then kills it."""
     pairs = [(subject, use) for subject in subjects for use in subject.row.uses]

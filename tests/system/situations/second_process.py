@@ -18,10 +18,12 @@ from typing import Any
 
 import dthreading
 import dthreading.asyncio
+import dthreading.queue
 from dthreading._client.calls import runtime
 from dthreading._client.containers.base import Container
 from dthreading.objects.class_proxy import Shared
 from tests.system.situations.rows import SUBJECTS
+from tests.system.situations.slow_socket import begin_uploads
 from tests.system.situations.table import UNCHANGED, Subject, Use
 from tests.system.situations.trials import Trial, failure_of, resolved, run
 
@@ -31,6 +33,15 @@ POLL_S = 0.01
 
 _LASTING = (Container, dthreading.Semaphore, dthreading.asyncio.Semaphore, dthreading.Event, dthreading.asyncio.Event)
 """The classes in which nothing belongs to a process, unless their row has a `hold`."""
+
+_RETURNING_EARLY = (
+    dthreading.queue.Queue,
+    dthreading.queue.SimpleQueue,
+    dthreading.asyncio.Queue,
+    dthreading.asyncio.Semaphore,
+    dthreading.asyncio.Event,
+)
+"""The classes with calls that return before they are stored, and whose effect outlasts the process."""
 
 Failures = dict[str, list[str]]
 
@@ -131,7 +142,15 @@ def why_no_exit(subject: Subject) -> str:
     return "" if _changes(subject) else "none of its uses leaves a change"
 
 
-def _use_in_child(subject: Subject, use: Use, *, is_confirmed: bool) -> Any:
+def why_no_early_return(subject: Subject) -> str:
+    if not issubclass(subject.row.cls, _RETURNING_EARLY):
+        return "its calls return when they are stored, or give back what the exit gives back anyway"
+    if subject.row.label.endswith(("LifoQueue", "PriorityQueue")):
+        return "it makes the same calls as a Queue"
+    return why_no_exit(subject)
+
+
+def _use_in_child(subject: Subject, use: Use, *, is_confirmed: bool, has_uploads: bool = False) -> Any:
     """Return the state that a child leaves, which makes the use and exits: at once, or when it has seen the effect."""
 
     async def fill() -> Trial:
@@ -139,7 +158,10 @@ def _use_in_child(subject: Subject, use: Use, *, is_confirmed: bool) -> Any:
 
     async def use_it() -> None:
         _hold_alive()
-        await (await trial.begin()).call()
+        await trial.begin()
+        if has_uploads:
+            begin_uploads()
+        await trial.call()
         if is_confirmed:
             await trial.expect(trial.after)
 
@@ -153,12 +175,12 @@ def _use_in_child(subject: Subject, use: Use, *, is_confirmed: bool) -> Any:
     return run(subject.row, trial.state())
 
 
-def exit_after_call(subject: Subject) -> list[str]:
+def exit_after_call(subject: Subject, *, has_uploads: bool = False) -> list[str]:
     """The change stays. What ends with the process, such as a hold or a task, ends as it would at a later exit."""
     failures = []
     may_end = subject.row.hold is not None or not issubclass(subject.row.cls, _LASTING)
     for use in _changes(subject):
-        state = _use_in_child(subject, use, is_confirmed=False)
+        state = _use_in_child(subject, use, is_confirmed=False, has_uploads=has_uploads)
         expected = use.leaves
         if state != expected and may_end:
             expected = _use_in_child(subject, use, is_confirmed=True)

@@ -141,6 +141,7 @@ SITUATIONS = [
     in_child("kept", keepable_only),
     in_child("paused_waiting", second_process.why_no_wait),
     in_child("exit_after_call", second_process.why_no_exit),
+    in_child("exit_behind_uploads", second_process.why_no_early_return),
     Situation("pause", processes.pause, is_batch=True),
     Situation("failover", processes.failover, is_batch=True),
     Situation("many_large_answers", pressure.many_large_answers, pressure.why_no_transfer, is_batch=True),

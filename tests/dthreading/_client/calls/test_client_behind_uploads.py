@@ -3,13 +3,16 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from client_fake import Fake
 
 from dthreading._client.calls.client import Client
-from dthreading._client.session.calls import CHANGE, GET, READ
+from dthreading._client.session.calls import CHANGE, GET, READ, CallPolicy
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Acknowledge, Call, Reply, Status
@@ -54,17 +57,80 @@ def test_one_way_call_behind_uploads_waits_for_its_reply(
     assert replies
 
 
-@pytest.mark.parametrize("end", [Client.close, Client.say_goodbye])
-def test_exit_waits_until_acknowledgement_behind_uploads_has_arrived(
-    fake: Fake, client: Client, end: Callable[[Client], None], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    getter = Caller(client, JOBS, "wait", (), GET)
+def read_on_first_sleep(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client._service, "_sleep", lambda _: set_reading(fake, is_reading=True))
+
+
+def get_behind_uploads(fake: Fake, client: Client, policy: CallPolicy = GET) -> Caller:
+    getter = Caller(client, JOBS, "wait", (), policy)
     until(lambda: said(fake, Call))
     (get,) = said(fake, Call)
     fill_connection(fake, client)
     fake.say(Reply(get.call_slot, get.number, Status.OK, "job"))
-    assert getter.result().value == "job"
+    return getter
+
+
+def test_get_behind_uploads_returns_when_its_acknowledgement_has_arrived(
+    fake: Fake, make_client: Callable[..., Client], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = make_client(fake, patience=60)
+    read_on_first_sleep(fake, client, monkeypatch)
+    assert get_behind_uploads(fake, client).result().value == "job"
+    assert said(fake, Acknowledge)
+
+
+def test_interrupt_ends_the_wait_for_an_acknowledgement(
+    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sleep, answers = Mock(side_effect=KeyboardInterrupt), []
+    monkeypatch.setattr(client._service, "_sleep", sleep)
+    getter = get_behind_uploads(fake, client, GET.received_by(answers.append))
+    assert isinstance(getter.result(), KeyboardInterrupt)
+    assert sleep.call_count == 1
+    assert [answer.value for answer in answers] == ["job"], "the caller has to put it back"
+    monkeypatch.undo()
+    set_reading(fake, is_reading=True)
+
+
+def test_get_and_exit_without_uploads_wait_for_nothing(
+    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(client._service, "_sleep", lambda _: pytest.fail("it has waited"))
+    client.call(JOBS, "echo", (), GET)
+    set_reading(fake, is_reading=False)
+    client._service.confirm()
+
+
+def test_wait_for_outbox_goes_on_while_data_is_transferred(
+    fake: Fake, make_client: Callable[..., Client], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = make_client(fake, lease=300)
+    client.call(JOBS, "echo", (), READ)
+    fill_connection(fake, client)
+    link = SimpleNamespace(outbox=client._service.dialer.link.outbox, broken=None)
+    dialer = SimpleNamespace(link=link, transferred_at=0.0)
+    waiter = copy.copy(client._service)  # with a clock of its own
+    times = [0.0]
+
+    def sleep(_: float) -> None:
+        times.append(times[-1] + 100)
+        dialer.transferred_at = min(times[-1], 1000)
+
+    monkeypatch.setattr(waiter, "dialer", dialer)
+    monkeypatch.setattr(waiter, "_clock", lambda: times[-1])
+    monkeypatch.setattr(waiter, "_sleep", sleep)
+    assert not waiter.wait_for_outbox()
+    assert times[-1] == 1000 + 300
+    set_reading(fake, is_reading=True)
+
+
+@pytest.mark.parametrize("end", [Client.close, Client.say_goodbye])
+def test_exit_waits_until_acknowledgement_behind_uploads_has_arrived(
+    fake: Fake, make_client: Callable[..., Client], end: Callable[[Client], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = make_client(fake, patience=0.01)
+    assert get_behind_uploads(fake, client).result().value == "job"
     monkeypatch.setattr("dthreading._client.calls.client.EXIT_S", 0.0)
-    monkeypatch.setattr(client._service, "_sleep", lambda _: set_reading(fake, is_reading=True))
+    read_on_first_sleep(fake, client, monkeypatch)
     end(client)
     assert said(fake, Acknowledge)
