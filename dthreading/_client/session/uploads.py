@@ -1,0 +1,34 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells whether a frame that is sent now may be delayed by *uploads*: unanswered calls that carry much data.
+
+Such a frame may wait in either end's kernel although the outbox is empty, and an exit would lose it. A call that the
+group has reported as parked has been read, and delays nothing.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from dthreading._client.session.calls import CallSlot
+from dthreading._client.session.endings import CHANGES
+
+__all__ = ["LARGE_CALL_BYTES", "has_uploads"]
+
+LARGE_CALL_BYTES: Final = 1024
+"""After a call of this size, a busy replica may pause the reading of the connection."""
+
+SMALL_CALLS_BYTES_MAX: Final = 8 * 1024
+"""Smaller calls count only above this total. TCP sends that much without waiting for the other end."""
+
+
+def has_uploads(call_slots: Iterable[CallSlot]) -> bool:
+    """Whether these call slots have uploads that the replica may not have read yet."""
+    total = 0
+    for call_slot in call_slots:
+        call = call_slot.undo or call_slot.pending
+        if call is None or call.parked_at is not None:
+            continue
+        if len(call.frame) >= LARGE_CALL_BYTES:
+            return True
+        if call.policy.on_lost is CHANGES:  # the others carry no data, and may be parked without a report
+            total += len(call.frame)
+    return total > SMALL_CALLS_BYTES_MAX

@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whether an exiting process has an acknowledgement that uploads may have delayed."""
+
+import pytest
+
+from dthreading._client.session.calls import CALL, GET, GIVE_BACK, PUT, READ, PendingCall
+from dthreading._client.session.uploads import LARGE_CALL_BYTES, SMALL_CALLS_BYTES_MAX
+from dthreading.wire.messages import Alive, Call, Reply, Status
+from tests.dthreading._client.session.harness import Script, completed_call, opened, target
+
+JOBS = target("jobs")
+
+
+def with_item() -> Script:
+    script = opened()
+    get = completed_call(script, JOBS, 0, 1, GET)
+    script.session.received(get)
+    script.session.finish(get)
+    script.sent()
+    return script
+
+
+def upload(script: Script, size: int = LARGE_CALL_BYTES) -> PendingCall:
+    return script.call(JOBS, "put", bytes(size), policy=PUT)
+
+
+def answer(script: Script, call: PendingCall, status: Status = Status.OK) -> None:
+    script.receive(Reply(call.call_slot.index, call.number, status, None))
+
+
+def send_keepalive(script: Script) -> Alive:
+    beat = script.session.next_beat
+    script.session.renew_now(script.now)
+    script.sent()
+    return Alive(script.session.id, beat)
+
+
+def test_item_is_behind_an_upload_until_that_is_answered() -> None:
+    script = with_item()
+    assert not script.session.may_be_behind_uploads()
+    script.call(JOBS, "qsize", policy=READ)  # it takes the call slot of the get
+    put = upload(script)
+    assert script.session.may_be_behind_uploads()
+    answer(script, put)
+    assert not script.session.may_be_behind_uploads()
+
+
+def test_item_is_behind_an_upload_until_a_keepalive_is_answered() -> None:
+    script = with_item()
+    upload(script)
+    alive = send_keepalive(script)
+    assert script.session.may_be_behind_uploads()
+    script.receive(alive)
+    assert not script.session.may_be_behind_uploads()
+
+
+def test_confirmed_item_stays_confirmed_while_other_frames_are_not() -> None:
+    script = with_item()
+    script.receive(send_keepalive(script))
+    upload(script)
+    script.session.detach(JOBS)
+    send_keepalive(script)
+    assert not script.session.may_be_behind_uploads()
+
+
+def test_keepalive_does_not_confirm_an_acknowledgement_that_it_overtakes() -> None:
+    script = with_item()
+    script.call(JOBS, "qsize", policy=READ)
+    upload(script, 1_000_000)
+    get = completed_call(script, JOBS, 2, 1, GET)
+    script.session.received(get)
+    script.session.finish(get)
+    script.receive(send_keepalive(script))
+    assert script.session.may_be_behind_uploads()
+    script.receive(send_keepalive(script))
+    assert not script.session.may_be_behind_uploads()
+
+
+def test_unwaited_call_is_behind_an_upload_until_it_is_answered() -> None:
+    script = opened()
+    upload(script)
+    assert not script.session.may_be_behind_uploads()
+    done = PendingCall(JOBS, "task_done", (), GIVE_BACK)
+    done.unwaited = True
+    assert script.session.begin(done)
+    assert script.session.may_be_behind_uploads()
+    answer(script, done)
+    assert not script.session.may_be_behind_uploads()
+
+
+def test_parked_put_is_no_upload() -> None:
+    script = with_item()
+    put = upload(script)
+    assert script.sent() == [Call(7, 0, 2, script.session.handles[JOBS], "put", (bytes(LARGE_CALL_BYTES),), True)]
+    answer(script, put, Status.PARKED)
+    assert not script.session.may_be_behind_uploads()
+    assert put not in script.session.news, "its caller has no timeout to start"
+
+
+def test_small_put_does_not_ask_to_be_reported_as_parked() -> None:
+    script = with_item()
+    upload(script, 10)
+    assert not script.sent()[-1].tell
+
+
+@pytest.mark.parametrize(("policy", "is_upload"), [(CALL, True), (GET, False)])
+def test_many_small_calls_are_an_upload_if_they_are_changes(policy, is_upload: bool) -> None:
+    script = with_item()
+    for _ in range(SMALL_CALLS_BYTES_MAX // 500):
+        assert not script.session.may_be_behind_uploads()
+        script.call(JOBS, "call", bytes(500), policy=policy)
+    assert script.session.may_be_behind_uploads() == is_upload
