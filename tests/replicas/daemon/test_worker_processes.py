@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -15,6 +16,8 @@ from unittest.mock import Mock
 import pytest
 
 from replicas.classes.worker_messages import MAKING, Done, Tag, WorkerFailed
+from replicas.daemon import worker_memory
+from replicas.daemon.process.memory_limit import used_mb
 from replicas.daemon.worker_processes import METHOD_S_MAX, POLL_S, Workers
 from replicas.replica.worker_requests import StartWorker
 from tests.replicas.classes.harness import answers, call_message, stored_object
@@ -27,6 +30,10 @@ class A:
     def crash(self, number): os.kill(os.getpid(), number)
     def hang(self):
         print(os.getpid())
+        signal.pause()
+    def fill(self, mb):
+        data = b"x" * (mb << 20)
+        print("filled")
         signal.pause()
 """
 
@@ -103,6 +110,17 @@ def test_hanging_call_is_reported_as_slow_and_then_killed(replica: FakeReplica, 
     assert replica.slow_ms == [count * POLL_S * 1000 for count in range(1, polls)]
     assert replica.failure()[:3] == (RUN, KEY, "limit")
     replica.loop.until(lambda: not Path(f"/proc/{pid}").exists())
+
+
+def test_call_near_memory_limit_is_killed(
+    replica: FakeReplica, logged: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limit_mb = used_mb(os.getpid()) + 50
+    monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: limit_mb)
+    replica.call("fill", 80)
+    replica.loop.until(lambda: logged)
+    replica.loop.advance(worker_memory.CHECK_S_MIN)
+    assert replica.failure() == WorkerFailed(RUN, KEY, "limit", "has run out of memory, and has changed nothing")
 
 
 def test_failure_to_start_is_reported_after_tell_returns(replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from replicas.replica.admin.quota_report import nearly_used
+from replicas.replica.admin.quota_report import name_largest_objects, nearly_used
 from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.machine.harness import Bench
 
@@ -14,3 +14,14 @@ def test_session_quota_is_reported_only_in_namespaces_that_session_uses(bench: B
         queue.put(True, bytes(size), None, 1)
     quotas = nearly_used(bench.machine, QuotaLimits(queued_bytes_per_session_max=1000))
     assert [(quota["namespace"], quota["used"]) for quota in quotas] == [("shop", 900)]
+
+
+def test_largest_objects_of_the_total_include_state_that_no_other_quota_counts(bench: Bench) -> None:
+    for namespace, name in [("shop", "jobs"), ("mail", "jobs"), ("mail", "index")]:
+        queue = bench.open(namespace=namespace).attach("SimpleQueue", name, namespace=namespace)
+        queue.put(True, bytes(900 if namespace == "shop" else 100), None, 1)
+    (index,) = (obj for obj in bench.machine.registry.objects.values() if obj.name == "index")
+    index.add_footprint(100_000)  # as a replicated class counts its state
+    (quota,) = nearly_used(bench.machine, QuotaLimits(total_bytes_max=100_000))
+    name_largest_objects(bench.machine, quota)
+    assert (quota["namespace"], quota["largest"]) == ("mail", ["index", "jobs"])
