@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notices that a worker's call is about to reach the memory limit of the replica's control group.
+
+The kernel would kill the worker at that limit, and Kubernetes and systemd may then end the replica too. No value of
+`RLIMIT_DATA` can prevent that, since it also counts memory that is only reserved. So the resident memory of both
+processes is polled while the worker has work. That is a race, which a very fast method can win.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from replicas.daemon.process.memory_limit import killing_limit_mb, used_mb
+
+__all__ = ["MemoryWatch"]
+
+MARGIN_MB: Final = 24
+"""How far below the limit a call is ended. It covers the time until the kill, and the kernel's own memory."""
+
+FILLING_MB_PER_S: Final = 4000
+"""How fast a method may fill memory. The next check comes before it can have filled what is left."""
+
+CHECK_S_MIN: Final = 0.003
+"""The shortest pause between two checks, so that they leave the replica time for its work."""
+
+CHECK_S_MAX: Final = 0.5
+"""The longest pause between two checks."""
+
+IDLE_S: Final = 1.0
+"""How long the checks go on without a running call, since the worker may not have read its next one yet."""
+
+
+class WorkerActivity(Protocol):
+    """What a worker is doing at one moment."""
+
+    @property
+    def is_starting(self) -> bool: ...
+    @property
+    def is_running(self) -> bool: ...
+
+
+class MemoryWatch:
+    """Watches the worker `pid` from each `start` until it is idle. Calls `on_full` if its call has to be ended."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        pid: int,
+        activity: Callable[[], WorkerActivity],
+        on_full: Callable[[], None],
+    ) -> None:
+        self._loop = loop
+        self._pid = pid
+        self._activity = activity
+        self._on_full = on_full
+        self._limit_mb = killing_limit_mb()
+        self._timer: asyncio.TimerHandle | None = None
+        self._until_s = 0.0
+        self._initial_mb = 0
+        """The worker's memory when it was last idle for `IDLE_S`, or had just started."""
+
+    def start(self) -> None:
+        """To be called when the worker gets work, or is found running."""
+        if self._limit_mb is None:
+            return
+        self._until_s = self._loop.time() + IDLE_S
+        if self._timer is None:
+            self._initial_mb = used_mb(self._pid)
+            self._timer = self._loop.call_later(CHECK_S_MIN, self._check)
+
+    def close(self) -> None:
+        self._limit_mb = None
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _check(self) -> None:
+        self._timer = None
+        worker_mb = used_mb(self._pid)
+        total_mb = worker_mb + used_mb(os.getpid())
+        activity = self._activity()
+        if activity.is_starting:
+            self._initial_mb = worker_mb
+        if activity.is_starting or activity.is_running:
+            self._until_s = self._loop.time() + IDLE_S
+        # A worker that hardly grows may go on within the margin, as it must in a small or nearly full container.
+        needed_mb = total_mb + min(worker_mb - self._initial_mb, MARGIN_MB)
+        if activity.is_running and worker_mb > self._initial_mb and self._exceeds_limit(needed_mb):
+            self._on_full()
+        elif self._limit_mb is not None and self._loop.time() < self._until_s:
+            filling_s = (self._limit_mb - total_mb - MARGIN_MB) / FILLING_MB_PER_S
+            self._timer = self._loop.call_later(min(max(filling_s, CHECK_S_MIN), CHECK_S_MAX), self._check)
+
+    def _exceeds_limit(self, needed_mb: int) -> bool:
+        if self._limit_mb is not None and needed_mb > self._limit_mb:
+            self._limit_mb = killing_limit_mb()  # an operator may have raised it
+        return self._limit_mb is not None and needed_mb > self._limit_mb
