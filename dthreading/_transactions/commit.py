@@ -61,7 +61,7 @@ class TransactionCommit:
         for participant in participants:
             nested.write_all_inserted(participant.proxy)
         waits = self._called.has_puts and self._timer.waits
-        passed = wire.pack_numbers([*sorted(self._passed), wire.MAY_UPGRADE])
+        passed = wire.pack_numbers(sorted(self._passed))
         arguments = (packed, passed, waits, caller)  # the session adds the handles
         targets = tuple([participant.target for participant in participants])
         policy = CALL_GUARDED if waits else CALL
