@@ -114,7 +114,7 @@ EXPRESSIONS = (
     "bare(2), add_one(1) + add_two(1) + add_three(1), fib(30), kind(1), kind(''), plain_helpers.later()",
     "Order('a', scale=2), Point(1), Made(1).parts, Made().any, type(Shape().bigger()).__name__",
     "os.path.join('a', 'b'), Path('a') / 'b', xml.dom.minidom.parseString('<a/>').toxml(), statistics.mean([1, 2])",
-    "datetime.strptime('3', '%d').replace(tzinfo=zoneinfo.ZoneInfo('UTC')).tzinfo.key, 1j * 1j, asyncio.run(answer())",
+    "datetime.strptime('3', '%H').replace(tzinfo=zoneinfo.ZoneInfo('UTC')).tzinfo.key, 1j * 1j, asyncio.run(answer())",
     "numpy.arange(3).sum(), self.once, self.once, self.doubled(2), sorted(vars(self)), self.lock.acquire()",
 )
 
