@@ -56,13 +56,7 @@ def fake() -> Iterator[Any]:
 
 
 @pytest.fixture
-def call_slots_lost() -> int:
-    """How many call slots a test may leak: a tracer also interrupts between lines where no signal is handled."""
-    return 0
-
-
-@pytest.fixture
-def make_client(secret_file: Path, call_slots_lost: int) -> Iterator[Callable[..., Client]]:
+def make_client(secret_file: Path) -> Iterator[Callable[..., Client]]:
     made: list[Client] = []
 
     def make(*fakes: Any, **settings: Any) -> Client:
@@ -72,12 +66,12 @@ def make_client(secret_file: Path, call_slots_lost: int) -> Iterator[Callable[..
 
     yield make
     until = time.monotonic() + RETURN_S
-    while sum(len(leaked_call_slots(client)) for client in made) > call_slots_lost and time.monotonic() < until:
+    while any(map(leaked_call_slots, made)) and time.monotonic() < until:
         time.sleep(0.001)  # a caller may have its answer and not have returned yet
     lost = [leaked_call_slots(client) for client in made]
     for client in made:
         client.close()
-    assert sum(map(len, lost)) <= call_slots_lost, f"these call slots have leaked: {lost}"
+    assert not any(lost), f"these call slots have leaked: {lost}"
 
 
 @pytest.fixture

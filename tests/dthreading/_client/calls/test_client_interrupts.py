@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import inspect
 import threading
 from collections.abc import Callable
 
@@ -21,7 +22,9 @@ import dthreading._client.session.calls
 import dthreading._client.session.core
 import dthreading._client.session.forced_releases
 from dthreading._client.calls.client import Client
+from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import ACQUIRE, RELEASE, TRY_ACQUIRE, WAIT_CONDITION, Answer
+from dthreading._client.session.core import ClientSession
 from tests.call_helpers import target, until
 from tests.tracing import interrupted_at
 
@@ -42,23 +45,27 @@ FILES = {
     )
 }
 
-UNBROKEN = "free.append(call_slot)"
-"""No signal is handled between this line and the one before it. Only a tracer can interrupt there."""
+
+def places(function: Callable[..., object], first: str, last: str) -> set[str]:
+    """Return "file:line" for the function's lines from the one that contains `first` to the next with `last`."""
+    texts, offset = inspect.getsourcelines(function)
+    (start,) = (index for index, text in enumerate(texts) if first in text)
+    end = next(index for index, text in enumerate(texts) if index >= start and last in text)
+    return {f"{inspect.getfile(function)}:{offset + index}" for index in range(start, end + 1)}
 
 
-LINES_WITH_A_CALL_SLOT_IN_HAND = 8
-"""The same holds from the line that borrows a call slot to the line that publishes it."""
+UNBROKEN = {
+    *places(CallSlots.borrow, "self.in_use[call_slot] = None", "return call_slot"),
+    *places(CallSlots._add, "return call_slot", "return call_slot"),
+    *places(ClientSession.begin, "number = call_slot.number + 1", "try:"),
+    *places(ClientSession.begin, "call.session = self", "call_slot.call = call_slot, call"),
+    *places(ClientSession.begin, "if not call.abandoned", "outbox.append(call.frame)"),
+    *places(ClientSession.finish, "free.append(call_slot)", "free.append(call_slot)"),
+}
+"""Lines that CPython reaches from the one before without handling a signal, so that only a tracer can interrupt there.
 
-
-@pytest.fixture
-def call_slots_lost() -> int:
-    return LINES_WITH_A_CALL_SLOT_IN_HAND
-
-
-def source(place: str) -> str:
-    file, _, line = place.rpartition(":")
-    with open(file, encoding="utf-8") as lines:  # noqa: PTH123
-        return lines.readlines()[int(line) - 1]
+At these, a call slot belongs neither to a call nor to the free list, or a call counts as sent before it is queued.
+"""
 
 
 @pytest.mark.parametrize("first", [True, False], ids=["the first call", "a later call"])
@@ -79,14 +86,11 @@ def test_acquire_interrupted_at_any_line_does_not_leak_lock(
             step,
             lambda: answers.append(client.call(lock, "acquire", (True, 1), ACQUIRE, 5)),
             FILES,
+            UNBROKEN,
         )
         if not place:
             break
         assert not answers
-        if UNBROKEN in source(place):
-            fake.do(lambda: fake.state.hand_over(fake.state.things["orders"]))
-            client, lock = make_client(fake), target()
-            continue
         # The next call works, which also gives a write that was cut short its new connection.
         fence = client.call(lock, "acquire", (True, 1), ACQUIRE, 10).value
         assert fence, place
@@ -118,12 +122,12 @@ def test_condition_wait_interrupted_at_any_line_tracks_lock(
             step,
             lambda: client.call(lock, "wait", (1, None), WAIT_CONDITION, 0.0, kept=kept.append),
             FILES,
+            UNBROKEN,
         )
         if not place:
             break
         waits = [call for call in fake.state.applied[applied:] if call.operation == "wait"]
-        if UNBROKEN not in source(place):
-            assert len(waits) == bool(kept), place
+        assert len(waits) == bool(kept), place
     assert step > 30
 
 
@@ -145,7 +149,7 @@ def test_interrupt_does_not_affect_other_threads(fake: Fake, client: Client) -> 
         thread.start()
     try:
         for step in range(1, 110):
-            interrupted_at(step, lambda: client.call(lock, "echo", (0,), TRY_ACQUIRE), FILES)
+            interrupted_at(step, lambda: client.call(lock, "echo", (0,), TRY_ACQUIRE), FILES, UNBROKEN)
         before = len(echoed)
         until(lambda: len(echoed) > before + 20)
     finally:
