@@ -172,7 +172,6 @@ def sight(error: BaseException | None) -> Any:
         BlockingIOError(11, "text", 5),
         socket.gaierror(-2, "unknown"),
         subprocess.CalledProcessError(1, ["false"], b"out"),
-        urllib.error.HTTPError("http://example", 404, "not found", None, None),  # type: ignore[arg-type]
         BaseExceptionGroup("group", [KeyboardInterrupt(), ExceptionGroup("inner", [OSError(2, "text")])]),
         raised(b"\xff".decode),
         raised(lambda: compile("a b", "file", "exec")),
@@ -191,6 +190,16 @@ def test_exception_round_trips_with_cause(error: BaseException) -> None:
     """Whatever arguments its `__init__` takes."""
     assert sight(decode_item(encode_item(error))) == sight(error)
     assert sight(decode_item(encode_item(("in", [error])))[1][0]) == sight(error)
+
+
+def test_http_error_round_trips() -> None:
+    """It is also an open file, as its copy is."""
+    with (
+        urllib.error.HTTPError("http://example", 404, "not found", None, None) as error,  # type: ignore[arg-type]
+        decode_item(encode_item(error)) as alone,
+        decode_item(encode_item(("in", [error])))[1][0] as nested,
+    ):
+        assert sight(alone) == sight(nested) == sight(error)
 
 
 def test_exception_item_loads_with_plain_pickle() -> None:
