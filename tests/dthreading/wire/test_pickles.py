@@ -46,7 +46,6 @@ def test_legacy_sentinel_does_not_import_script(tmp_path, monkeypatch):
 def test_pickle_protocol_is_5():
     """A queue is shared by programs on different versions."""
     assert encode_item({1})[1:3] == b"\x80\x05"
-    assert pickle.HIGHEST_PROTOCOL >= 5
 
 
 @pytest.fixture

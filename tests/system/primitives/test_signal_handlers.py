@@ -11,7 +11,7 @@ from tests.system.primitives.test_kept_locks import keeping
 from tests.system.programs import Programs
 
 HANDLING = """
-    import sys
+    import os, sys
     main, order = threads.main_thread().ident, []
     is_held, is_handling = threads.Event(), threads.Event()
 
@@ -27,7 +27,11 @@ HANDLING = """
 
     def interrupt_in(*functions):
         "Sends the signal once the main thread is in one of these. It may come just before the thread blocks."
-        while sys._current_frames()[main].f_code.co_name not in functions:
+        deadline = time.monotonic() + 30
+        while (name := sys._current_frames()[main].f_code.co_name) not in functions:
+            if time.monotonic() > deadline:
+                print(f"the main thread is in {name}, and never came to one of {functions}", file=sys.stderr)
+                os._exit(1)
             time.sleep(0.001)
         while not is_handling.wait(0.01):
             signal.pthread_kill(main, signal.SIGUSR1)
