@@ -23,13 +23,16 @@ class Authority:
         self.file = folder / "ca.pem"
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _named("an authority" if parent is None else "an intermediate authority")
-        signer = parent or self
-        certificate = (
-            signer._builder(self._name, self._key.public_key(), days)
+        self._signer = parent or self
+        self.file.write_bytes(self.own_certificate(days).public_bytes(PEM))
+
+    def own_certificate(self, days: int) -> x509.Certificate:
+        """A new certificate for the authority's name and key, as a renewal gives."""
+        return (
+            self._signer._builder(self._name, self._key.public_key(), days)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .sign(signer._key, hashes.SHA256())
+            .sign(self._signer._key, hashes.SHA256())
         )
-        self.file.write_bytes(certificate.public_bytes(PEM))
 
     def issue(self, name: str, *hosts: str, days: int = 30, passphrase: bytes = b"") -> Path:
         """A certificate for that common name, good for these hosts (numeric addresses, or names)."""

@@ -4,13 +4,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from dthreading.wire.admin.problems import Problem, ProblemKind, problems_of
 from dthreading.wire.messages import Keepalive
 from replicas.daemon import memory_advice
-from replicas.daemon.process.memory_limit import DISKLESS_FACTOR, MB, RESERVED_MB
+from replicas.daemon.process.memory_limit import DISKLESS_FACTOR, GROUP_FACTOR, MB, RESERVED_MB, SINGLE_FACTOR
+from replicas.daemon.settings.options import parse
 from tests.replicas.daemon.harness import Running
 
 Start = Callable[..., Running]
@@ -38,6 +41,20 @@ def test_quotas_above_limit_get_one_warning_with_value(start: Start, logged: lis
     start()
     (warning,) = [line for line in logged if line.startswith("WARNING")]
     assert warning.endswith("start it with --total-mb-max 2")
+
+
+@pytest.mark.parametrize(
+    ("members", "factor"), [((1,), SINGLE_FACTOR), ((1, 2, 3), GROUP_FACTOR), ((2,), GROUP_FACTOR)]
+)
+def test_advice_for_replica_with_disk_depends_on_whether_it_is_the_only_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, members: tuple[int, ...], factor: int
+) -> None:
+    monkeypatch.setattr(memory_advice, "memory_limit_mb", lambda: RESERVED_MB + 100 * factor)
+    advice = memory_advice.MemoryAdvice(parse([f"--data-dir={tmp_path}"], {}))
+    core = mock.Mock()
+    core.paxos.replica, core.paxos.configuration.ids = 1, members
+    core.machine.registry.total.bytes = 1000 * MB
+    assert advice.facts(core) == {"advised_total_mb": 100}
 
 
 @pytest.mark.parametrize("option", ["--total-mb-max=2", "--total-mb-max=0", "--queued-mb-max=2"])

@@ -16,6 +16,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -27,7 +28,7 @@ from dthreading.wire.auth import tls_channel
 from dthreading.wire.messages import Lifetime
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.connections import Connection, Outgoing, shared_buffer
-from replicas.daemon.sockets.tls_streams import Incoming
+from replicas.daemon.sockets.tls_streams import Incoming, SecureStream
 from replicas.daemon.startup.initial_credentials import load_credentials
 from tests.cluster import Cluster
 from tests.replicas.daemon.certificate_authority import Authority
@@ -174,3 +175,17 @@ def test_certificate_replaced_during_tls_handshake_ends_only_that_connection(tmp
     assert bool(credentials.reload()) == has_changed
     transport.receive(client.pending_output())
     assert transport.is_aborted == has_changed
+
+
+def test_tls_layer_passes_on_flow_control_in_both_directions() -> None:
+    """Every connection between hosts has this layer, and would otherwise buffer without a limit."""
+    connection, stream = mock.Mock(Connection), mock.Mock(asyncio.Transport)
+    layer = SecureStream(connection, stream, tls_channel.dial(None, "localhost"))
+    layer.set_write_buffer_limits(high=8, low=2)
+    layer.pause_writing()
+    layer.pause_reading()
+    layer.resume_writing()
+    layer.resume_reading()
+    call = mock.call
+    assert connection.mock_calls == [call.pause_writing(), call.resume_writing()]
+    assert stream.mock_calls == [call.set_write_buffer_limits(8, 2), call.pause_reading(), call.resume_reading()]
