@@ -2,6 +2,7 @@
 """The package has all names of `asyncio`, and replaces only its primitives and queues."""
 
 import asyncio as plain
+import sys
 
 import pytest
 
@@ -37,3 +38,14 @@ def test_errors_are_those_of_threads_and_a_star_import_gains_none():
     imported = {}
     exec("from dthreading.asyncio import *", imported)
     assert errors & imported.keys() == {"Conflict"}
+
+
+def test_errors_of_replicated_classes_and_of_a_shutdown_are_there_but_not_in_a_star_import():
+    assert asyncio.ClassMismatch is dthreading.errors.ClassMismatch
+    assert asyncio.NotPlain is dthreading.errors.NotPlain
+    jobs = asyncio.Queue(private=True)
+    jobs.shutdown()
+    with pytest.raises(asyncio.QueueShutDown):
+        jobs.get_nowait()
+    assert not {"ClassMismatch", "NotPlain"} & set(asyncio.__all__)
+    assert ("QueueShutDown" in asyncio.__all__) == (sys.version_info >= (3, 13))

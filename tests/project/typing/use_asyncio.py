@@ -61,3 +61,6 @@ def serve_in_thread(numbers: queue.Queue[int], words: queue.Queue[str]) -> None:
         assert_type(number, int)
     with queue.task_from(numbers, words, timeout=1) as (source, item):
         source.put(item)
+
+
+ERRORS: tuple[type[Exception], ...] = asyncio.QueueShutDown, asyncio.ClassMismatch, asyncio.NotPlain

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import resource
 import signal
 import socket
@@ -28,6 +30,7 @@ from replicas.daemon import server
 from replicas.machine.core import Machine
 from replicas.paxos.values import Configuration, Member
 from replicas.replica.members.admission import Admission
+from replicas.storage.files import Fuse
 from tests.cluster import Cluster, Node
 from tests.raw_client import Raw
 from tests.replicas.daemon.harness import Client, Running
@@ -337,3 +340,15 @@ def test_client_welcomed_without_group_id_must_reconnect(forming: Running, joins
     assert operator.query("status")["cluster"] == configuration.cluster
     assert [type(message) for message in early.received] == [MoveOn]
     forming.loop.until(lambda: early.closed)
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE])
+def test_lack_of_descriptors_is_not_blamed_on_the_disk(
+    running: Running, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    reasons: list[str] = []
+    monkeypatch.setattr(running.daemon, "fail", lambda _, why: reasons.append(why))
+    running.daemon.disk_failed(Fuse("data").blown_by("Writing the log", OSError(number, os.strerror(number))))
+    [why] = reasons
+    assert why.startswith("this replica has run out of file descriptors")
+    assert "ulimit -n" in why

@@ -150,6 +150,16 @@ def test_unusable_directory_is_refused_with_clear_message(tmp_path: Path) -> Non
         open_directory(tmp_path)
 
 
+@pytest.mark.parametrize("number", [errno.ENOSYS, errno.ENOLCK, errno.EOPNOTSUPP])
+def test_file_system_without_flock_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+    def refuse(_: int) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(real.system, "lock", refuse)
+    with pytest.raises(StorageRefused, match=r"cannot lock files with flock .* XDG_STATE_HOME"):
+        open_directory(tmp_path)
+
+
 @pytest.mark.skipif(os.geteuid() == 0, reason="nothing is closed to root")
 def test_read_only_directory_is_refused(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)

@@ -238,3 +238,17 @@ def test_with_interrupted_at_any_line_releases_one_level(lock, background, side,
         if not place:
             break
     assert step > 20
+
+
+@SIDES
+def test_block_that_ends_in_another_thread_says_so_and_logs_no_interrupt(lock, side, thread, caplog):
+    def rows():
+        with getattr(lock, side):
+            yield
+
+    reading = rows()
+    next(reading)
+    with pytest.raises(RuntimeError, match=f"Only the thread or task that has acquired the {side} can release it"):
+        thread()(next, reading).result(WAIT_S)
+    assert "interrupt" not in caplog.text
+    getattr(lock, side).release()

@@ -40,3 +40,48 @@ def test_chosen_namespaces_and_test_runs_cause_no_warning(other):
     bench = Bench()
     attach(bench.open(), other)
     assert Projects(bench.machine).warnings(wanted(bench.open(), "/two")) == []
+
+
+def leave_job(bench, project, name="jobs"):
+    """Leaves an item in the project's queue, which no session uses any more."""
+    client = bench.open()
+    client.attach("Queue", name, 0, False, namespace=project).put(False, b"job")
+    client.close()
+
+
+def test_new_queue_is_warned_once_of_the_latest_sibling_with_data():
+    bench = Bench()
+    for release in ("9", "10"):
+        leave_job(bench, f"/releases/{release}")
+        leave_job(bench, f"/releases/{release}", "mails")
+    projects, new = Projects(bench.machine), bench.open()
+    [(session, text)] = projects.warnings(wanted(new, "/releases/11"))
+    assert session == new.id
+    assert "set DTHREADING_NAMESPACE=/releases/10 " in text
+    assert projects.warnings(wanted(new, "/releases/11")) == projects.recheck() == []
+    assert (
+        projects.warnings(Attach(new.id, 10, "/releases/11", "mails", "Queue", (0, False), Lifetime.NAMED, True)) == []
+    )
+
+
+@pytest.mark.parametrize("other", ["/elsewhere/1", "/releases/1/tools", "/releases"])
+def test_data_of_a_project_that_is_no_sibling_causes_no_warning(other):
+    bench = Bench()
+    leave_job(bench, other)
+    assert Projects(bench.machine).warnings(wanted(bench.open(), "/releases/2")) == []
+
+
+def test_queue_that_exists_already_is_not_warned_of_a_sibling():
+    bench = Bench()
+    leave_job(bench, "/releases/1")
+    leave_job(bench, "/releases/2")
+    assert Projects(bench.machine).warnings(wanted(bench.open(), "/releases/2")) == []
+
+
+def test_sibling_that_is_running_gives_only_the_warning_of_a_clash():
+    bench = Bench()
+    leave_job(bench, "/releases/1")
+    attach(bench.open(), "/releases/1")
+    projects, new = Projects(bench.machine), bench.open()
+    assert ["in use in two" in text for _, text in projects.warnings(wanted(new, "/releases/2"))] == [True, True]
+    assert projects.warnings(wanted(new, "/releases/2")) == []

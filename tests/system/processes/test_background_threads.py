@@ -1,0 +1,163 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a program can notice of our threads: its signals stay its own, and it can wait for all threads."""
+
+from __future__ import annotations
+
+import signal
+import textwrap
+from collections.abc import Iterator
+
+import pytest
+
+from tests.cluster import Cluster
+from tests.system.programs import Programs
+
+HELPERS = """
+import logging, multiprocessing, warnings
+from dthreading.futures import Executor
+
+warnings.simplefilter("ignore", DeprecationWarning)  # about a fork with threads
+
+def mask():
+    return sorted(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
+
+def fork_with_private_queue():
+    results = queue.Queue(private=True)
+    child = multiprocessing.get_context("fork").Process(target=results.put, args=(1,))
+    child.start()
+    results.get()
+    child.join()
+
+class UnpickledAsMask:
+    def __reduce__(self):
+        return mask, ()
+
+if __name__ == "__main__":
+"""
+
+USES = {
+    "lock": "threading.Lock(name='books').acquire()",
+    "fork": "fork_with_private_queue()",
+    "executor": "pool = Executor(max_workers=1); pool.submit(int).result()",
+    "named executor": "pool = Executor(max_workers=1, name='pool'); pool.submit(int).result()",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1, memory=True) as one:
+        yield one
+
+
+def main(*parts: str) -> str:
+    """The source of a program that runs these parts, and that an executor's workers can import."""
+    return HELPERS + "".join(textwrap.indent(textwrap.dedent(part), "    ") + "\n" for part in parts)
+
+
+@pytest.mark.parametrize("use", USES)
+def test_blocked_signal_stays_pending(start: Programs, use: str) -> None:
+    """The executor's thread unblocks signals while it works, so the program waits until it has finished."""
+    lines = """
+        def takes_sigterm(thread):
+            with open(f"/proc/self/task/{thread.native_id}/status") as status:
+                blocked = next(line.split()[1] for line in status if line.startswith("SigBlk"))
+            return not int(blocked, 16) >> (signal.SIGTERM - 1) & 1
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        while any(map(takes_sigterm, threading.enumerate())):
+            time.sleep(0.01)
+        os.kill(os.getpid(), signal.SIGTERM)
+    """
+    again = "pool.submit(int).result()" if "executor" in use else USES["fork"]
+    program = start(main(USES[use], lines, again, "say(signal.sigwait([signal.SIGTERM]) == signal.SIGTERM)"))
+    program.ends(says=("True",))
+
+
+def test_callbacks_unpickling_and_later_workers_of_an_executor_have_the_programs_mask(start: Programs) -> None:
+    program = start(
+        main("""
+        with Executor(max_workers=1, max_tasks_per_child=1) as pool:
+            gate, seen = threading.Event(name="gate"), []
+            pool.submit(gate.wait).add_done_callback(lambda _: seen.append(mask()))
+            gate.set()
+            say(pool.submit(mask).result(), pool.submit(UnpickledAsMask).result())
+        say(seen)
+    """)
+    )
+    program.ends(says=("[] []", "[[]]"))
+
+
+@pytest.mark.parametrize("first_use", ["lock", "fork"])
+def test_on_lost_and_log_handlers_have_the_programs_mask(start: Programs, first_use: str) -> None:
+    """After a fork, it is our thread for forks that starts the service thread."""
+    setup = """
+        logged = []
+        handler = logging.Handler()
+        handler.emit = lambda _: logged.append(mask())
+        logging.getLogger().addHandler(handler)
+        reports = []
+        threading.configure(on_lost=lambda _: reports.append(mask()), lease=2)
+    """
+    lines = """
+        threading.Lock(name="held").acquire()
+        say("holding")
+        while not (reports and logged):
+            time.sleep(0.01)
+        say(reports[0], logged[0])
+        told()
+    """
+    program = start(main(setup, USES[first_use], lines))
+    program.hears("holding")
+    program.stop()
+    start("threading.Lock(name='held').acquire()", script="next").ends()
+    program.go_on()
+    program.hears("[] []")
+
+
+def test_faulthandler_dumps_all_threads_at_a_signal_and_at_a_fault_in_ours(start: Programs) -> None:
+    program = start("""
+        import faulthandler, resource
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        threading.Lock(name="books").acquire()
+        faulthandler.enable()
+        faulthandler.register(signal.SIGUSR1)
+        os.kill(os.getpid(), signal.SIGUSR1)
+        say("dumped")
+        told()
+        [ours] = [thread for thread in threading.enumerate() if thread.name == "dthreading-client"]
+        signal.pthread_kill(ours.ident, signal.SIGSEGV)
+        told()
+    """)
+    program.hears("dumped")
+    assert "service_thread.py" in program.complaints()
+    program.tell()
+    program.ends(-signal.SIGSEGV, complains="Fatal Python error: Segmentation fault")
+
+
+def test_joining_all_threads_ends_with_the_programs_own(start: Programs) -> None:
+    lines = """
+        threading.Timer(0.1, say, ["worked"]).start()
+        for thread in threading.enumerate():
+            if thread is not threading.current_thread():
+                thread.join()
+        say(*sorted(thread.name for thread in threading.enumerate()))
+    """
+    program = start(main(USES["fork"], lines))
+    program.ends(says=("worked", "MainThread dthreading-client dthreading-forks"))
+
+
+def test_active_count_warns_once_when_only_our_threads_are_left(start: Programs) -> None:
+    program = start("""
+        import logging
+        handler = logging.Handler()
+        handler.emit = lambda record: say(record.getMessage().partition(",")[0])
+        logging.getLogger().addHandler(handler)
+        say(threading.active_count())
+        threading.Lock(name="books").acquire()
+        worker = threading.Timer(1000, int)
+        worker.start()
+        say(threading.active_count())
+        worker.cancel()
+        worker.join()
+        say(threading.active_count(), threading.active_count())
+    """)
+    program.ends(says=("1", "3", "active_count() includes the threads of dthreading (dthreading-client)", "2 2"))
