@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from typing import Final
 
 from dthreading._system.platforms import IS_LINUX, IS_POSIX
@@ -10,7 +12,7 @@ from dthreading._system.platforms import IS_LINUX, IS_POSIX
 if IS_POSIX:
     import resource
 
-__all__ = ["raise_descriptor_limit", "spare_descriptors"]
+__all__ = ["connections_limited_by", "is_out_of_descriptors", "raise_descriptor_limit", "spare_descriptors"]
 
 CONNECTIONS_MIN: Final = 16
 """This many connections are accepted however low the limit on descriptors is."""
@@ -47,6 +49,21 @@ def raise_descriptor_limit(connections_max: int) -> int:
         return connections_max
     available = soft - OTHER_DESCRIPTORS
     return max(min(connections_max, available), CONNECTIONS_MIN)
+
+
+def connections_limited_by(wanted: int, fitting: int) -> str:
+    """Names the limit for a message, given how many connections were wanted, and how many fit."""
+    if fitting >= wanted:
+        return "--connections-max"
+    if not IS_POSIX:
+        return "a limit on Windows"
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return f"the replica has inherited a limit of {soft} open files: raise `ulimit -n` where it is started"
+
+
+def is_out_of_descriptors(message: str) -> bool:
+    """Whether an error's message says that the process, or the system, can open no more files."""
+    return any(os.strerror(number) in message for number in (errno.EMFILE, errno.ENFILE))
 
 
 def spare_descriptors(connections: int) -> int:
