@@ -20,6 +20,7 @@ import json
 import logging
 from typing import Final, NamedTuple
 
+from dthreading._system.signal_masks import programs_signals
 from dthreading.errors import GroupUnreachable, LimitExceeded, LockLost, ObjectGone, OutcomeUnknown
 from dthreading.futures._messages import (
     RAISED,
@@ -99,7 +100,10 @@ def parse_item(item: object) -> AddressedBatch | None:
             attempts = tuple(CallAttempt(*attempt) for attempt in fields["lost_attempts"])
             return AddressedBatch(address, batch._replace(lost_attempts=attempts), fields["owner"])
         case _:
-            logging.getLogger("dthreading").warning("dropped an item of a pool's queue that no Executor has put there")
+            with programs_signals():
+                logging.getLogger("dthreading").warning(
+                    "dropped an item of a pool's queue that no Executor has put there"
+                )
             return None
 
 
