@@ -5,7 +5,7 @@ To select mutants: `python -m tests.faults.mutants NAME AREA ... --seeds 200`. P
 simulations until caught, which simulation, which check, and CPU seconds; or, if no simulation catches it, the
 test that does (as recorded with the mutant, not run here). The exit code is 1 if a mutant escapes both.
 
-`--record` saves the results, including escapes, in recorded.json, from which CI replays each mutant's simulation.
+`--record` saves the results, including escapes, in recorded.json, for `make test-mutants` to replay.
 `--again`, for use after a change to the simulator, searches only for mutants that their recorded simulations no
 longer catch. `--list` describes each mutant and what catches it.
 """

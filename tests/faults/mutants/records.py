@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads and writes recorded.json: the simulation that caught each mutant in the last search, if any did.
 
-CI replays that simulation. After a change to the simulator, a recorded seed may give a different simulation that
+`make test-mutants` replays it. After a change to the simulator, a recorded seed may give a different simulation that
 misses the mutant: search again with `python -m tests.faults.mutants --record`, for all mutants or the named ones.
 """
 
