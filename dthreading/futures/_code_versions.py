@@ -15,6 +15,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from dthreading._system.signal_masks import programs_signals
+
 
 class _CodeVersion(NamedTuple):
     spec: object
@@ -66,10 +68,11 @@ class CodeVersionCheck:
         self._warned.add((module, host))
         if module in {"__main__", "__mp_main__"}:
             module = getattr(ours.spec, "name", Path(ours.file).stem)
-        logging.getLogger("dthreading").warning(
-            "a worker on %s has another version of the module %r than this program, so its results may differ."
-            " Give it the same code, and restart it", host, module,
-        )  # fmt: skip
+        with programs_signals():
+            logging.getLogger("dthreading").warning(
+                "a worker on %s has another version of the module %r than this program, so its results may differ."
+                " Give it the same code, and restart it", host, module,
+            )  # fmt: skip
 
 
 def _version_of(module: str) -> _CodeVersion:

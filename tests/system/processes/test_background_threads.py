@@ -56,15 +56,9 @@ def main(*parts: str) -> str:
 
 @pytest.mark.parametrize("use", USES)
 def test_blocked_signal_stays_pending(start: Programs, use: str) -> None:
-    """The executor's thread unblocks signals while it works, so the program waits until it has finished."""
+    """It stays pending also while our threads briefly unblock signals for the program's code."""
     lines = """
-        def takes_sigterm(thread):
-            with open(f"/proc/self/task/{thread.native_id}/status") as status:
-                blocked = next(line.split()[1] for line in status if line.startswith("SigBlk"))
-            return not int(blocked, 16) >> (signal.SIGTERM - 1) & 1
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-        while any(map(takes_sigterm, threading.enumerate())):
-            time.sleep(0.01)
         os.kill(os.getpid(), signal.SIGTERM)
     """
     again = "pool.submit(int).result()" if "executor" in use else USES["fork"]
