@@ -55,6 +55,7 @@ SIMULATIONS: Final = {
     "uploads": ("uploads",),
     "keeping": ("keeping",),
     "partitions": ("partitions",),
+    "slow_disks": ("slow-disks",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no simulation has name servers

@@ -169,6 +169,12 @@ def _partitions() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.PARTITIONS)
 
 
+def _slow_disks() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which all disks are slow."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.SLOW_DISKS)
+
+
 def _transactions() -> Callable[[int], Any]:
     """Return a runner for the simulations of transactions."""
     running = importlib.import_module("tests.faults.sim.runner")
@@ -257,6 +263,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "signals": _signals,
     "uploads": _uploads,
     "partitions": _partitions,
+    "slow-disks": _slow_disks,
 }
 
 

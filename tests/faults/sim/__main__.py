@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 
 from tests.faults.sim.batch import simulations
-from tests.faults.sim.runner import DRAWN, PROGRAMS, shrunk
+from tests.faults.sim.runner import DRAWN, PROGRAMS, in_long_run, shrunk
 from tests.faults.sim.summary import NOTHING, Tally
 
 FIRST_SEEDS = range(10**9)
@@ -89,7 +89,7 @@ def main(argv: list[str] | None = None) -> int:
     for count, (seed, what) in enumerate(failures):
         print(f"seed {seed}: {what}")
         if count < SHRINK_AT_MOST:
-            print("the smallest simulation with this failure:", shrunk(seed, chosen).command(seed))
+            print("the smallest simulation with this failure:", shrunk(seed, in_long_run(seed, chosen)).command(seed))
     # The coverage goals do not apply to the simulations of programs.
     print(*(line for line in total.lines() if not (options.programs and line.endswith("NEVER"))), sep="\n")
     print(f"{len(failures)} failed" if failures else "none failed")

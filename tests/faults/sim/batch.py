@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 import traceback
 
-from tests.faults.sim.runner import DRAWN, Options, run_group
+from tests.faults.sim.runner import DRAWN, Options, in_long_run, run_group
 from tests.faults.sim.summary import NOTHING, Tally
 
 
@@ -17,7 +17,7 @@ def simulations(seeds: range, options: Options = DRAWN) -> tuple[Tally, list[tup
     for seed in seeds:
         before = time.process_time()
         try:
-            simulation = run_group(seed, options)
+            simulation = run_group(seed, in_long_run(seed, options))
         except Exception:
             failures.append((seed, traceback.format_exc()))
             continue

@@ -54,6 +54,7 @@ def _parser() -> argparse.ArgumentParser:
             "keeping",
             "partitions",
             "transactions",
+            "slow-disks",
             "consensus",
         ),
     )
@@ -116,6 +117,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulati
         keeping=options.what == "keeping",
         partitions=options.what == "partitions",
         transactions=options.what == "transactions",
+        slow_disks=options.what == "slow-disks",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

@@ -18,6 +18,7 @@ from tests.faults.sim.scenarios import database as database_scenario
 from tests.faults.sim.scenarios import deadlocks as deadlocks_scenario
 from tests.faults.sim.scenarios import kept_locks, queue_blocks, read_write_lock
 from tests.faults.sim.scenarios import partitions as partitions_scenario
+from tests.faults.sim.scenarios import slow_disks as slow_disks_scenario
 from tests.faults.sim.scenarios import transactions as transactions_scenario
 from tests.faults.sim.scenarios.authentication import GuardedSimulation
 from tests.faults.sim.scenarios.membership import MembershipSimulation
@@ -69,9 +70,13 @@ class Options(NamedTuple):
     """Select the scenario of lasting partitions."""
     transactions: bool = False
     """Select the scenario of transactions."""
+    slow_disks: bool = False
+    """Select the scenario in which all disks are slow."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of a seed."""
+        if self.slow_disks:
+            return slow_disks_scenario.plan_of(seed).without(self.without)
         if self.transactions:
             return transactions_scenario.plan_of(seed).without(self.without)
         if self.partitions:
@@ -129,10 +134,23 @@ DEADLOCKS = Options(deadlocks=True)
 KEEPING = Options(keeping=True)
 PARTITIONS = Options(partitions=True)
 TRANSACTIONS = Options(transactions=True)
+SLOW_DISKS = Options(slow_disks=True)
+
+SLOW_DISKS_EVERY = 7
+"""One seed in this many of a long run has slow disks. It is a prime, so that those seeds have every kind of plan."""
+
+
+def in_long_run(seed: int, options: Options) -> Options:
+    """Return the options with which a long run that was started with `options` runs this seed."""
+    if options == DRAWN and seed % SLOW_DISKS_EVERY == 0:
+        return SLOW_DISKS
+    return options
 
 
 def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Simulation:
     """Create the right kind of simulation for a plan."""
+    if plan.slow_disks:
+        return slow_disks_scenario.SlowDisksSimulation(plan, story)
     if plan.transactions:
         return transactions_scenario.TransactionsSimulation(plan, story)
     if plan.partitions:

@@ -19,6 +19,7 @@ from tests.faults.sim.checkers.invariants.members import MEMBERS_SOMETIMES
 from tests.faults.sim.clients.network_clients import SOMETIMES as GUESTS_SOMETIMES
 from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.injectors import FAULT_WEIGHTS, MEMBERSHIP_FAULTS
+from tests.faults.sim.scenarios import slow_disks
 
 _NOT_SIMULATED = frozenset({"Challenge", "CloseAtEnd", "Query", "QueryAnswer"})
 """Messages of the 0.1.0 handshake and of operators' queries, which the daemon's tests cover."""
@@ -38,6 +39,7 @@ def expected() -> list[str]:
         *sorted(kinds),
         *struck,
         *(f"action: {kind}" for kind in ACTIONS),
+        *(f"slow disks: {kind}" for kind in slow_disks.KINDS),
         *SOMETIMES,
         *MEMBERS_SOMETIMES,
         *GUESTS_SOMETIMES,

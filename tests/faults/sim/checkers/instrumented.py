@@ -79,6 +79,9 @@ class MonitoredProgram(GroupProgram):
             self._watch.begins_snapshot(core.machine)
             snapshot_is_sound(core.paxos, work.slot, work.promised)
         super()._snapshot(core, work)
+
+    def _do_snapshot_work(self, core: Any, work: Any, digest: bytes) -> None:
+        super()._do_snapshot_work(core, work, digest)
         if self._storage is not None and self._storage.snapshot is not None and not self.damaged:
             self._watch.kept[self.replica].covers(self._storage.snapshot.slot)
 

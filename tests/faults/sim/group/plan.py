@@ -116,6 +116,8 @@ class Plan(NamedTuple):
     """Whether its faults are lasting partitions (see scenarios/partitions.py)."""
     transactions: bool = False
     """Whether its programs commit transactions (see scenarios/transactions.py)."""
+    slow_disks: bool = False
+    """Whether all its disks become slow (see scenarios/slow_disks.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
         """Return the plan without the named parts."""

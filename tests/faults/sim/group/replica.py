@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import random
 from collections import Counter
+from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from dthreading.wire import codec, messages
@@ -98,6 +100,9 @@ class _Connection:
 
 class GroupProgram:
     """One replica of a group. It contains the disk, and so survives crashes."""
+
+    part_bytes = PART_BYTES
+    """The size of the parts in which it serves its snapshot."""
 
     def __init__(
         self,
@@ -376,13 +381,20 @@ class GroupProgram:
             cutting.count_applied(10**9)
 
     def _snapshot(self, core: Replica, work: SnapshotWork) -> None:
+        self._submit(work, partial(self._do_snapshot_work, core, work, core.machine.digest))
+
+    def _submit(self, work: SnapshotWork, job: Callable[[], None]) -> None:
+        """Run a job of the daemon's snapshot thread. It takes no time, unless a scenario overrides this."""
+        job()
+
+    def _do_snapshot_work(self, core: Replica, work: SnapshotWork, digest: bytes) -> None:
         storage = self._storage
         assert storage is not None
         if not isinstance(work, ServeSnapshot):
             self._enter("a fetched snapshot" if isinstance(work, KeepSnapshotPart) else "a snapshot")
         match work:
             case BeginSnapshot(slot=slot, configuration=configuration, chain=chain, promised=promised):
-                header = SnapshotHeader(slot, configuration, chain, core.machine.digest, promised)
+                header = SnapshotHeader(slot, configuration, chain, digest, promised)
                 if self._writing is not None:
                     self._writing.abort()
                 self._writing = storage.begin_snapshot(header)
@@ -400,7 +412,7 @@ class GroupProgram:
                 snapshot = storage.snapshot
                 if snapshot is not None:
                     offset = request.offset if request.slot == snapshot.slot else 0
-                    data = storage.read_snapshot(offset, PART_BYTES)
+                    data = storage.read_snapshot(offset, self.part_bytes)
                     last = offset + len(data) >= snapshot.size
                     part = SnapshotPart(snapshot.slot, snapshot.encode(), offset, data, last)
                     self._to_send.append((self._node_of(replica), part))

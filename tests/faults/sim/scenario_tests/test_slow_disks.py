@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations in which all disks are slow, which must cost nothing but the speed of writes."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.runner import DRAWN, SLOW_DISKS, in_long_run, run_group
+from tests.faults.sim.scenarios.slow_disks import KINDS
+from tests.scale import SCALE
+
+SEEDS = 40 * SCALE
+"""Each kind with each range of syncs, with three replicas and with five."""
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=[pytest.mark.deep] if seed >= len(KINDS) else []) for seed in range(SEEDS)]
+)
+def test_group_makes_progress_on_slow_disks(seed: int) -> None:
+    simulation = run_group(seed, SLOW_DISKS)
+    (fault,) = simulation.plan.faults
+    assert simulation.kernel.seen[f"slow disks: {fault.kind}"]
+    if fault.kind == "follower returns":
+        assert simulation.kernel.seen["a fetched snapshot is installed"]
+
+
+def test_long_run_includes_every_kind_of_slow_disks() -> None:
+    plans = [in_long_run(seed, DRAWN).plan(seed) for seed in range(40)]
+    assert {plan.faults[0].kind for plan in plans if plan.slow_disks} == set(KINDS)
