@@ -24,7 +24,9 @@ class Timing:
     election_ms: int = 500
     """A leader that was not heard for so long counts as dead. Each replica waits a random one to two times as long."""
     disk_ms: int = 1500
-    """A leader whose disk has not finished a sync for so long hands over: it sends heartbeats, but is of no use."""
+    """A disk that has kept a write waiting for so long hangs. Its replica does not stand for election. A leader hands
+    over, but waits longer if its followers are slow too.
+    """
 
 
 class Role(IntEnum):

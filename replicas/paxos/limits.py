@@ -24,5 +24,13 @@ PAGES_IN_FLIGHT: Final = 16
 With PAGE_BYTES this also bounds what a leader holds in memory for a follower that has stopped reading.
 """
 
+SLOWER_DISK_FACTOR: Final = 3
+"""How many times as long as its followers a leader may take to store an entry, in addition to `Timing.disk_ms`. Among
+equal disks it may take twice as long, if the entry just misses a sync. The rest allows for jitter.
+"""
+
+TIMED_ENTRIES: Final = 8
+"""How many measurements of its followers a leader remembers, so that one quick sync does not make a disk look good."""
+
 ENTRY_OVERHEAD_BYTES: Final = 32
 """What an entry costs beside its value, so that a flood of empty values is bounded too."""

@@ -16,6 +16,7 @@ from typing import Any, Final
 from replicas.paxos import messages
 from replicas.paxos.consensus import Role, Timing
 from replicas.paxos.core import Paxos
+from replicas.paxos.follower_delays import FollowerDelays
 from replicas.paxos.messages import Accept, Prepare, PreVote, PreVoteGranted, Promise, Refuse
 from replicas.paxos.values import NO_BALLOT, Durable
 from tests.faults.model_check.paxos.definitions import Event, Mail, Scope, configuration
@@ -192,6 +193,9 @@ class Replica(Process):
         if core._leadership is not None:
             for follower in core._leadership.followers.values():
                 follower.heard_ms = NOW
+            core._leadership.delays = FollowerDelays()
+        if core._candidacy is not None:
+            core._candidacy.is_outbid = True  # so that any candidacy may time out
 
     def _renumber(self, node: Node, core: Paxos) -> None:
         """Renumber the unsynced batches from the start, since the number of earlier batches is irrelevant."""

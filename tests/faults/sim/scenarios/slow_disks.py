@@ -2,13 +2,13 @@
 """Scenario in which all disks are slow for longer than a lease, and progress is checked while they are.
 
 A slow disk may make writes slow, but must cost nothing else. The leader stays, and its clients keep their sessions. A
-leader that dies, or whose disk hangs, gets a successor within a few ballots. A snapshot is copied only once.
+leader that dies, or whose disk hangs, gets a successor within a few ballots. A snapshot's copy goes on after a pause.
 """
 
 from __future__ import annotations
 
 import random
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -46,7 +46,9 @@ ELECTION_SYNCS: Final = 7
 HANG_SYNCS: Final = 10
 """The further syncs that it may take to tell a hanging disk from a slow one."""
 BALLOTS_MAX: Final = 2
-"""The rounds of ballots that it may take to replace a leader."""
+"""The rounds of ballots that it may take to replace a leader: a slow successor may hand over to a quick one."""
+COPIES_MAX: Final = 2
+"""How often a follower may begin to copy a snapshot. It may change its source while that loses little."""
 
 SEGMENT_SYNCS: Final = 64
 """The syncs with which the daemon zeroes the log's next segment, on the thread that also serves snapshots."""
@@ -82,8 +84,8 @@ class _Program(MonitoredProgram):
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
-        self.copies: Counter[int] = Counter()
-        """How often it has begun to copy a peer's snapshot, by slot."""
+        self.copies = 0
+        """How often it has begun to copy a peer's snapshot."""
         self.zeroes_segments = False
         self._served = 0
         self._jobs: deque[tuple[SnapshotWork, Callable[[], None]]] = deque()
@@ -94,7 +96,7 @@ class _Program(MonitoredProgram):
 
     def _submit(self, work: SnapshotWork, job: Callable[[], None]) -> None:
         if isinstance(work, KeepSnapshotPart) and work.part.offset == 0:
-            self.copies[work.part.slot] += 1
+            self.copies += 1
         self._jobs.append((work, job))
         if len(self._jobs) == 1:
             self._begin_job()
@@ -183,7 +185,7 @@ class SlowDisksSimulation(Simulation):
     def _hang_leader(self) -> None:
         leader = self._leader()
         self._expect_successor(leader, HANG_SYNCS + ELECTION_SYNCS)
-        leader.sync_us = (2 * LASTS_US, 2 * LASTS_US)
+        leader.sync_us = (LASTS_US, LASTS_US)
 
     def _expect_successor(self, leader: Host, syncs: int) -> None:
         before = self._round()
@@ -209,6 +211,6 @@ class SlowDisksSimulation(Simulation):
 
         def check() -> None:
             copies = follower.program.copies
-            assert max(copies.values(), default=0) <= 1, f"the copy of a snapshot has started over: {dict(copies)}"
+            assert copies <= COPIES_MAX, f"the copy of a snapshot has begun {copies} times"
 
         self.later(ONSET_US + LASTS_US, check)
