@@ -10,7 +10,12 @@ from replicas.replica.peer_messages import Learning
 __all__ = ["NEAR_ENTRIES", "LearnerProgress"]
 
 NEAR_ENTRIES: Final = 4096
-"""A learner is *near* the end of the log if it lacks at most this many entries. They fill one page."""
+"""A learner that is *near* the end of the log lacks at most this many entries. They fill one page."""
+
+NEAR_MS: Final = 10_000
+"""It also has every entry that was chosen this long ago, since few entries may hold much data. A learner needs a few
+syncs to show that, and they may take seconds.
+"""
 
 RATE_MS: Final = 500
 """The shortest interval over which a learner's rate of progress is measured."""
@@ -19,7 +24,10 @@ RATE_MS: Final = 500
 class LearnerProgress:
     """One learner's reports, as the leader or that learner itself has seen them."""
 
-    __slots__ = ("_sample", "_sample_ms", "heard_ms", "learning", "near_since_ms", "rate", "snapshot_rate")
+    __slots__ = (
+        "_goal", "_goal_ms", "_reached_ms", "_sample", "_sample_ms", "heard_ms", "learning", "near_since_ms", "rate",
+        "snapshot_rate",
+    )  # fmt: skip
 
     def __init__(self, learning: Learning, now_ms: int) -> None:
         self.learning = learning
@@ -33,6 +41,9 @@ class LearnerProgress:
         """The bytes of a snapshot that it has recently fetched in a second."""
         self._sample = learning
         self._sample_ms = now_ms
+        self._goal: int | None = None  # the slot that was the last chosen one at `_goal_ms`
+        self._goal_ms = now_ms
+        self._reached_ms: int | None = None  # the `_goal_ms` of the last goal that it has applied
 
     def heard(self, learning: Learning, now_ms: int) -> None:
         """Records a report, and updates the rates."""
@@ -45,6 +56,23 @@ class LearnerProgress:
             self.rate = max(0, (learning.applied - before.applied) * 1000 // span_ms)
             self.snapshot_rate = max(0, (learning.snapshot_bytes - before.snapshot_bytes) * 1000 // span_ms)
 
+    def compare(self, chosen: int) -> None:
+        """Compares the last report with the leader's log, which is chosen up to slot `chosen`."""
+        applied = self.learning.applied
+        if self._goal is not None:
+            if applied < self._goal:
+                return
+            self._reached_ms = self._goal_ms
+        self._goal = chosen
+        self._goal_ms = self.heard_ms
+        if applied >= chosen:
+            self._reached_ms = self.heard_ms
+
+    @property
+    def is_recent(self) -> bool:
+        """Whether `compare` has found it to have all that was chosen at some time within `NEAR_MS` of its report."""
+        return self._reached_ms is not None and self.heard_ms - self._reached_ms <= NEAR_MS
+
     def describe(self, chosen: int) -> str:
         """Describes the learner's progress, rate and remaining time, in a log that is chosen up to slot `chosen`."""
         applied, fetched, total = self.learning
@@ -55,7 +83,7 @@ class LearnerProgress:
             pace = f"{self.snapshot_rate / 1e6:,.1f} MB a second{left}"
             return f"fetches a snapshot: {fetched / 1e6:,.1f} of {total / 1e6:,.1f} MB, {pace}"
         missing = max(0, chosen - applied)
-        if missing <= NEAR_ENTRIES:
+        if applied and missing <= NEAR_ENTRIES:
             return f"has caught up with {applied:,} entries"
         left = _time_left(missing, self.rate)
         return f"catches up: {applied:,} of {chosen:,} entries, {self.rate:,} a second{left}"

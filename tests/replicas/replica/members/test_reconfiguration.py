@@ -10,7 +10,7 @@ from dthreading.wire import messages as wire
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
 from replicas.replica.members.admission import Admission
-from replicas.replica.members.learner_progress import NEAR_ENTRIES, LearnerProgress
+from replicas.replica.members.learner_progress import NEAR_ENTRIES, NEAR_MS, LearnerProgress
 from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.members.harness import group
@@ -100,6 +100,32 @@ def test_lagging_learner_is_not_promoted() -> None:
     assert said.startswith("replica 2 at r2 catches up: ")
     made.held.clear()
     made.until_done(leader, "add", "r2", b"r2")
+
+
+def test_learner_that_lacks_few_entries_is_not_promoted_without_them() -> None:
+    """Few entries may hold all of the group's data."""
+    made, leader = group(1)
+    made.held.add(Chosen)
+    made.join("r2")
+    made.ask(leader, "add", "r2", b"r2")
+    made.pass_ms(1000)
+    assert made.members(leader) == (1,)
+    assert made.ask(leader, "add", "r2", b"r2")["say"].startswith("replica 2 at r2 catches up: 0 of ")
+    made.held.clear()
+    made.until_done(leader, "add", "r2", b"r2")
+
+
+@pytest.mark.parametrize(("lag_ms", "is_recent"), [(100, True), (NEAR_MS // 3, True), (NEAR_MS + 100, False)])
+def test_learner_of_growing_log_is_judged_by_its_lag_in_time(lag_ms: int, *, is_recent: bool) -> None:
+    """It never has the last entry. One entry is chosen in 100 ms."""
+    learner = LearnerProgress(Learning(0, 0), 0)
+    verdicts = []
+    for chosen in range(1000, 1500):
+        learner.heard(Learning(chosen - lag_ms // 100, 0), 100 * chosen)
+        learner.compare(chosen)
+        verdicts.append(learner.is_recent)
+    assert not verdicts[0]
+    assert set(verdicts[200:]) == {is_recent}
 
 
 def test_learner_that_falls_behind_is_no_longer_caught_up() -> None:

@@ -304,7 +304,7 @@ class Members:
             assert heard is not None, f"replica {member.id} becomes a member, and was never heard"
             (applied, snapshot_bytes, *_), heard_ms, chosen = heard
             assert now_ms - heard_ms < SILENT_MS, f"replica {member.id} becomes a member, and is silent"
-            near = not snapshot_bytes and applied + NEAR_ENTRIES >= chosen
+            near = not snapshot_bytes and applied > 0 and applied + NEAR_ENTRIES >= chosen
             assert near, f"replica {member.id} becomes a member, and has {applied} of {chosen}"
 
     def _is_survived(self, leader: int, new: Configuration) -> None:
