@@ -17,7 +17,13 @@ __all__ = ["ProblemLines", "ProblemLog"]
 GRACE_MS: Final = 3000
 """A transient problem is logged only if it lasts this long: several elections, or a restart on an idle machine."""
 
-TRANSIENT: Final = (ProblemKind.NO_GROUP, ProblemKind.NO_LEADER, ProblemKind.MEMBER_SILENT, ProblemKind.DATABASE_AWAY)
+TRANSIENT: Final = (
+    ProblemKind.NO_GROUP,
+    ProblemKind.NO_LEADER,
+    ProblemKind.MEMBER_SILENT,
+    ProblemKind.DATABASE_AWAY,
+    ProblemKind.CANNOT_STORE,
+)
 """The kinds of problems to which `GRACE_MS` applies, since every start has them briefly."""
 
 

@@ -48,6 +48,6 @@ class Monitoring(HttpServer):
         return Response.text(HTTPStatus.OK, "ok")
 
     async def _readiness(self, _: HttpRequest) -> Response:
-        if why := why_unready(self._daemon.core):
+        if why := why_unready(self._daemon.core, disk_hangs=self._daemon.log.hangs):
             return Response.text(HTTPStatus.SERVICE_UNAVAILABLE, why)
         return Response.text(HTTPStatus.OK, "ready")

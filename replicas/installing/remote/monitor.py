@@ -49,9 +49,8 @@ class GroupStatus(NamedTuple):
 
     @property
     def serving(self) -> set[str]:
-        """The members that have a leader, and have caught up."""
-        answers = self._member_answers()
-        return {address for address, answer in answers.items() if answer["leader"] and answer["behind"] <= BEHIND_MAX}
+        """The members that have a leader, have caught up, and store new entries."""
+        return {address for address, answer in self._member_answers().items() if _serves(answer)}
 
     def is_electing(self, running: set[str]) -> bool:
         """Whether a majority of the members runs, but has yet to agree on a leader that answers.
@@ -140,6 +139,10 @@ class GroupMonitor:
         while time.monotonic() < deadline:
             time.sleep(POLL_S)
             yield self.fetch_status(addresses)
+
+
+def _serves(answer: ReplicaStatus) -> bool:
+    return bool(answer["leader"]) and answer["behind"] <= BEHIND_MAX and not answer.get("cannot_store")
 
 
 def _check_running(host: RemoteHost) -> None:

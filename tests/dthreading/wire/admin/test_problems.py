@@ -21,6 +21,7 @@ def problems(changes):
     "changes",
     [
         {},
+        {"cannot_store": ""},
         {"role": "newcomer", "leader": None},
         {"cluster": "", "role": "joining", "leader": None},
         {"certificate_ends": NOW_S + ENDS_SOON_S, "disk_free": 10**9},
@@ -55,6 +56,7 @@ def test_healthy_replica_has_no_problems(changes):
         ({"credentials_error": "line 2"}, ProblemKind.CREDENTIALS_UNUSABLE, "or revocation is in force: line 2"),
         ({"disk_free": 5_000_000}, ProblemKind.DISK_FULL, "5 MB left"),
         ({"directory_gone": True, "disk_free": 0}, ProblemKind.DIRECTORY_GONE, "without its data directory, /data"),
+        ({"cannot_store": "its disk hangs"}, ProblemKind.CANNOT_STORE, "its disk hangs. Stop no other member"),
         ({"broken": 2}, ProblemKind.OBJECTS_BROKEN, "2 objects are broken"),
     ],
 )

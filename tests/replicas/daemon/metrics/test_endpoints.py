@@ -12,17 +12,20 @@ from typing import Any
 
 import pytest
 
+from replicas.daemon.disk.logwriter import LogWriter
 from replicas.daemon.metrics.endpoints import MISSING, Monitoring
+from replicas.daemon.metrics.figures import FigureReader
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.bound_sockets import bind_service
+from tests.replicas.daemon.harness import Running
 
 
 def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """The probes still answer, and /metrics names the missing package."""
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     monkeypatch.delitem(sys.modules, "replicas.daemon.metrics.exposition", raising=False)
-    daemon: Any = SimpleNamespace(core=None, log=SimpleNamespace())
+    daemon: Any = SimpleNamespace(core=None, log=SimpleNamespace(hangs=False))
     daemon.on_state_discarded = []
     pages = Monitoring(daemon, daemon)._pages
     answers = {path: asyncio.run(make("")) for path, make in pages.items()}  # type: ignore[arg-type]
@@ -31,6 +34,20 @@ def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.Mon
         (HTTPStatus.OK, "ok"),
         (HTTPStatus.SERVICE_UNAVAILABLE, "it is in no group yet"),
     ]
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_hung_disk_makes_a_replica_unready_but_not_unhealthy(
+    running: Running, monkeypatch: pytest.MonkeyPatch, hangs: bool
+) -> None:
+    monkeypatch.setattr(LogWriter, "hangs", hangs)
+    run = running.loop.run_until_complete
+    pages: Any = Monitoring(running.daemon, running.health)._pages
+    assert run(pages["/healthz"]("")).status == HTTPStatus.OK
+    assert run(pages["/readyz"]("")).status == (HTTPStatus.SERVICE_UNAVAILABLE if hangs else HTTPStatus.OK)
+    figures: Any = run(FigureReader(running.daemon, running.health).read())
+    assert (figures["ready"], figures["worries"]["cannot_store",]) == (not hangs, hangs)
+    assert running.health.status()["cannot_store"] == ("its disk does not answer" if hangs else "")
 
 
 def test_invalid_or_busy_metrics_address_is_refused() -> None:

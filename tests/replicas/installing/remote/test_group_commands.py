@@ -68,6 +68,17 @@ def test_replace_waits_for_running_election(meanwhile: dict[str, int | None], tm
         replace_the_first(meanwhile, meanwhile, {"two": 2, "three": 2}, folder=tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("reported", "serves"), [({}, True), ({"cannot_store": ""}, True), ({"cannot_store": "a"}, False)]
+)
+def test_group_is_not_healthy_while_a_member_cannot_store(reported: dict[str, str], serves: bool) -> None:
+    """Each restart of an upgrade waits for a healthy group. Earlier releases do not send the field."""
+    alike = {"member": True, "cluster": "c", "epoch": 1, "servers": HOSTS, "ids": [1, 2, 3], "behind": 0, "leader": 1}
+    answers = {host: {**alike, "replica": number} for number, host in enumerate(HOSTS, 1)}
+    answers["two"] |= reported
+    assert monitor.GroupStatus(answers, problems=[]).is_healthy(HOSTS) == serves
+
+
 def test_replace_without_majority_is_refused_immediately(tmp_path: Path) -> None:
     with pytest.raises(BadOptions, match="the group does not serve"):
         replace_the_first({"two": None}, {"two": 2}, folder=tmp_path)

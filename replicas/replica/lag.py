@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides whether a follower is catching up, so that operators stop no other member meanwhile.
+
+A count of entries would say nothing, since a thousand of them may be a few bytes or gigabytes. So the follower notes
+the leader's last chosen slot as its *target*, and measures how long it takes to apply that. Then it notes the next one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__ = ["LAG_MS_MAX", "PAUSE_MS", "Lag"]
+
+LAG_MS_MAX: Final = 10_000
+"""A follower that needs longer for a target is catching up. It is enough for several syncs on a very slow disk."""
+
+PAUSE_MS: Final = 3000
+"""After so long without an update, the process was paused, and what it has heard of the leader is out of date."""
+
+
+class Lag:
+    """How one follower keeps up with its leader."""
+
+    __slots__ = ("_target", "_target_ms", "_updated_ms", "is_catching_up")
+
+    def __init__(self) -> None:
+        self.is_catching_up = True
+        """Set whenever entries may have been missed, and cleared when a target is reached in time."""
+        self._target: int | None = None
+        self._target_ms = 0
+        """When the target was noted."""
+        self._updated_ms = 0
+
+    def lose_leader(self) -> None:
+        """The follower has not heard a leader, and so does not know what it is missing."""
+        self.is_catching_up = True
+        self._target = None
+
+    def need_snapshot(self, slot: int, now_ms: int) -> None:
+        """The follower can get the entry in `slot` only as part of a peer's snapshot."""
+        self.is_catching_up = True
+        if self._target is None or self._target < slot:
+            self._target = slot
+            self._target_ms = now_ms
+
+    def update(self, applied: int, leader_commit: int, now_ms: int) -> None:
+        """Call often while a leader is heard. `leader_commit` is the last slot that it has reported as chosen."""
+        was_paused = now_ms - self._updated_ms > PAUSE_MS
+        self._updated_ms = now_ms
+        if was_paused and self._target is not None:
+            self.lose_leader()
+            return
+        is_in_time = now_ms - self._target_ms <= LAG_MS_MAX
+        if self._target is not None and applied < self._target:
+            if not is_in_time:
+                self.is_catching_up = True
+            return
+        if applied >= leader_commit or (self._target is not None and is_in_time):
+            self.is_catching_up = False
+        self._target = leader_commit
+        self._target_ms = now_ms

@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When a follower counts as catching up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from replicas.paxos.messages import Truncated
+from replicas.replica.lag import LAG_MS_MAX, PAUSE_MS, Lag
+from tests.replicas.replica.harness import Group, other_than
+
+STEP_MS = 100
+
+
+class Follower:
+    """Follows a leader that chooses one entry each millisecond. It has just caught up."""
+
+    def __init__(self) -> None:
+        self.lag = Lag()
+        self.now_ms = 100_000
+        self.lag.update(self.now_ms, self.now_ms, self.now_ms)
+        assert not self.lag.is_catching_up
+
+    def run(self, span_ms: int, applied_at: Callable[[int], int]) -> list[bool]:
+        """Returns whether it is catching up after each step."""
+        seen = []
+        for _ in range(span_ms // STEP_MS):
+            self.now_ms += STEP_MS
+            self.lag.update(applied_at(self.now_ms), self.now_ms, self.now_ms)
+            seen.append(self.lag.is_catching_up)
+        return seen
+
+
+def test_busy_follower_that_is_always_seconds_behind_is_not_catching_up() -> None:
+    assert not any(Follower().run(60_000, lambda now_ms: now_ms - 5000))
+
+
+def test_follower_that_falls_behind_is_catching_up_until_it_reaches_a_target_in_time() -> None:
+    follower = Follower()
+    stuck = follower.now_ms + 1
+    assert not any(follower.run(LAG_MS_MAX, lambda _: stuck))
+    assert follower.run(LAG_MS_MAX, lambda _: stuck)[-1]
+    assert all(follower.run(60_000, lambda now_ms: now_ms - LAG_MS_MAX - 1000))
+    assert not follower.run(1000, lambda now_ms: now_ms - 200)[-1]
+
+
+def test_follower_that_has_heard_no_leader_is_catching_up_until_it_has_what_it_missed() -> None:
+    follower = Follower()
+    follower.lag.lose_leader()
+    assert follower.run(5 * STEP_MS, lambda now_ms: now_ms - 3 * STEP_MS) == [True, True, True, False, False]
+
+
+def test_follower_that_was_paused_is_catching_up_until_it_has_what_it_missed() -> None:
+    follower = Follower()
+    stuck = follower.now_ms
+    follower.now_ms += PAUSE_MS
+    assert all(follower.run(1000, lambda _: stuck))
+    assert follower.run(STEP_MS, lambda now_ms: now_ms) == [False]
+
+
+def test_healthy_members_are_not_behind() -> None:
+    group = Group()
+    group.open(group.leader(), 5)
+    for _ in range(20):
+        group.pass_ms(20)
+        assert [replica.why_behind() for replica in group.replicas.values()] == ["", "", ""]
+
+
+def test_member_that_returns_is_behind_until_it_has_the_missed_entries() -> None:
+    """It hears the same leader again, and lacks only a few entries."""
+    group = Group()
+    leader = group.leader()
+    group.pass_ms(200)
+    number = other_than(leader)
+    group.isolate(number)
+    for connection in (5, 6, 7):
+        group.open(leader, connection)
+    group.pass_ms(2000)
+    group.cut = {(number, leader)}  # so that the leader does not learn what to send again
+    group.pass_ms(200)
+    returned = group.replicas[number]
+    missing = group.replicas[leader].machine.applied - returned.machine.applied
+    assert returned.why_behind() == f"it has {missing} log entries to catch up with"
+    group.cut.clear()
+    group.pass_ms(500)
+    assert returned.why_behind() == ""
+
+
+def test_member_that_needs_a_snapshot_is_behind_at_once() -> None:
+    group = Group()
+    leader = group.leader()
+    group.pass_ms(200)
+    number = other_than(leader)
+    follower = group.replicas[number]
+    group.isolate(number)
+    group.open(leader, 5)
+    group.cut = {(number, leader)}
+    group.pass_ms(200)
+    assert follower.why_behind() == ""
+    follower.on_peer_message(leader, Truncated(follower.machine.applied + 2))
+    group.take(number)
+    assert follower.why_behind()
