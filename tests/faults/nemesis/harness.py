@@ -24,7 +24,8 @@ from dthreading.objects import ready
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import Host, MachineGroup
-from dthreading.testing.nemesis import CUTS, Nemesis, Striker
+from dthreading.testing.nemesis import CUTS, Striker
+from tests.faults.nemesis.disks import DiskNemesis
 from tests.faults.nemesis.history_check import CheckResult, check_histories
 
 LEASE_S: Final = 3.0
@@ -124,10 +125,14 @@ class Fire:
         kinds: the nemeses that inject faults into the replicas.
         seed: the seed of the random choices.
         machines: whether each process has its own simulated machine.
+        sync_s: the delay of all syncs. With a few milliseconds, the leader writes its log on a thread.
 
     """
 
-    def __init__(self, folder: Path, size: int, kinds: tuple[str, ...], seed: int, *, machines: bool = True) -> None:
+    def __init__(
+        self, folder: Path, size: int, kinds: tuple[str, ...], seed: int, *, machines: bool = True, sync_s: float = 0.0
+    ) -> None:
+        self.sync_s = sync_s
         self.folder = folder
         self.size = size
         self.machines = machines
@@ -158,7 +163,8 @@ class Fire:
         return (MachineGroup if self.machines else Group)(self.size, directory=self.folder / "group")
 
     def make_nemesis(self) -> Striker:
-        return Nemesis(self.group, *self.kinds, every=LEASE_S, lasts=3 * LEASE_S, seed=int(self.seed))
+        seed = int(self.seed)
+        return DiskNemesis(self.group, *self.kinds, every=LEASE_S, lasts=3 * LEASE_S, seed=seed, sync_s=self.sync_s)
 
     def machine(self, name: str) -> Host | LocalHost:
         """Return a machine for a client."""
