@@ -17,7 +17,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 import dthreading
-from tests.system.situations import interrupts, kept_locks, second_process
+from tests.system.situations import interrupts, kept_locks, pauses, second_process
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run, try_use
@@ -162,6 +162,12 @@ def pause(subjects: list[Subject]) -> None:
     except dthreading.LockLost:
         for subject, expected in zip(subjects, states, strict=True):
             _report_data_kept(subject, objects, expected)
+
+
+def pause_before_call(subjects: list[Subject]) -> None:
+    check = pauses.Pauses().check
+    for subject in subjects:
+        report(subject, for_each_use(subject, check))
 
 
 def paused_waiting(subjects: list[Subject]) -> None:
