@@ -21,6 +21,11 @@ def test_signals_are_neither_lost_nor_doubled(variant: Variant) -> None:
 
 
 @pytest.mark.deep
+def test_permits_of_a_silently_killed_holder_return_when_they_are_wanted() -> None:
+    simulation_of(158).run()
+
+
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(100, 100 + 8 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
     simulation_of(seed).run()
