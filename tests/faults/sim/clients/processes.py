@@ -290,6 +290,8 @@ class Process(SimulatedClient):
         self._tell_news()
         self.line.flush()
         self._plan(now)
+        if self._service.has_requests():  # the real thread does not sleep then
+            self._call_service()
         if self._periodic_tasks_at <= now:
             self._periodic_tasks_at = NEVER
         if self._service.periodic_tasks_at < self._periodic_tasks_at:

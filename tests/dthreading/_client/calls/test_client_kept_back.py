@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What becomes of a call that was kept back after a pause, while the group does not answer."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from types import SimpleNamespace
+
+import pytest
+from client_fake import Fake
+
+from dthreading._client.calls import client as client_module
+from dthreading._client.calls.client import Client
+from dthreading._client.connection import session_events
+from dthreading._client.session.calls import CHANGE, PUT, READ, Request, Target
+from dthreading.errors import GroupUnreachable, OutcomeUnknown, WrongGroup
+from dthreading.wire.messages import Lifetime
+from tests.call_helpers import Caller, target, until
+
+JOBS = target("jobs")
+LEASE_S = 300
+
+
+@pytest.fixture
+def paused(fake: Fake, make_client: Callable[..., Client], monkeypatch: pytest.MonkeyPatch) -> Client:
+    """A client whose lease is in doubt, and stays so."""
+    pauses = []
+    monkeypatch.setattr(client_module, "_clock_for", lambda _: lambda: time.monotonic() + sum(pauses))
+    client = make_client(fake, lease=LEASE_S, patience=LEASE_S)
+    client.call(JOBS, "echo", (), READ)
+    fake.order(lambda: setattr(fake, "deaf", True))
+    pauses.append(LEASE_S)
+    return client
+
+
+def kept_back_put(client: Client) -> Caller:
+    putter = Caller(client, JOBS, "put", (1,), PUT)
+    until(lambda: client.service.session.kept_back)
+    return putter
+
+
+def test_closing_wakes_its_caller(paused: Client) -> None:
+    putter = kept_back_put(paused)
+    paused.close()
+    assert isinstance(putter.result(), GroupUnreachable)
+
+
+def test_forked_child_leaves_it_to_the_parent(paused: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    putter = kept_back_put(paused)
+    with monkeypatch.context() as in_child:
+        in_child.setattr(paused.service.dialer, "close", lambda **_: None)
+        paused.after_fork()
+    assert isinstance(putter.result(), OutcomeUnknown)
+    paused.service.wake()
+    assert paused.service.ended.acquire(timeout=20)
+    paused.service.dialer.close()
+
+
+def test_object_of_another_group_is_still_refused(paused: Client) -> None:
+    putter = kept_back_put(paused)
+    foreign = Target("test", "jobs", "Lock", (), Lifetime.NAMED, "other")
+    with pytest.raises(WrongGroup):
+        paused.call(JOBS, "put", (foreign,), CHANGE, others=(foreign,))
+    paused.close()
+    putter.result()
+
+
+@pytest.mark.parametrize("is_holder", [False, True])
+def test_change_that_nobody_awaits_is_kept_back_unless_by_a_holder(
+    paused: Client, is_holder: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session_events, "holders", [lambda _: is_holder])
+    wake = SimpleNamespace(has_callback=True, locked=lambda: False)
+    call = paused.start_call(Request(JOBS, "put", (1,), CHANGE), wake)
+    until(lambda: not paused.service.has_requests())
+    assert (call in paused.service.session.kept_back) != is_holder
+    paused.close()
+    if is_holder:
+        call.session.finish(call)
