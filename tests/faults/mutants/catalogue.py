@@ -52,6 +52,7 @@ SIMULATIONS: Final = {
     "many_keys": ("many-keys",),
     "lifetimes": ("runs",),
     "signals": ("signals",),
+    "pauses": ("pauses",),
     "uploads": ("uploads",),
     "keeping": ("keeping",),
     "partitions": ("partitions",),

@@ -175,6 +175,12 @@ def _slow_disks() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.SLOW_DISKS)
 
 
+def _pauses() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which processes are paused between their calls."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.PAUSES)
+
+
 def _transactions() -> Callable[[int], Any]:
     """Return a runner for the simulations of transactions."""
     running = importlib.import_module("tests.faults.sim.runner")
@@ -261,6 +267,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "several-queues": _several_queues,
     "runs": _runs,
     "signals": _signals,
+    "pauses": _pauses,
     "uploads": _uploads,
     "partitions": _partitions,
     "slow-disks": _slow_disks,

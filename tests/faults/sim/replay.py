@@ -55,6 +55,8 @@ def _parser() -> argparse.ArgumentParser:
             "partitions",
             "transactions",
             "slow-disks",
+            "signals",
+            "pauses",
             "consensus",
         ),
     )
@@ -118,6 +120,8 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulati
         partitions=options.what == "partitions",
         transactions=options.what == "transactions",
         slow_disks=options.what == "slow-disks",
+        signals=options.what == "signals",
+        pauses=options.what == "pauses",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

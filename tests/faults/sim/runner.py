@@ -18,6 +18,8 @@ from tests.faults.sim.scenarios import database as database_scenario
 from tests.faults.sim.scenarios import deadlocks as deadlocks_scenario
 from tests.faults.sim.scenarios import kept_locks, queue_blocks, read_write_lock
 from tests.faults.sim.scenarios import partitions as partitions_scenario
+from tests.faults.sim.scenarios import pauses as pauses_scenario
+from tests.faults.sim.scenarios import signals as signals_scenario
 from tests.faults.sim.scenarios import slow_disks as slow_disks_scenario
 from tests.faults.sim.scenarios import transactions as transactions_scenario
 from tests.faults.sim.scenarios.authentication import GuardedSimulation
@@ -72,9 +74,17 @@ class Options(NamedTuple):
     """Select the scenario of transactions."""
     slow_disks: bool = False
     """Select the scenario in which all disks are slow."""
+    signals: bool = False
+    """Select the scenario of signals through semaphores."""
+    pauses: bool = False
+    """Select the scenario of pauses between calls."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of a seed."""
+        if self.signals:
+            return signals_scenario.plan_of(seed).without(self.without)
+        if self.pauses:
+            return pauses_scenario.plan_of(seed).without(self.without)
         if self.slow_disks:
             return slow_disks_scenario.plan_of(seed).without(self.without)
         if self.transactions:
@@ -135,6 +145,7 @@ KEEPING = Options(keeping=True)
 PARTITIONS = Options(partitions=True)
 TRANSACTIONS = Options(transactions=True)
 SLOW_DISKS = Options(slow_disks=True)
+PAUSES = Options(pauses=True)
 
 SLOW_DISKS_EVERY = 7
 """One seed in this many of a long run has slow disks. It is a prime, so that those seeds have every kind of plan."""
@@ -149,6 +160,10 @@ def in_long_run(seed: int, options: Options) -> Options:
 
 def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Simulation:
     """Create the right kind of simulation for a plan."""
+    if plan.signals:
+        return signals_scenario.class_of(plan.seed)(plan, story)
+    if plan.pauses:
+        return pauses_scenario.PausesSimulation(plan, story)
     if plan.slow_disks:
         return slow_disks_scenario.SlowDisksSimulation(plan, story)
     if plan.transactions:

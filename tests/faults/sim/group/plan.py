@@ -118,6 +118,10 @@ class Plan(NamedTuple):
     """Whether its programs commit transactions (see scenarios/transactions.py)."""
     slow_disks: bool = False
     """Whether all its disks become slow (see scenarios/slow_disks.py)."""
+    signals: bool = False
+    """Whether its programs send signals through semaphores (see scenarios/signals.py)."""
+    pauses: bool = False
+    """Whether its processes are paused between their calls (see scenarios/pauses.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
         """Return the plan without the named parts."""

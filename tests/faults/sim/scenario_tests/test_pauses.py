@@ -5,14 +5,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.scenarios.pauses import simulation_of
+from tests.faults.sim.runner import PAUSES, run_group
 from tests.scale import SCALE
 
 
 def test_change_after_a_pause_happens_once_or_finds_the_group_unreachable() -> None:
-    simulation = simulation_of(0)
-    simulation.run()
-    seen = simulation.kernel.seen
+    seen = run_group(0, PAUSES).kernel.seen
     assert seen["pauses: went on in a new session"]
     assert seen["pauses: went on in the same session"]
     assert seen["pauses: unreachable"]
@@ -21,4 +19,4 @@ def test_change_after_a_pause_happens_once_or_finds_the_group_unreachable() -> N
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(1, 1 + 3 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
-    simulation_of(seed).run()
+    run_group(seed, PAUSES)

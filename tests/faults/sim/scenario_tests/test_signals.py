@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.faults.sim.replay import main as replay
 from tests.faults.sim.scenarios.signals import MEMORY, Variant, simulation_of
 from tests.scale import SCALE
 
@@ -22,7 +23,7 @@ def test_signals_are_neither_lost_nor_doubled(variant: Variant) -> None:
 
 @pytest.mark.deep
 def test_permits_of_a_silently_killed_holder_return_when_they_are_wanted() -> None:
-    simulation_of(158).run()
+    assert replay(["signals", "158"]) == 0
 
 
 @pytest.mark.deep

@@ -26,7 +26,7 @@ from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.coroutines import CoroutinesSimulation, run_loop
 from tests.faults.sim.scenarios.paused_clients import Standing
 
-__all__ = ["simulation_of"]
+__all__ = ["PausesSimulation", "plan_of"]
 
 LEASE_S: Final = TTL_MS / 1000
 FAULTS_US: Final = 20 * TTL_MS * 1000
@@ -173,9 +173,6 @@ class PausesSimulation(Standing, CoroutinesSimulation):
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed."""
     clients = (Part("c1", ("requesting",), 0.5), Part("c2", ("requesting",), 0.5), Part("c3", ("holding",), 0.5))
-    return user_programs.plan_of(seed)._replace(faults_us=FAULTS_US, clients=clients, faults=(), moments=())
-
-
-def simulation_of(seed: int, story: Callable[[str], None] | None = None) -> PausesSimulation:
-    """Return the simulation of a seed."""
-    return PausesSimulation(plan_of(seed), story)
+    return user_programs.plan_of(seed)._replace(
+        faults_us=FAULTS_US, clients=clients, faults=(), moments=(), pauses=True
+    )
