@@ -90,8 +90,12 @@ class Simulation:
 
     def boot(self, name: str) -> None:
         hidden = shlex.join([str(ROOT / "dthreading"), str(ROOT / "replicas"), sysconfig.get_path("purelib")])
+        self.start_sshd(name, BOOT.format(hidden=hidden, sshd=SSHD))
+
+    def start_sshd(self, name: str, script: str) -> None:
+        """Run the shell script, which ends by executing sshd, as the first process of the host."""
         apart = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
-        words = (*apart, "sh", "-c", BOOT.format(hidden=hidden, sshd=SSHD), "sh", self.home(name).parent)
+        words = (*apart, "sh", "-c", script, "sh", self.home(name).parent)
         self.running[name] = sshd = self.hosts[name].start(*words, stderr=subprocess.PIPE)
         said = sshd.stderr.readline()
         assert b"Server listening" in said, said
@@ -155,11 +159,11 @@ def require_sshd() -> None:
 
 
 @contextlib.contextmanager
-def new_simulation() -> Iterator[Simulation]:
+def new_simulation(kind: type[Simulation] = Simulation) -> Iterator[Simulation]:
     require_sshd()
     # Not in /tmp, which may be a memory file system that `up` would refuse.
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder, Network() as network:
-        simulation = Simulation(network, Path(folder))
+        simulation = kind(network, Path(folder))
         try:
             yield simulation
         finally:

@@ -1,88 +1,127 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Running tests on hosts reached by ssh. Both hosts are this machine, through the test's own server on loopback."""
+"""Running tests on hosts reached by ssh, which differ from the tester's machine."""
 
 from __future__ import annotations
 
-import contextlib
-import socket
-import subprocess
+import codecs
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from dthreading.testing.machines.real_hosts import read_hosts
-from tests.addresses import reserved
-from tests.ssh_hosts import BOOT, SSHD, configure_sshd, require_sshd
+from dthreading.testing.machines.real_hosts import RealHost, read_hosts
+from tests.dthreading.testing.machines.different_hosts import USER_ID, DifferentHosts, other_python, own_python
+from tests.ssh_hosts import WAIT_S, new_simulation
 
-pytest_plugins = ["pytester"]
-
-SETTINGS = """
-ListenAddress 127.0.0.1:{port}
-HostKey {folder}/host
-AuthorizedKeysFile {folder}/key.pub
-PidFile none
-StrictModes no
-UsePAM no
-PasswordAuthentication no
-PermitRootLogin yes
-AllowStreamLocalForwarding yes
-"""
-
-TOGETHER = """
-import os
+TOGETHER = f"""
+import csv, os, socket, sys
 import dthreading
+import shop
 
-def test_hosts_meet(worker_barrier, dthreading_group, tmp_path):
-    assert os.environ["SSH_CONNECTION"]
+def test_hosts_differ(tmp_path):
+    assert os.getuid() == {USER_ID}
+    assert dthreading.__file__.startswith(os.environ["HOME"])
+    assert (sys.version_info[:2] == {sys.version_info[:2]}) == (socket.gethostname() == "a")
+    assert csv.__file__.startswith(sys.base_prefix)
+    (tmp_path / "file").touch()
+
+def test_worker_crashes():
+    if socket.gethostname() == "b":
+        os._exit(1)
+
+def test_hosts_meet(worker_barrier, dthreading_group):
     counted = dthreading.Semaphore(0, name="counted")
     counted.release()
     worker_barrier.wait()
     assert dthreading.Semaphore(0, name="counted").acquire(timeout=60)
-    if os.environ["PYTEST_XDIST_WORKER"] == "a":
+    worker_barrier.wait()
+    if socket.gethostname() == "a":
         dthreading_group.kill("r1")
         dthreading_group.start("r1")
     with dthreading.Lock(name="after that"):
         pass
 """
 
+WAITS = """
+import socket, time
 
-@pytest.fixture
-def server(tmp_path: Path) -> Iterator[str]:
-    """The arguments of `ssh` that reach this host."""
-    require_sshd()
-    (tmp_path / "home").mkdir()
-    for name in ("host", "key"):
-        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / name], check=True)
-    with contextlib.ExitStack() as stack:
-        host, port = stack.enter_context(reserved()).split(":")
-        configure_sshd(tmp_path / "home", SETTINGS.format(port=port, folder=tmp_path))
-        boot = ["unshare", "--mount", "sh", "-c", BOOT.format(hidden="", sshd=SSHD), "sh", tmp_path]
-        running = stack.enter_context(subprocess.Popen(boot, stderr=subprocess.DEVNULL))
-        stack.callback(running.terminate)
-        while True:
-            try:
-                socket.create_connection((host, int(port))).close()
-                break
-            except ConnectionRefusedError:
-                assert running.poll() is None, "sshd did not start"
-        me = "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR"
-        yield f"-F none -i {tmp_path}/key -p {port} {me} 127.0.0.1"
+def test_waits():
+    if socket.gethostname() == "b":
+        time.sleep(3600)
+"""
+
+IMPATIENT = """
+from dthreading.testing.machines import real_hosts
+real_hosts.OPTIONS["ServerAliveInterval"] = 1
+
+def pytest_testnodedown(node):
+    print(node.gateway.id, "has finished", flush=True)
+"""
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[DifferentHosts]:
+    with new_simulation(DifferentHosts) as made:
+        made.add_host("a", own_python())
+        made.add_host("b", other_python())
+        yield made
 
 
 @pytest.mark.deep
-def test_plugin_runs_tests_on_ssh_hosts(server: str, pytester: pytest.Pytester) -> None:
-    hosts = "".join(f'[{name}]\nssh = "{server}"\naddress = "127.0.0.1"\n' for name in ("a", "b"))
-    (pytester.path / "hosts.toml").write_text(hosts)
-    pytester.makepyfile(test_it=TOGETHER)
-    result = pytester.runpytest_subprocess("-pno:cacheprovider", "--dthreading=1", "--machines=hosts.toml", timeout=100)
-    result.assert_outcomes(passed=2)
+def test_plugin_runs_tests_on_hosts_that_differ(hosts: DifferentHosts) -> None:
+    """A worker that crashes is replaced. `shop` is found only through the tester's PYTHONPATH."""
+    hosts.deploy("src/shop.py", "")
+    hosts.deploy("together/test_it.py", TOGETHER)
+    hosts.deploy("together/test_changed.py", "")
+    (hosts.copy_of_project("b") / "together/test_changed.py").write_text("# an old copy")
+    (hosts.project / "together/test_new.py").write_text("def test_new(): pass")
+    run = hosts.start_pytest("together")
+    said, _ = run.communicate(timeout=WAIT_S)
+    assert "1 failed, 5 passed" in said, said
+    assert "worker 'b' crashed while running 'together/test_it.py::test_worker_crashes'" in said
+    warning = "dthreading: the host {} has other tests than this machine, in {}\n"
+    assert warning.format("a", "together/test_new.py") in said
+    assert warning.format("b", "together/test_changed.py, together/test_new.py") in said
+
+
+@pytest.mark.deep
+def test_silent_host_ends_run_even_after_its_worker_has_finished(hosts: DifferentHosts) -> None:
+    hosts.deploy("silent/test_it.py", WAITS)
+    hosts.deploy("silent/conftest.py", IMPATIENT)
+    run = hosts.start_pytest("silent")
+    assert any("a has finished" in line for line in run.stdout)
+    hosts.hosts["a"].cut()
+    try:
+        said, _ = run.communicate(timeout=WAIT_S)
+    finally:
+        hosts.hosts["a"].mend()
+    assert "the connection to the host a is lost" in said, said
+    assert "other tests" not in said
+    assert "Traceback" not in said
+    assert run.returncode == pytest.ExitCode.TESTS_FAILED
+
+
+def test_option_in_hosts_file_replaces_default() -> None:
+    command = RealHost("a", ("-o", "serveraliveinterval 60", "me@a"), "10.0.0.5", "python").command("true")
+    assert [word for word in command if "alive" in word.lower()] == [
+        "-oServerAliveCountMax=4",
+        "serveraliveinterval 60",
+    ]
+
+
+def test_hosts_file_may_have_byte_order_mark(tmp_path: Path) -> None:
+    path = tmp_path / "hosts.toml"
+    path.write_bytes(codecs.BOM_UTF8 + b'[a]\r\nssh = "me@a"\r\naddress = "10.0.0.5"\r\n')
+    assert read_hosts(path) == [RealHost("a", ("me@a",), "10.0.0.5", sys.executable)]
 
 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
         ("", "names no host"),
+        ("[a]".encode("utf-16-le").decode(), "hosts.toml is saved in UTF-16: save it as UTF-8"),
+        ('[a]\nssh = "me@a \'"\naddress = "a"', r"\[a\] has an invalid `ssh`: No closing quotation"),
         ("[a", "is not a TOML file: "),
         ("a = 1", r"\[a\] must have the keys `ssh` and `address`, and may have `python`"),
         ('[a]\nssh = "me@a"', r"\[a\] must have the keys `ssh` and `address`"),
