@@ -5,13 +5,15 @@ The first line of standard input is a JSON request. Its `files`, a map from path
 
 - If the request has `words`, they are run as a command, in `folder` and with `environment`. Each further line of input
   is the number of a signal to send to the program. The program is killed at the end of input.
-- Otherwise "ready" is printed, and the paths in `remove` are removed at the end of input.
+- Otherwise "ready" is printed, and the paths in `remove` are removed at the end of input. Each further line of input is
+  a list of files, and is answered with the list of their digests.
 
-This script needs only the standard library.
+This script needs only the standard library. Its source is sent, since a host may have dthreading in another place.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import shutil
@@ -34,11 +36,20 @@ def main() -> int:
     if "words" in request:
         return _run_program(request["words"], request["folder"], request["environment"])
     print("ready", flush=True)
-    sys.stdin.read()
+    for line in sys.stdin:
+        print(json.dumps([digest(Path(name)) for name in json.loads(line)]), flush=True)
     for name in request["remove"]:  # each is a folder or a file
         shutil.rmtree(name, ignore_errors=True)
         Path(name).unlink(missing_ok=True)
     return 0
+
+
+def digest(path: Path) -> str:
+    """Returns a hash of the file's contents, or "" if it cannot be read."""
+    try:
+        return hashlib.sha256(path.read_bytes()).hexdigest()
+    except OSError:
+        return ""
 
 
 def _write_private_file(path: Path, text: str) -> None:
