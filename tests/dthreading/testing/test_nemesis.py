@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.testing.nemesis import NEMESES, Nemesis
+from dthreading.testing.nemesis import NEMESES, Nemesis, Striker, unused_kinds
 
 
 class Written:
@@ -189,3 +189,40 @@ def test_invalid_seed_raises_on_entry(monkeypatch: pytest.MonkeyPatch) -> None:
     seed: Any = (1, 2)
     with pytest.raises(TypeError, match="seed"), Nemesis(Group(), "pause", seed=seed):
         pass
+
+
+class Recorder(Striker):
+    """Records its strikes. The kinds in `without_victim` find none, once for each time that they are listed."""
+
+    KINDS = ("a", "b", "c")
+
+    def __init__(self, *kinds: str, without_victim: str = "", **how: Any) -> None:
+        super().__init__(*kinds, **how)
+        self.without_victim = list(without_victim)
+        self.struck: list[str] = []
+
+    def _strike(self, kind: str, rng: random.Random, seconds: float) -> None:
+        if kind in self.without_victim:
+            self.without_victim.remove(kind)
+        else:
+            self.struck.append(kind)
+            self._struck(kind)
+
+
+@pytest.mark.parametrize("kinds", ["abc", "aaabc"])
+def test_first_strikes_use_each_kind_once_in_random_order(kinds: str) -> None:
+    orders = set()
+    for seed in range(30):
+        with Recorder(*kinds, every=0.0001, seed=seed) as nemesis:
+            nemesis.wait(strikes=3)
+        orders.add("".join(nemesis.struck[:3]))
+    assert orders == {"abc", "acb", "bac", "bca", "cab", "cba"}
+
+
+def test_kind_without_victim_stays_due_and_does_not_hold_up_others() -> None:
+    with Recorder("a", "b", "c", without_victim="ab" * 100_000, every=0.0001, seed=1) as nemesis:
+        nemesis.wait(strikes=3)
+    assert unused_kinds([nemesis]) == ["a", "b"]
+    with Recorder("a", every=3600) as other:
+        pass
+    assert unused_kinds([nemesis, other]) == ["b"]

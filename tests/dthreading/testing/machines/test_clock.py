@@ -25,3 +25,18 @@ def test_clock_jump_affects_running_program(machines: Machines) -> None:
     assert len(re.findall("has its clock moved", machines.story())) >= 5, "there, and back"
     with pytest.raises(ValueError, match="clocks=True"):
         machines("other").move_clock(1)
+
+
+@pytest.mark.parametrize("shift", [3600.9, -3600.9])
+def test_timeout_lasts_as_long_under_shifted_clock(machines: Machines, shift: float) -> None:
+    """Without the correction, the wait would take an hour, or no time."""
+    web = with_clocks(machines, "web")
+    web.move_clock(shift)
+    waits = """
+import multiprocessing, threading, time
+for event in multiprocessing.Event(), threading.Event():
+    began = time.monotonic()
+    event.wait(0.2)
+    assert time.monotonic() - began > 0.1
+"""
+    assert web.run("python", "-c", waits).returncode == 0

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`machines.timeout` for the waits that a test awaits."""
+
+import pytest
+
+from tests.pytest_runs import run
+
+pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.usefixtures("outside")
+
+WAITS = """
+import dthreading.asyncio as asyncio
+
+async def event():
+    await asyncio.Event(name="it").wait()
+
+async def queue():
+    await asyncio.Queue(name="it").get()
+
+async def semaphore():
+    await asyncio.Semaphore(0, name="it").acquire()
+
+async def condition():
+    changed = asyncio.Condition(name="it")
+    async with changed:
+        await changed.wait()
+
+@pytest.mark.parametrize("wait", [event, queue, semaphore, condition])
+def test_error_is_raised_at_await(machines, wait):
+    async def main():
+        async with asyncio.timeout(60):
+            await asyncio.Event(name="connect").set()
+        machines.timeout = 0.5
+        with pytest.raises(TimeoutError, match=r"waited for .* it for 0.5 s \\(machines.timeout\\)"):
+            await wait()
+    asyncio.run(main())
+
+def test_background_task_and_own_timeouts_are_left_alone(machines):
+    async def main():
+        machines.timeout = 0
+        for wait in (asyncio.create_task, lambda call: asyncio.wait_for(call, 60), with_timeout):
+            permits = asyncio.Semaphore(0, name="permits")
+            asyncio.get_running_loop().call_later(0.1, permits.release)
+            assert await wait(permits.acquire())
+
+    async def with_timeout(call):
+        async with asyncio.timeout(60):
+            return await call
+
+    asyncio.run(main())
+"""
+
+
+def test_awaited_wait_of_main_task_ends_after_machines_timeout(pytester: pytest.Pytester) -> None:
+    run(pytester, WAITS, "--dthreading=1", passed=5)
