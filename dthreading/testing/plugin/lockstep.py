@@ -60,6 +60,10 @@ class Lockstep:
         """Reports that the test is torn down here, so this worker will not come to its barrier again."""
         self._report_departure(failed=failed, barrier_waits=self._waits.counts[BARRIER_SUBJECT])
 
+    def wait_for_others(self) -> None:
+        """After `leave`, waits until the other workers have left the test too."""
+        self.group.request("wait_for_others", self._worker)
+
     def departure_error(self, wait: Wait) -> Exception | None:
         """Returns the error for a wait that will not end, because another worker has failed or left the test.
 

@@ -59,6 +59,7 @@ class Parties:
         """Records how the worker has ended its present test. The arguments are the fields of `Departure`."""
         with self._changed:
             self._departures[self._positions[worker]][worker] = Departure(worker, how, failed, barrier_waits)
+            self._changed.notify_all()
 
     def end(self, worker: str, *, died: bool) -> None:
         """Records that the worker runs no more tests. One that has died is a departure from its present test only."""
@@ -75,6 +76,17 @@ class Parties:
         """Waits until every worker has reached `test`, so that no earlier test still needs the group."""
         with self._changed:
             self._changed.wait_for(lambda: all(position.test >= test for position in self._positions.values()))
+
+    def wait_for_others(self, worker: str) -> None:
+        """Waits until each worker that is in the same attempt at a test as `worker` has left it."""
+
+        def have_all_left() -> bool:
+            here = self._positions[worker]
+            present = {other for other, position in self._positions.items() if position == here}
+            return present <= self._departures[here].keys()
+
+        with self._changed:
+            self._changed.wait_for(have_all_left)
 
     def departures(self, worker: str) -> list[Departure]:
         """Returns the other workers that have left the test that `worker` is in.
