@@ -120,8 +120,9 @@ def _make_environment(python: Path, folder: Path) -> None:
             if file.parts[0] != ".." and file.suffix != ".pth" and file.locate().exists():
                 (packages / file).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(file.locate(), packages / file)
+    half_written = shutil.ignore_patterns("*.pyc.*")  # another process may be compiling a module
     for package in ("dthreading", "replicas"):  # an editable installation lists only its metadata
-        shutil.copytree(ROOT / package, packages / package, dirs_exist_ok=True)
+        shutil.copytree(ROOT / package, packages / package, ignore=half_written, dirs_exist_ok=True)
     shutil.copy2(ROOT / "pytest_dthreading.py", packages)
 
 

@@ -53,7 +53,7 @@ def test_waits():
 
 IMPATIENT = """
 from dthreading.testing.machines import real_hosts
-real_hosts.OPTIONS["ServerAliveInterval"] = 1
+real_hosts.OPTIONS["ServerAliveInterval"] = 2
 
 def pytest_testnodedown(node):
     print(node.gateway.id, "has finished", flush=True)
