@@ -31,6 +31,8 @@ MODULES = (
     "load.scale",
     "cost.memory_footprint",
     "cost.peak_memory",
+    "cost.slow_disk_memory",
+    "cost.large_state",
     "cost.bounded_growth",
     "cost.idle_cpu",
     "cost.status_page",

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Wide-area replicas: round trips per acquire/release pair, and the outage after the leader dies.
+"""Wide-area replicas: the round trips and syncs of common operations, a busy request, and the outage of a failover.
 
 Each replica and client has its own host, with 10 ms of delay in each direction. Needs root on Linux.
 
@@ -10,18 +10,31 @@ the machine can only slow them down.
 
 from __future__ import annotations
 
+import contextlib
 import json
+import statistics
+from collections.abc import Iterator
 from typing import Any, Self
 
-from benchmarks.harness.core import Options, Section, percentile
-from dthreading.testing import NotHere
+from benchmarks.harness.core import Options, Section, Table, percentile
+from dthreading.testing import NotHere, slow_disk
 from dthreading.testing.machines import Machine, Machines
+from dthreading.testing.machines.hosts import Network
 from tests.system.machines.group import OperatedGroup
 
 ONE_WAY_S = 0.010
 BESIDE_MAX, AWAY_MAX = 2.3, 4.3
 """The round trips of a pair: one between leader and follower for each call, and two more for a remote client."""
 DEATH_MAX_S = 2.0
+SYNC_S = 0.020
+"""The delay with which syncs are counted."""
+
+BUSY_TRIP_S, BUSY_SYNC_S = 0.001, 0.002
+"""The network and the disks of a typical cloud region."""
+PAUSE_S = 0.050
+PROCESSES, THREADS = 4, 8
+STRETCH = 10
+"""All hosts and the switch share this machine's cores. With longer times, they rarely wait for one."""
 
 ANSWER = """
 import socket
@@ -55,37 +68,120 @@ def run(options: Options) -> Section:
         except NotHere as why:
             section.notes.append(f"Not measured: {why}.")
             return section
-        group = OperatedGroup(machines)
+        group = _SlowDiskGroup(machines)
         away = group.client()
         group.start()
         network.delay(ONE_WAY_S)
-        leader = group.leader()
-        turns, count = options.pick(10, 3), 10
-        with _Echo(away, leader) as echo:
-            for what, machine, most in (
-                ("on the leader's host", leader, BESIDE_MAX),
-                ("on another host", away, AWAY_MAX),
-            ):
-                pairs: list[float] = []
-                trips: list[float] = []
-                with _Worker(machine, group.servers) as worker:
-                    worker.ask("locks", "one")
-                    for _ in range(turns):
-                        pairs += worker.ask("latencies", count)
-                        trips += echo.times(count)
-                pair_s, trip_s = percentile(pairs, 0.25), percentile(trips, 0.25)
-                note = f"{pair_s * 1000:.1f} ms; a round trip {trip_s * 1000:.1f} ms"
-                section.add(f"a pair of a client {what}", pair_s / trip_s, "round trips", most, note)
-        with _Worker(away, group.servers) as worker:
-            worker.ask("locks", "one")
-            gaps = []
-            for _ in range(options.pick(5, 1)):
-                replica = group.replicas[group.hosts.index(group.leader())]
-                worker.start("lasting", 8.0)
-                with replica.killed():
-                    gaps.append(worker.answer()["longest"])
-        section.add("leader killed: longest pair", percentile(gaps, 0.5), "s", DEATH_MAX_S)
+        _measure_pairs(section, group, away, options)
+        _measure_operations(section, group, away, network, options)
+        _measure_requests(section, group, away, network, options)
+        network.delay(ONE_WAY_S)
+        _measure_failover(section, group, away, options)
     return section
+
+
+def _measure_pairs(section: Section, group: OperatedGroup, away: Machine, options: Options) -> None:
+    leader = group.leader()
+    turns, count = options.pick(10, 3), 10
+    with _Echo(away, leader) as echo:
+        for what, machine, most in (
+            ("on the leader's host", leader, BESIDE_MAX),
+            ("on another host", away, AWAY_MAX),
+        ):
+            pairs: list[float] = []
+            trips: list[float] = []
+            with _Worker(machine, group.servers) as worker:
+                worker.ask("locks", "one")
+                for _ in range(turns):
+                    pairs += worker.ask("latencies", count)
+                    trips += echo.times(count)
+            pair_s, trip_s = percentile(pairs, 0.25), percentile(trips, 0.25)
+            note = f"{pair_s * 1000:.1f} ms; a round trip {trip_s * 1000:.1f} ms"
+            section.add(f"a pair of a client {what}", pair_s / trip_s, "round trips", most, note)
+
+
+def _measure_operations(
+    section: Section, group: _SlowDiskGroup, away: Machine, network: Network, options: Options
+) -> None:
+    """Count each operation's round trips with a fast disk, and its syncs with a fast network."""
+    count = options.pick(12, 4)
+
+    def quartiles(worker: _Worker) -> dict[str, float]:
+        return {title: percentile(times, 0.25) for title, times in worker.ask("operations", count).items()}
+
+    with _Echo(away, group.leader()) as echo, _Worker(away, group.leader_first()) as worker:
+        network.delay(0)
+        base_trip_s = percentile(echo.times(count), 0.25)
+        base = quartiles(worker)
+        with group.syncs_delayed(SYNC_S):
+            slow_disks = quartiles(worker)
+        network.delay(ONE_WAY_S)
+        added_trip_s = percentile(echo.times(count), 0.25) - base_trip_s
+        distant = quartiles(worker)
+    rows = [
+        [title, round((distant[title] - base_s) / added_trip_s, 1), round((slow_disks[title] - base_s) / SYNC_S, 1)]
+        for title, base_s in base.items()
+    ]
+    title = "What one client on another host waits for, when it repeats an operation"
+    section.tables.append(Table(["operation", "round trips", "syncs"], rows, title))
+
+
+def _measure_requests(
+    section: Section, group: _SlowDiskGroup, away: Machine, network: Network, options: Options
+) -> None:
+    """Time the requests of one client, and of many at once."""
+    section.notes.append(
+        f"A request takes a new lock, and reads and writes an entry. A client pauses for {PAUSE_S * 1000:g} ms on"
+        f" average between two. Round trips, syncs and pauses take {STRETCH} times as long as stated, and the result is"
+        f" divided by {STRETCH}. So it shows the waiting, and hardly any CPU time."
+    )
+    network.delay(STRETCH * BUSY_TRIP_S / 2)
+    with contextlib.ExitStack() as stack:
+        servers = group.leader_first()
+        workers = [stack.enter_context(_Worker(away, servers)) for _ in range(PROCESSES)]
+        for worker in workers:
+            worker.ask("locks", "one")
+        stack.enter_context(group.syncs_delayed(STRETCH * BUSY_SYNC_S))
+        for clients, threads in ((workers[:1], 1), (workers, THREADS)):
+            for worker in clients:
+                worker.start("requests", threads, STRETCH * PAUSE_S, options.span_s(12, 4))
+            durations = [seconds * 1000 / STRETCH for worker in clients for seconds in worker.answer()]
+            what = f"a request at a round trip of {BUSY_TRIP_S * 1000:g} ms and a sync of {BUSY_SYNC_S * 1000:g} ms"
+            note = f"the mean of {len(durations)}; clients: {len(clients) * threads}"
+            section.add(what, statistics.mean(durations), "ms", note=note)
+
+
+def _measure_failover(section: Section, group: OperatedGroup, away: Machine, options: Options) -> None:
+    with _Worker(away, group.servers) as worker:
+        worker.ask("locks", "one")
+        gaps = []
+        for _ in range(options.pick(5, 1)):
+            replica = group.replicas[group.hosts.index(group.leader())]
+            worker.start("lasting", 8.0)
+            with replica.killed():
+                gaps.append(worker.answer()["longest"])
+    section.add("leader killed: longest pair", percentile(gaps, 0.5), "s", DEATH_MAX_S)
+
+
+class _SlowDiskGroup(OperatedGroup):
+    """A group whose syncs can be delayed."""
+
+    def start(self) -> None:
+        command = "python", "-m", slow_disk.__name__, "--cluster", self.servers
+        self.replicas = [host.start(*command, "--data-dir", str(host.folder / "data")) for host in self.hosts]
+
+    def leader_first(self) -> str:
+        """The servers, in an order that saves a client the move to the leader."""
+        prefix = f"{self.leader().address}:"
+        return ",".join(sorted(self.servers.split(","), key=lambda server: not server.startswith(prefix)))
+
+    @contextlib.contextmanager
+    def syncs_delayed(self, seconds: float) -> Iterator[None]:
+        for host in self.hosts:
+            slow_disk.set_delay(host.folder / "data", seconds)
+        yield
+        for host in self.hosts:
+            slow_disk.set_delay(host.folder / "data", 0)
 
 
 class _Echo:
@@ -110,12 +206,11 @@ class _Echo:
 
 
 class _Worker:
-    """A `benchmarks.harness.worker` on that host."""
+    """A `benchmarks.harness.common_operations` on that host."""
 
     def __init__(self, machine: Machine, servers: str) -> None:
         here = {"DTHREADING_SERVERS": servers, "DTHREADING_NAMESPACE": "bench", "DTHREADING_KEEP_LOCKS": "0"}
-        obeys = "import logging; logging.disable(); from benchmarks.harness.worker import Client, obey; obey(Client())"
-        self._program = machine.start("python", "-c", obeys, env=here)
+        self._program = machine.start("python", "-m", "benchmarks.harness.common_operations", env=here)
 
     def __enter__(self) -> Self:
         return self
