@@ -13,7 +13,9 @@ from __future__ import annotations
 import contextlib
 import json
 import statistics
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, Self
 
 from benchmarks.harness.core import Options, Section, Table, percentile
@@ -28,6 +30,8 @@ BESIDE_MAX, AWAY_MAX = 2.3, 4.3
 DEATH_MAX_S = 2.0
 SYNC_S = 0.020
 """The delay with which syncs are counted."""
+MEMORY_FOLDER = "/dev/shm"
+"""Holds the replicas' data, so that a sync takes only its delay."""
 
 BUSY_TRIP_S, BUSY_SYNC_S = 0.001, 0.002
 """The network and the disks of a typical cloud region."""
@@ -62,13 +66,13 @@ for line in sys.stdin:
 
 def run(options: Options) -> Section:
     section = Section(f"Wide area: a round trip of {2000 * ONE_WAY_S:.0f} ms between all hosts")
-    with Machines() as machines:
+    with tempfile.TemporaryDirectory(dir=MEMORY_FOLDER) as folder, Machines() as machines:
         try:
             network = machines.network
         except NotHere as why:
             section.notes.append(f"Not measured: {why}.")
             return section
-        group = _SlowDiskGroup(machines)
+        group = _SlowDiskGroup(machines, Path(folder))
         away = group.client()
         group.start()
         network.delay(ONE_WAY_S)
@@ -164,11 +168,15 @@ def _measure_failover(section: Section, group: OperatedGroup, away: Machine, opt
 
 
 class _SlowDiskGroup(OperatedGroup):
-    """A group whose syncs can be delayed."""
+    """A group whose syncs can be delayed. Its data is in `folder`."""
+
+    def __init__(self, machines: Machines, folder: Path) -> None:
+        super().__init__(machines)
+        self._data = {host: folder / host.name for host in self.hosts}
 
     def start(self) -> None:
         command = "python", "-m", slow_disk.__name__, "--cluster", self.servers
-        self.replicas = [host.start(*command, "--data-dir", str(host.folder / "data")) for host in self.hosts]
+        self.replicas = [host.start(*command, "--data-dir", str(data)) for host, data in self._data.items()]
 
     def leader_first(self) -> str:
         """The servers, in an order that saves a client the move to the leader."""
@@ -177,11 +185,11 @@ class _SlowDiskGroup(OperatedGroup):
 
     @contextlib.contextmanager
     def syncs_delayed(self, seconds: float) -> Iterator[None]:
-        for host in self.hosts:
-            slow_disk.set_delay(host.folder / "data", seconds)
+        for data in self._data.values():
+            slow_disk.set_delay(data, seconds)
         yield
-        for host in self.hosts:
-            slow_disk.set_delay(host.folder / "data", 0)
+        for data in self._data.values():
+            slow_disk.set_delay(data, 0)
 
 
 class _Echo:
