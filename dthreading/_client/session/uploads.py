@@ -10,11 +10,14 @@ from typing import Final
 
 from dthreading._client.session.calls import CallSlot
 from dthreading._client.session.endings import CHANGES
+from dthreading.wire.framing import frame
 
 __all__ = ["LARGE_CALL_BYTES", "has_uploads"]
 
 LARGE_CALL_BYTES: Final = 1024
 """After a call of this size, a busy replica may pause the reading of the connection."""
+
+_LARGE_FRAME_BYTES: Final = len(frame(bytes(LARGE_CALL_BYTES)))
 
 SMALL_CALLS_BYTES_MAX: Final = 8 * 1024
 """Smaller calls count only above this total. TCP sends that much without waiting for the other end."""
@@ -27,7 +30,7 @@ def has_uploads(call_slots: Iterable[CallSlot]) -> bool:
         call = call_slot.undo or call_slot.pending
         if call is None or call.parked_at is not None:
             continue
-        if len(call.frame) >= LARGE_CALL_BYTES:
+        if len(call.frame) >= _LARGE_FRAME_BYTES:
             return True
         if call.policy.on_lost is CHANGES:  # the others carry no data, and may be parked without a report
             total += len(call.frame)
