@@ -98,6 +98,7 @@ class Interrupt:
             if frame.f_code is CLIENT_CALL:
                 self.operations.add(operation := frame.f_locals["operation"])
                 self._skipped = frame if operation in self._explored else None
+            frame.f_trace = self._trace  # first, or CPython 3.13 and later may report no bytecodes of this call
             frame.f_trace_opcodes, frame.f_trace_lines = True, False
             counts = not self._follows_call
         else:
