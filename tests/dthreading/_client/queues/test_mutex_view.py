@@ -10,6 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dthreading import queue
+from dthreading._client.process.interpreter import NOBODY, holder_of
+from dthreading._client.proxies.local import sharing
 from dthreading._client.queues import mutex_view
 from tests.system.situations.interrupts import Interrupt
 
@@ -163,6 +165,7 @@ def test_interrupted_block_releases_the_mutex(make_queue, use):
         if interrupt.left > 0:
             break
         assert interrupt.raised[0] is KeyboardInterrupt, str(interrupt)
+        assert holder_of(sharing) is NOBODY, str(interrupt)
         if interrupt.stack[:1] == [(EXIT, EXIT.co_firstlineno)]:  # as for a semaphore, this skips the release
             jobs.mutex.release()
         if jobs.mutex.locked() or jobs._proxy_mutex.is_owned():
