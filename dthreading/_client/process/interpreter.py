@@ -10,6 +10,7 @@ The places where no interrupt can come are listed under "Ctrl-C" in ARCHITECTURE
 - `multiprocessing.current_process()._config`, through which a spawned child inherits the settings and Groups.
 """
 
+import _thread
 import operator
 import re
 import sys
@@ -24,6 +25,7 @@ __all__ = [
     "Decisions",
     "Exit",
     "Forwarded",
+    "InternalLock",
     "LocalHolder",
     "exhaust",
     "holder_of",
@@ -97,6 +99,26 @@ def wait_for_exits() -> None:
     is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # new in Python 3.13
     if is_gil_enabled is not None and not is_gil_enabled():
         sys._current_frames()  # noqa: SLF001 - called only to stop the other threads
+
+
+if sys.version_info >= (3, 14):
+
+    class InternalLock(_thread.RLock):
+        """An RLock that no interrupt leaves held by a `with` statement.
+
+        CPython 3.14 can run a signal handler between an `__enter__` in C and the block, and then skips `__exit__`
+        (python/cpython#148874). So can 3.15 in code that is traced. Neither runs one when a Python function returns.
+        """
+
+        __slots__ = ()
+
+        def __enter__(self) -> bool:
+            for _ in map(_thread.RLock.acquire, (self,)):
+                break
+            return True
+
+else:
+    InternalLock = _thread.RLock
 
 
 class LocalHolder(NamedTuple):

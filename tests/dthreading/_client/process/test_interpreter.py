@@ -5,6 +5,7 @@ import _thread
 import collections
 import contextlib
 import inspect
+import itertools
 import operator
 import os
 import signal
@@ -19,11 +20,13 @@ from dthreading._client.process.interpreter import (
     Decisions,
     Exit,
     Forwarded,
+    InternalLock,
     exhaust,
     holder_of,
     run_uninterrupted,
     wait_for_exits,
 )
+from tests.system.situations.interrupts import Interrupt
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -98,6 +101,20 @@ def test_exhaust_defers_interrupt(interrupt):
     with pytest.raises(KeyboardInterrupt):
         exhaust(map(operator.call, (interrupt, left.clear)))
     assert not left
+
+
+def test_interrupted_block_releases_internal_lock():
+    def hold(lock):
+        with lock:
+            time.sleep(0)
+
+    for step in itertools.count(1):
+        lock, interrupt = InternalLock(), Interrupt(KeyboardInterrupt, step, set())
+        interrupt.call(hold, lock)
+        assert holder_of(lock) is NOBODY, str(interrupt)
+        if interrupt.left > 0:
+            break
+    assert step > 2
 
 
 def test_environ_data_has_bytes_keys(monkeypatch):
