@@ -27,7 +27,9 @@ SPECIAL = frozenset({"__class_getitem__", "__enter__", "__exit__", "__iter__", "
 
 
 def _shown(default: object) -> str:
-    """The `repr` of a default, without the address of a sentinel."""
+    """The `repr` of a default, without the address of a sentinel or a function."""
+    if inspect.isfunction(default):
+        return f"<function {default.__qualname__}>"
     return "<sentinel>" if type(default) is object else repr(default)
 
 
