@@ -44,6 +44,13 @@ def test_programs_code_runs_with_the_inherited_mask(in_thread):
         assert signal.SIGTERM in in_thread(mask)
 
 
+def test_pending_sigchld_is_not_blocked_for_the_programs_code(in_thread):
+    """It is pending for a moment whenever a child of one of our threads has ended."""
+    in_thread(block_signals)
+    in_thread(lambda: signal.raise_signal(signal.SIGCHLD))
+    assert in_thread(mask_for_program) == {signal.SIGUSR2}
+
+
 def test_green_thread_blocks_nothing(in_thread, monkeypatch):
     assert in_thread(mask) == {signal.SIGUSR2}
     monkeypatch.setattr(_thread, "start_new_thread", lambda *_: 0)

@@ -80,6 +80,36 @@ def test_callbacks_unpickling_and_later_workers_of_an_executor_have_the_programs
     program.ends(says=("[] []", "[[]]"))
 
 
+def test_worker_that_starts_while_a_signal_is_pending_does_not_block_it(start: Programs) -> None:
+    program = start(
+        main("""
+        with Executor(max_workers=1, max_tasks_per_child=1) as pool:
+            pool.submit(int).result()
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
+            while not signal.sigpending():  # a thread that starts a worker takes the signal, and ignores it
+                os.kill(os.getpid(), signal.SIGURG)
+            say([pool.submit(mask).result() for _ in range(2)])
+    """)
+    )
+    program.ends(says=("[[], []]",))
+
+
+def test_item_that_is_pickled_for_a_forked_child_sees_the_programs_mask(start: Programs) -> None:
+    program = start(
+        main("""
+        class PickledAsMask:
+            def __reduce__(self):
+                return list, (mask(),)
+        items = queue.Queue(private=True)
+        items.put(PickledAsMask())
+        child = multiprocessing.get_context("fork").Process(target=lambda: say(items.get()))
+        child.start()
+        child.join()
+    """)
+    )
+    program.ends(says=("[]",))
+
+
 @pytest.mark.parametrize("first_use", ["lock", "fork"])
 def test_on_lost_and_log_handlers_have_the_programs_mask(start: Programs, first_use: str) -> None:
     """After a fork, it is our thread for forks that starts the service thread."""

@@ -248,7 +248,8 @@ def test_block_that_ends_in_another_thread_says_so_and_logs_no_interrupt(lock, s
 
     reading = rows()
     next(reading)
-    with pytest.raises(RuntimeError, match=f"Only the thread or task that has acquired the {side} can release it"):
+    with pytest.raises(RuntimeError, match=r"^cannot release un-acquired lock$"):
         thread()(next, reading).result(WAIT_S)
-    assert "interrupt" not in caplog.text
+    assert "only the thread that has acquired it can release it" in caplog.text
+    assert "after an interrupt" not in caplog.text
     getattr(lock, side).release()

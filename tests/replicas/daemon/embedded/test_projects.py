@@ -71,6 +71,22 @@ def test_data_of_a_project_that_is_no_sibling_causes_no_warning(other):
     assert Projects(bench.machine).warnings(wanted(bench.open(), "/releases/2")) == []
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "is_warned"),
+    [
+        ("/shop/releases/1/src/app", "/shop/releases/2/src/app", True),
+        ("/shop/releases/1/app", "/shop/releases/2/tools", False),
+        ("/blog/releases/1/app", "/shop/releases/2/app", False),
+        ("/code/blog/app", "/code/shop/app", False),
+    ],
+)
+def test_project_inside_a_release_is_warned_of_the_same_folder_in_another(old, new, is_warned):
+    bench = Bench()
+    leave_job(bench, old)
+    warnings = Projects(bench.machine).warnings(wanted(bench.open(), new))
+    assert [f"DTHREADING_NAMESPACE={old} " in text for _, text in warnings] == [True] * is_warned
+
+
 def test_queue_that_exists_already_is_not_warned_of_a_sibling():
     bench = Bench()
     leave_job(bench, "/releases/1")
