@@ -41,10 +41,7 @@ def without_last(levels: tuple[Level, ...], writes: bool) -> tuple[Level, tuple[
     for index in reversed(range(len(levels))):
         if levels[index].writes == writes:
             return levels[index], levels[:index] + levels[index + 1 :]
-    error = RuntimeError("cannot release un-acquired lock")  # the words of `threading.RLock`
-    side = "writer" if writes else "reader"
-    error.add_note(f"Only the thread or task that has acquired the {side} can release it.")
-    raise error
+    raise RuntimeError("cannot release un-acquired lock")
 
 
 class Levels(Record):
