@@ -108,7 +108,7 @@ def test_folder_is_synced_after_the_rename(command, fake_group, file, monkeypatc
     assert synced == [(file.stat().st_ino, b"earlier"), (file.parent.stat().st_ino, WHOLE)]
 
 
-@pytest.mark.parametrize(("error", "code"), [(errno.EIO, 1), (errno.EINVAL, 0)])
+@pytest.mark.parametrize(("error", "code"), [(errno.EIO, 1), (errno.EINVAL, 0), (errno.EPERM, 0)])
 def test_failed_sync_of_folder_is_reported_unless_unsupported(command, fake_group, file, monkeypatch, error, code):
     def fsync(descriptor):
         if stat.S_ISDIR(os.fstat(descriptor).st_mode):

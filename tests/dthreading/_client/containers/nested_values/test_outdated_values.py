@@ -155,3 +155,18 @@ def test_iterable_that_works_once_changes_an_inserted_object(statement):
     for value in (held, expected):
         exec(statement, {"x": value, "Once": Once})
     assert shared["job"] == inserted == expected
+
+
+class Counted(Once):
+    """Its length is found by iterating, which uses it up."""
+
+    def __len__(self):
+        return sum(1 for _ in self)
+
+
+@pytest.mark.parametrize("statement", ["x['log'][:0] = Counted(2, 3)", "x['tags'].update(Counted(3, 4))"])
+def test_iterable_is_not_asked_for_a_length_that_plain_objects_ignore(statement):
+    shared, expected = Dict(job=job()), job()
+    for value in (shared["job"], expected):
+        exec(statement, {"x": value, "Counted": Counted})
+    assert shared["job"] == expected != job()
