@@ -9,6 +9,7 @@ pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.usefixtures("outside")
 
 WAITS = """
+import anyio
 import dthreading.asyncio as asyncio
 
 async def event():
@@ -38,18 +39,47 @@ def test_error_is_raised_at_await(machines, wait):
 def test_background_task_and_own_timeouts_are_left_alone(machines):
     async def main():
         machines.timeout = 0
-        for wait in (asyncio.create_task, lambda call: asyncio.wait_for(call, 60), with_timeout):
+        for wait in (asyncio.create_task, lambda call: asyncio.wait_for(call, 60), with_timeout, with_anyio):
             permits = asyncio.Semaphore(0, name="permits")
-            asyncio.get_running_loop().call_later(0.1, permits.release)
+            asyncio.get_running_loop().call_later(0.3, permits.release)
             assert await wait(permits.acquire())
 
     async def with_timeout(call):
         async with asyncio.timeout(60):
             return await call
 
+    async def with_anyio(call):
+        with anyio.fail_after(60):
+            return await call
+
+    asyncio.run(main())
+
+def test_wait_goes_on_while_another_task_runs(machines):
+    async def scenario(done):
+        await asyncio.sleep(0.5)
+        await done.set()
+        await asyncio.sleep(60)
+
+    async def main():
+        machines.timeout = 0
+        done = asyncio.Event(name="done")
+        task = asyncio.create_task(scenario(done))
+        await done.wait()
+        task.cancel()
+
+    asyncio.run(main())
+
+def test_timeout_may_be_raised_during_wait(machines):
+    async def main():
+        machines.timeout = 0
+        permits = asyncio.Semaphore(0, name="permits")
+        asyncio.get_running_loop().call_soon(setattr, machines, "timeout", 60)
+        asyncio.get_running_loop().call_later(0.3, permits.release)
+        await permits.acquire()
+
     asyncio.run(main())
 """
 
 
 def test_awaited_wait_of_main_task_ends_after_machines_timeout(pytester: pytest.Pytester) -> None:
-    run(pytester, WAITS, "--dthreading=1", passed=5)
+    run(pytester, WAITS, "--dthreading=1", passed=7)

@@ -126,3 +126,29 @@ def test_error_of_nemesis_reaches_every_worker_and_report_shows_own_faults(pytes
     assert len(re.findall("(?m)^E +RuntimeError: no such disk", said)) == 2
     assert " strikes of slow-disk (seed " in said
     assert "What was done to the group" not in said.partition("_ test_fails_meanwhile _")[2]
+
+
+SHORT_WAIT = """
+from dthreading.testing.plugin import parties
+
+parties.LATE_S = 0
+"""
+
+TAKE_TURNS = """
+@pytest.fixture(scope="module")
+def database():
+    with dthreading.Lock(name="database"):
+        yield
+
+@often
+def test_with_faults(database):
+    pass
+
+def test_without_faults(database):
+    pass
+"""
+
+
+def test_worker_goes_on_if_another_waits_for_its_module_fixture(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest(SHORT_WAIT)
+    run(pytester, COMMON + TAKE_TURNS, *EACH, passed=4)
