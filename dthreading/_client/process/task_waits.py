@@ -20,7 +20,7 @@ from dthreading._client.process.loop_timers import cell_contents
 from dthreading._client.process.stacks import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
 
-__all__ = ["endless_calls"]
+__all__ = ["endless_calls", "has_anyio_deadline"]
 
 T = TypeVar("T")
 
@@ -92,7 +92,7 @@ def _awaiters(future: object) -> Iterator[object]:
             yield from (value for value in variables if hasattr(value, "_children"))  # the future of `gather`
 
 
-def _has_anyio_deadline(task: object) -> bool:
+def has_anyio_deadline(task: object) -> bool:
     """Whether a cancel scope around the task has a deadline. Such scopes extend to the tasks of anyio's task groups."""
     states = getattr(sys.modules.get("anyio._backends._asyncio"), "_task_states", {})
     scope: Any = getattr(states.get(task), "cancel_scope", None)
@@ -107,7 +107,7 @@ def _has_anyio_deadline(task: object) -> bool:
 
 def _has_timeout(future: object, timed_ids: set[int]) -> bool:
     """Whether a timer, a cancel scope, `asyncio.wait` or `asyncio.wait_for` may end the future."""
-    if id(future) in timed_ids or _has_anyio_deadline(future):
+    if id(future) in timed_ids or has_anyio_deadline(future):
         return True
     return any(map(_is_of_timed_wait, _callbacks(future)))
 

@@ -61,7 +61,7 @@ class Lockstep:
         self._report_departure(failed=failed, barrier_waits=self._waits.counts[BARRIER_SUBJECT])
 
     def wait_for_others(self) -> None:
-        """After `leave`, waits until the other workers have left the test too."""
+        """After `leave`, waits until the other workers have left the test too, or for `parties.LATE_S`."""
         self.group.request("wait_for_others", self._worker)
 
     def departure_error(self, wait: Wait) -> Exception | None:

@@ -19,6 +19,9 @@ START: Final = -1
 END: Final = sys.maxsize
 """The position of a worker that has run all its tests."""
 
+LATE_S: Final = 20.0
+"""How long a worker waits for the others to leave a test. They may need what its fixtures keep for the next test."""
+
 
 class Departure(NamedTuple):
     """A worker that has finished a test, or has failed in it."""
@@ -78,7 +81,7 @@ class Parties:
             self._changed.wait_for(lambda: all(position.test >= test for position in self._positions.values()))
 
     def wait_for_others(self, worker: str) -> None:
-        """Waits until each worker that is in the same attempt at a test as `worker` has left it."""
+        """Waits until each worker that is in the same attempt at a test as `worker` has left it, or for `LATE_S`."""
 
         def have_all_left() -> bool:
             here = self._positions[worker]
@@ -86,7 +89,7 @@ class Parties:
             return present <= self._departures[here].keys()
 
         with self._changed:
-            self._changed.wait_for(have_all_left)
+            self._changed.wait_for(have_all_left, LATE_S)
 
     def departures(self, worker: str) -> list[Departure]:
         """Returns the other workers that have left the test that `worker` is in.

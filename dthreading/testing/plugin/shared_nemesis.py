@@ -19,7 +19,7 @@ class SharedNemesis:
 
     def __init__(self, group: Group) -> None:
         self._group = group
-        self._lock = threading.Lock()
+        self._changed = threading.Condition()
         self._worker_count = 0
         self._running = contextlib.ExitStack()
         self._nemeses: list[Nemesis] = []
@@ -30,7 +30,7 @@ class SharedNemesis:
     @contextlib.contextmanager
     def joined(self, kinds: Sequence[str], how: dict[str, Any]) -> Iterator[Nemesis]:
         """Keeps the faults going in the body. The arguments are those of `Nemesis`."""
-        with self._lock:
+        with self._changed:
             if self._worker_count == 0 and self._error is None:
                 with self._keeping_error():
                     self._nemeses.append(self._running.enter_context(Nemesis(self._group, *kinds, **how)))
@@ -40,14 +40,20 @@ class SharedNemesis:
         try:
             yield self._nemeses[-1]
         finally:
-            with self._lock, self._keeping_error():
+            with self._changed, self._keeping_error():
                 self._worker_count -= 1
                 if self._worker_count == 0:
+                    self._changed.notify_all()  # before `close`, which may raise
                     self._running.close()
+
+    def wait_until_idle(self) -> None:
+        """Waits until no worker is in the body, and the last fault is undone."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._worker_count == 0)
 
     def check(self) -> list[str]:
         """Raises the error of the nemesis, if it has had one so far. Otherwise returns its unused kinds."""
-        with self._lock:
+        with self._changed:
             for error in (self._error, *(nemesis._error for nemesis in self._nemeses)):  # noqa: SLF001 - not for users
                 if error is not None:
                     raise error
