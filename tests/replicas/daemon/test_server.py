@@ -352,3 +352,18 @@ def test_lack_of_descriptors_is_not_blamed_on_the_disk(
     [why] = reasons
     assert why.startswith("this replica has run out of file descriptors")
     assert "ulimit -n" in why
+
+
+@pytest.mark.parametrize(("leader", "moves"), [(2, True), (1, False), (None, False)])
+def test_leader_whose_disk_hangs_sends_its_clients_on_once_it_has_a_successor(
+    running: Running, monkeypatch: pytest.MonkeyPatch, leader: int | None, moves: bool
+) -> None:
+    """Without a successor they could resume their sessions nowhere, whereas their leases need no disk."""
+    daemon = running.daemon
+    monkeypatch.setattr(daemon.log, "take_leader_hang", lambda: True)
+    monkeypatch.setattr(daemon.log, "flush", lambda: False)
+    monkeypatch.setattr(daemon.clients, "move_on", move_on := mock.Mock())
+    monkeypatch.setattr(type(daemon.core.paxos), "leader", leader)
+    daemon.log.add(0, [], [(2, None)])
+    daemon._run_once()
+    assert move_on.called == moves
