@@ -12,8 +12,8 @@ from client_fake import Fake
 
 from dthreading._client.calls import client as client_module
 from dthreading._client.calls.client import Client
-from dthreading._client.connection import session_events
-from dthreading._client.session.calls import CHANGE, PUT, READ, Request, Target
+from dthreading._client.connection import service, session_events
+from dthreading._client.session.calls import CHANGE, PUT, READ, PendingCall, Request, Target
 from dthreading.errors import GroupUnreachable, OutcomeUnknown, WrongGroup
 from dthreading.wire.messages import Lifetime
 from tests.call_helpers import Caller, target, until
@@ -38,6 +38,11 @@ def kept_back_put(client: Client) -> Caller:
     putter = Caller(client, JOBS, "put", (1,), PUT)
     until(lambda: client.service.session.kept_back)
     return putter
+
+
+def start_change(client: Client, *, is_awaited: bool = False) -> PendingCall:
+    wake = SimpleNamespace(has_callback=not is_awaited, locked=lambda: False)
+    return client.start_call(Request(JOBS, "put", (1,), CHANGE), wake)
 
 
 def test_closing_wakes_its_caller(paused: Client) -> None:
@@ -71,10 +76,45 @@ def test_change_that_nobody_awaits_is_kept_back_unless_by_a_holder(
     paused: Client, is_holder: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session_events, "holders", [lambda _: is_holder])
-    wake = SimpleNamespace(has_callback=True, locked=lambda: False)
-    call = paused.start_call(Request(JOBS, "put", (1,), CHANGE), wake)
+    monkeypatch.setattr(service, "LOOP_DOUBT_S", 0.01)
+    call = start_change(paused)
     until(lambda: not paused.service.has_requests())
     assert (call in paused.service.session.kept_back) != is_holder
     paused.close()
     if is_holder:
         call.session.finish(call)
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+@pytest.mark.parametrize("is_behind_another", [False, True])
+def test_change_of_a_coroutine_is_sent_by_its_caller_if_the_session_was_spared(
+    paused: Client, fake: Fake, is_behind_another: bool, is_awaited: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "LOOP_DOUBT_S", LEASE_S)
+    putter = kept_back_put(paused) if is_behind_another else None
+    until(lambda: not paused.service.has_requests())
+
+    def answer_while_the_caller_waits(seconds: float) -> None:
+        fake.order(lambda: setattr(fake, "deaf", False))
+        time.sleep(seconds)
+
+    monkeypatch.setattr(paused.service, "_sleep", answer_while_the_caller_waits)
+    call = start_change(paused, is_awaited=is_awaited)
+    assert call.sent
+    until(lambda: call.completed)
+    paused.collect(call)
+    if putter is not None:
+        putter.result()
+
+
+def test_only_one_change_of_a_coroutine_waits_for_a_silent_group(
+    paused: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "LOOP_DOUBT_S", 0.01)
+    until(lambda: not paused.service.has_requests())
+    first = start_change(paused)
+    with monkeypatch.context() as later:
+        later.setattr(paused.service, "_sleep", lambda _: pytest.fail("it waits again"))
+        second = start_change(paused)
+    assert list(paused.service.session.kept_back) == [first, second]
+    paused.close()
