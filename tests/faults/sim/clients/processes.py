@@ -47,6 +47,9 @@ class _Service(Service):
         self.dialer = process.line.dialer
         self._news = process.session.news
 
+    def _wait_after_pause(self, _session: object, /) -> None:
+        """Give up at once, which is the harder case: the call is then kept back."""
+
 
 class _Client(Client):
     """The real Client, whose callers sleep in virtual time."""
