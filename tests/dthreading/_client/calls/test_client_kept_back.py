@@ -14,6 +14,7 @@ from dthreading._client.calls import client as client_module
 from dthreading._client.calls.client import Client
 from dthreading._client.connection import service, session_events
 from dthreading._client.session.calls import CHANGE, PUT, READ, PendingCall, Request, Target
+from dthreading._client.session.retry_policy import Deadline
 from dthreading.errors import GroupUnreachable, OutcomeUnknown, WrongGroup
 from dthreading.wire.messages import Lifetime
 from tests.call_helpers import Caller, target, until
@@ -43,6 +44,16 @@ def kept_back_put(client: Client) -> Caller:
 def start_change(client: Client, *, is_awaited: bool = False) -> PendingCall:
     wake = SimpleNamespace(has_callback=not is_awaited, locked=lambda: False)
     return client.start_call(Request(JOBS, "put", (1,), CHANGE), wake)
+
+
+def answering_sleep(fake: Fake) -> Callable[[float], None]:
+    """A sleep with which the group answers only once a caller waits for that."""
+
+    def sleep(seconds: float) -> None:
+        fake.order(lambda: setattr(fake, "deaf", False))
+        time.sleep(seconds)
+
+    return sleep
 
 
 def test_closing_wakes_its_caller(paused: Client) -> None:
@@ -76,7 +87,7 @@ def test_change_that_nobody_awaits_is_kept_back_unless_by_a_holder(
     paused: Client, is_holder: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session_events, "holders", [lambda _: is_holder])
-    monkeypatch.setattr(service, "LOOP_DOUBT_S", 0.01)
+    monkeypatch.setattr(service, "AFTER_PAUSE_S", 0.01)
     call = start_change(paused)
     until(lambda: not paused.service.has_requests())
     assert (call in paused.service.session.kept_back) != is_holder
@@ -90,15 +101,10 @@ def test_change_that_nobody_awaits_is_kept_back_unless_by_a_holder(
 def test_change_of_a_coroutine_is_sent_by_its_caller_if_the_session_was_spared(
     paused: Client, fake: Fake, is_behind_another: bool, is_awaited: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "LOOP_DOUBT_S", LEASE_S)
+    monkeypatch.setattr(service, "AFTER_PAUSE_S", LEASE_S)
     putter = kept_back_put(paused) if is_behind_another else None
     until(lambda: not paused.service.has_requests())
-
-    def answer_while_the_caller_waits(seconds: float) -> None:
-        fake.order(lambda: setattr(fake, "deaf", False))
-        time.sleep(seconds)
-
-    monkeypatch.setattr(paused.service, "_sleep", answer_while_the_caller_waits)
+    monkeypatch.setattr(paused.service, "_sleep", answering_sleep(fake))
     call = start_change(paused, is_awaited=is_awaited)
     assert call.sent
     until(lambda: call.completed)
@@ -110,7 +116,7 @@ def test_change_of_a_coroutine_is_sent_by_its_caller_if_the_session_was_spared(
 def test_only_one_change_of_a_coroutine_waits_for_a_silent_group(
     paused: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "LOOP_DOUBT_S", 0.01)
+    monkeypatch.setattr(service, "AFTER_PAUSE_S", 0.01)
     until(lambda: not paused.service.has_requests())
     first = start_change(paused)
     with monkeypatch.context() as later:
@@ -118,3 +124,13 @@ def test_only_one_change_of_a_coroutine_waits_for_a_silent_group(
         second = start_change(paused)
     assert list(paused.service.session.kept_back) == [first, second]
     paused.close()
+
+
+def test_timed_put_is_sent_although_a_second_pause_has_used_up_its_time(
+    paused: Client, fake: Fake, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "AFTER_PAUSE_S", LEASE_S)
+    monkeypatch.setattr(paused.service, "_sleep", answering_sleep(fake))
+    monkeypatch.setattr(paused, "_deadline", lambda *_: Deadline(0.0, 0.0, paused.clock()))
+    paused.call(JOBS, "put", (1,), PUT, timeout=1)
+    assert fake.state.applied[-1].operation == "put"
