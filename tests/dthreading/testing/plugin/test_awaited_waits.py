@@ -78,8 +78,27 @@ def test_timeout_may_be_raised_during_wait(machines):
         await permits.acquire()
 
     asyncio.run(main())
+
+def test_deadlock_of_main_task_is_detected(machines):
+    dthreading.configure(on_deadlock="raise")
+
+    async def take(first, second, both_hold):
+        try:
+            async with asyncio.Lock(name=first):
+                await both_hold.wait()
+                async with asyncio.Lock(name=second):
+                    return "acquired"
+        except dthreading.Deadlock:
+            return "deadlock"
+
+    async def main():
+        both_hold = asyncio.Barrier(2)
+        other = asyncio.create_task(take("b", "a", both_hold))
+        assert {await take("a", "b", both_hold), await other} == {"acquired", "deadlock"}
+
+    asyncio.run(main())
 """
 
 
 def test_awaited_wait_of_main_task_ends_after_machines_timeout(pytester: pytest.Pytester) -> None:
-    run(pytester, WAITS, "--dthreading=1", passed=7)
+    run(pytester, WAITS, "--dthreading=1", passed=8)
