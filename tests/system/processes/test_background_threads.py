@@ -94,6 +94,17 @@ def test_worker_that_starts_while_a_signal_is_pending_does_not_block_it(start: P
     program.ends(says=("[[], []]",))
 
 
+def test_later_worker_keeps_a_signal_blocked_that_the_script_blocks_at_import(start: Programs) -> None:
+    program = start(
+        main("""
+        with Executor(max_workers=1, max_tasks_per_child=1) as pool:
+            say([signal.SIGUSR1 in pool.submit(mask).result() for _ in range(2)])
+    """)
+        + "\nelse:\n    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])\n"
+    )
+    program.ends(says=("[True, True]",))
+
+
 def test_item_that_is_pickled_for_a_forked_child_sees_the_programs_mask(start: Programs) -> None:
     program = start(
         main("""
