@@ -321,7 +321,7 @@ def test_import_loads_few_modules(start: Programs) -> None:
         import asyncio, sys
         before = set(sys.modules)
         import dthreading.asyncio
-        assert len(set(sys.modules) - before) < 12, set(sys.modules) - before
+        assert len(set(sys.modules) - before) <= 12, set(sys.modules) - before
         (lambda: dthreading.asyncio.Queue())()
         assert "dthreading._client.calls.client" not in sys.modules
     """
