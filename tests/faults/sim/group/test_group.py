@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.faults.sim.runner import run_group
 
 
@@ -15,3 +17,8 @@ def test_same_seed_gives_same_trace() -> None:
     """Otherwise a failing seed could not be replayed."""
     traces = [run_group(seed).kernel.trace for seed in (3, 3, 4)]
     assert traces[0] == traces[1] != traces[2]
+
+
+@pytest.mark.deep
+def test_lost_session_may_last_while_its_successor_resumes_it_without_hearing_the_answers() -> None:
+    run_group(142427538)
