@@ -29,6 +29,7 @@ __all__ = ["OrderChecker", "SentMessages"]
 
 _TAG_OF: Final = {kind: tag for tag, kind in TAGS.items()}
 _KEEPALIVE: Final = _TAG_OF[wire.Keepalive]
+_RESUME: Final = _TAG_OF[wire.Resume]
 _ORDERED: Final = {_TAG_OF[kind] for kind in (wire.Call, wire.Withdraw, wire.Attach, wire.Detach)}
 _KEPT: Final = {_TAG_OF[kind] for kind in (wire.Withdraw, wire.Detach)}
 
@@ -106,6 +107,8 @@ class OrderChecker:
         tag = body[1]
         if words.client.session.id:
             self.heard[words.client.session.id] = now_us, words.client._ttl_ms * 1000
+        elif tag == _RESUME:  # of the lost session, which the client has to close first
+            self.heard[decode(body).session] = now_us, words.client._ttl_ms * 1000  # type: ignore[union-attr]
         if tag == _KEEPALIVE:
             applied = self._applied(words.client.line.replica)
             if words.ready_us < 0:
