@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.programs import Programs
+from tests.system.programs import Group, Programs
 from tests.system.released import revisions
 
 JOBS = """
@@ -35,9 +35,12 @@ if __name__ == "__main__":
 
 @pytest.mark.deep
 @pytest.mark.parametrize("older", ["worker", "submitter"])
-def test_worker_command_serves_executor_of_other_release(start: Programs, previous_release: Path, older: str) -> None:
-    (start.folder / "jobs.py").write_text(JOBS)
+def test_worker_command_serves_executor_of_other_release(
+    group: Group, tmp_path: Path, previous_release: Path, older: str
+) -> None:
+    (tmp_path / "jobs.py").write_text(JOBS)
     environments = {"worker": {}, "submitter": {}, older: revisions.environment(previous_release)}
-    start.run(["-m", "dthreading", "worker", "pool"], IS_COMMAND=1, **environments["worker"])
-    program = start("sys.path.append(os.getcwd())" + SUBMITTER, **environments["submitter"])
-    program.ends(says=("True",), complains=None)
+    with Programs(group.environment(), tmp_path) as start:
+        start.run(["-m", "dthreading", "worker", "pool"], IS_COMMAND=1, **environments["worker"])
+        program = start("sys.path.append(os.getcwd())" + SUBMITTER, **environments["submitter"])
+        program.ends(says=("True",), complains=None)
