@@ -52,13 +52,17 @@ def test_json_lists_callers_as_holders_except_those_of_an_election(group, start)
     def shown(*words):
         return json.loads(command(group, *words, "--json"))
 
+    def holders_in(name):
+        return {row["name"]: row["holders"] for row in shown(name)["objects"] if row["namespace"] == group.namespace}
+
     program = start(CLIENT)
     asked(program, "election.lead(), election.resign(), settings.set('a', 1, ephemeral=True)")
     entry = shown("why", "settings", "--namespace", group.namespace)["object"]
     (caller,) = entry["used_by"]
     assert entry["holders"] == [caller]
+    group.until(lambda: "settings" in holders_in("top"))  # a replica reuses the overview that an earlier test asked for
     for name in "locks", "top":
-        holders = {row["name"]: row["holders"] for row in shown(name)["objects"] if row["namespace"] == group.namespace}
+        holders = holders_in(name)
         assert (holders["settings"], holders["planner"]) == ([caller], [])
     holds = {row["session"]: row["holds"] for row in shown("sessions")["sessions"]}
     assert holds[caller["session"]] == ["Object settings"]
