@@ -2,6 +2,7 @@
 """How often the entries of a private queue have come back, and where they go."""
 
 import asyncio
+import contextvars
 import threading
 import time
 from contextlib import suppress
@@ -39,9 +40,13 @@ def test_end_of_block_after_shutdown_does_not_wake_every_thread():
     jobs = queue.Queue(private=True)
     jobs.put_many([1, 2])
     jobs.shutdown()
-    getters = [
-        threading.Thread(target=pytest.raises, args=(queue.ShutDown, jobs.get), daemon=True) for _ in range(WORKERS)
-    ]
+
+    def get():
+        # Without the GIL, a thread inherits its starter's context, and would count as being inside the blocks.
+        with pytest.raises(queue.ShutDown):
+            contextvars.Context().run(jobs.get)
+
+    getters = [threading.Thread(target=get, daemon=True) for _ in range(WORKERS)]
     not_empty = jobs._local.not_empty
     with jobs.task():
         with jobs.task():
