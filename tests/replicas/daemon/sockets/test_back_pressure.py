@@ -115,6 +115,14 @@ def test_resent_calls_after_an_election_wait_in_their_client(burst):
     assert pending == 8
 
 
+def test_resent_method_calls_are_all_read_after_an_election(burst, monkeypatch):
+    """The first keepalive is behind them, and a slow method would keep it there for longer than a lease."""
+    monkeypatch.setattr(back_pressure, "METHOD_BYTES_MAX", 10 * METHOD_CALL_BYTES)
+    burst.reconnect()
+    burst.send(METHOD_CALL, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == PUTS
+
+
 def test_resent_calls_of_the_only_session_are_all_read_after_an_election(burst):
     burst.other.write(Close(burst.other.session))
     burst.loop.until(lambda: len(burst.core.machine.sessions) == 1)
