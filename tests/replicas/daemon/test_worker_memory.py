@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from replicas.daemon import worker_memory
@@ -81,3 +83,29 @@ def test_worker_without_limit_is_never_polled(loop: ManualLoop, monkeypatch: pyt
     worker = FakeWorker(loop, monkeypatch, None)
     worker.run(up_to_mb=600)
     assert not worker.reads
+
+
+@pytest.mark.parametrize(("other_mb", "other_runs"), [(100, True), (100, False), (300, False)])
+def test_all_workers_count_and_the_call_that_has_grown_most_is_ended(
+    loop: ManualLoop, monkeypatch: pytest.MonkeyPatch, other_mb: int, other_runs: bool
+) -> None:
+    other, greedy = -1, -2
+    used = {other: 20, greedy: 20}
+    monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: 400)
+    monkeypatch.setattr(worker_memory, "used_mb", lambda pid: used.get(pid, REPLICA_MB))
+    ended: list[int] = []
+    watches: list[MemoryWatch] = []
+
+    def watch(pid: int, *, is_running: bool) -> None:
+        activity = SimpleNamespace(is_starting=False, is_running=is_running)
+        watches.append(MemoryWatch(loop, pid, lambda: activity, lambda: ended.append(pid), lambda: watches))
+        watches[-1].start()
+
+    watch(other, is_running=other_runs)
+    watch(greedy, is_running=True)
+    used.update({other: other_mb, greedy: 400 - REPLICA_MB - MARGIN_MB - other_mb})
+    loop.advance(CHECK_S_MAX)
+    assert not ended
+    used[greedy] += 1
+    loop.advance(CHECK_S_MAX)
+    assert ended == [greedy]
