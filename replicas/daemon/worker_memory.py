@@ -2,15 +2,15 @@
 """Notices that a worker's call is about to reach the memory limit of the replica's control group.
 
 The kernel would kill the worker at that limit, and Kubernetes and systemd may then end the replica too. No value of
-`RLIMIT_DATA` can prevent that, since it also counts memory that is only reserved. So the resident memory of both
-processes is polled while the worker has work. That is a race, which a very fast method can win.
+`RLIMIT_DATA` can prevent that, since it also counts memory that is only reserved. So the resident memory of the replica
+and its workers is polled while one has work. That is a race, which a very fast method can win.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from replicas.daemon.process.memory_limit import killing_limit_mb, used_mb
@@ -43,7 +43,10 @@ class WorkerActivity(Protocol):
 
 
 class MemoryWatch:
-    """Watches the worker `pid` from each `start` until it is idle. Calls `on_full` if its call has to be ended."""
+    """Watches the worker `pid` from each `start` until it is idle. Calls `on_full` if its call has to be ended.
+
+    `all_watches` returns the watches of the replica's workers, which share the limit.
+    """
 
     def __init__(
         self,
@@ -51,11 +54,13 @@ class MemoryWatch:
         pid: int,
         activity: Callable[[], WorkerActivity],
         on_full: Callable[[], None],
+        all_watches: Callable[[], Iterable[MemoryWatch]],
     ) -> None:
         self._loop = loop
         self._pid = pid
         self._activity = activity
         self._on_full = on_full
+        self._all_watches = all_watches
         self._limit_mb = killing_limit_mb()
         self._timer: asyncio.TimerHandle | None = None
         self._until_s = 0.0
@@ -76,18 +81,28 @@ class MemoryWatch:
         if self._timer is not None:
             self._timer.cancel()
 
+    def worker_mb(self) -> int:
+        return used_mb(self._pid)
+
+    def growth_mb(self) -> int:
+        """How much the worker has grown during its present work; 0 unless a call is running."""
+        return self.worker_mb() - self._initial_mb if self._activity().is_running else 0
+
     def _check(self) -> None:
         self._timer = None
-        worker_mb = used_mb(self._pid)
-        total_mb = worker_mb + used_mb(os.getpid())
+        worker_mb = self.worker_mb()
+        others = [watch for watch in self._all_watches() if watch is not self]
+        total_mb = worker_mb + used_mb(os.getpid()) + sum(other.worker_mb() for other in others)
         activity = self._activity()
         if activity.is_starting:
             self._initial_mb = worker_mb
         if activity.is_starting or activity.is_running:
             self._until_s = self._loop.time() + IDLE_S
+        growth_mb = worker_mb - self._initial_mb
         # A worker that hardly grows may go on within the margin, as it must in a small or nearly full container.
-        needed_mb = total_mb + min(worker_mb - self._initial_mb, MARGIN_MB)
-        if activity.is_running and worker_mb > self._initial_mb and self._exceeds_limit(needed_mb):
+        needed_mb = total_mb + min(growth_mb, MARGIN_MB)
+        is_full = activity.is_running and growth_mb > 0 and self._exceeds_limit(needed_mb)
+        if is_full and all(other.growth_mb() <= growth_mb for other in others):
             self._on_full()
         elif self._limit_mb is not None and self._loop.time() < self._until_s:
             filling_s = (self._limit_mb - total_mb - MARGIN_MB) / FILLING_MB_PER_S

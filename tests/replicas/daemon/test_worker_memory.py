@@ -24,7 +24,7 @@ class FakeWorker:
         self.is_starting = self.is_running = self.is_ended = False
         monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: self.limit_mb)
         monkeypatch.setattr(worker_memory, "used_mb", self._used_mb)
-        self.watch = MemoryWatch(loop, PID, lambda: self, lambda: setattr(self, "is_ended", True))
+        self.watch = MemoryWatch(loop, PID, lambda: self, lambda: setattr(self, "is_ended", True), list)
 
     def _used_mb(self, pid: int) -> int:
         self.reads += 1
