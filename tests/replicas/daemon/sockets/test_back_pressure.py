@@ -123,6 +123,17 @@ def test_resent_method_calls_are_all_read_after_an_election(burst, monkeypatch):
     assert burst.pending_after(0) == PUTS
 
 
+def test_pending_method_calls_leave_room_for_resent_puts(burst):
+    """Otherwise one put is read for each sync, and the first keepalive comes too late."""
+    burst.reconnect()
+    burst.send(count=0)
+    for number in range(10):
+        burst.other.write(Call(burst.other.session, number, 1, 1, METHOD_CALL, (bytes(METHOD_CALL_BYTES),), False))
+    assert burst.pending_after(0) == 10
+    burst.send()
+    assert burst.pending_after(0) == burst.pending_after(0.5) == 10 + 4
+
+
 def test_resent_calls_of_the_only_session_are_all_read_after_an_election(burst):
     burst.other.write(Close(burst.other.session))
     burst.loop.until(lambda: len(burst.core.machine.sessions) == 1)
