@@ -226,3 +226,14 @@ def test_kind_without_victim_stays_due_and_does_not_hold_up_others() -> None:
     with Recorder("a", every=3600) as other:
         pass
     assert unused_kinds([nemesis, other]) == ["b"]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_seed_keeps_its_kinds_except_for_early_repeats(seed: int) -> None:
+    rng = random.Random(seed)
+    drawn = [(rng.choice("abc"), rng.random(), rng.random())[0] for _ in range(8)]  # as in 0.8.0
+    with Recorder(*"abc", every=0.0001, seed=seed) as nemesis:
+        nemesis.wait(strikes=len(drawn))
+    for number, kind in enumerate(drawn):
+        is_early_repeat = number < 3 and kind in nemesis.struck[:number]
+        assert is_early_repeat or nemesis.struck[number] == kind

@@ -85,6 +85,7 @@ class DifferentHosts(Simulation):
         environment = {**self.environment, "TMPDIR": f"{self.folder}/tmp", "PYTHONPATH": f"{self.project}/src"}
         command = [
             sys.executable,
+            "-P",  # keeps the working directory off `sys.path`, as the command `pytest` does
             "-m",
             "pytest",
             "-q",

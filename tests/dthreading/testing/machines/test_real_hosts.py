@@ -24,6 +24,8 @@ def test_hosts_differ(tmp_path):
     assert dthreading.__file__.startswith(os.environ["HOME"])
     assert (sys.version_info[:2] == {sys.version_info[:2]}) == (socket.gethostname() == "a")
     assert csv.__file__.startswith(sys.base_prefix)
+    assert shop.__file__.endswith("src/shop.py")
+    assert "PYTHONPATH" not in os.environ
     (tmp_path / "file").touch()
 
 def test_worker_crashes():
@@ -72,6 +74,7 @@ def hosts() -> Iterator[DifferentHosts]:
 def test_plugin_runs_tests_on_hosts_that_differ(hosts: DifferentHosts) -> None:
     """A worker that crashes is replaced. `shop` is found only through the tester's PYTHONPATH."""
     hosts.deploy("src/shop.py", "")
+    hosts.deploy("shop.py", "# a script, which must not hide the module")
     hosts.deploy("together/test_it.py", TOGETHER)
     hosts.deploy("together/test_changed.py", "")
     (hosts.copy_of_project("b") / "together/test_changed.py").write_text("# an old copy")
@@ -105,7 +108,7 @@ def test_silent_host_ends_run_even_after_its_worker_has_finished(hosts: Differen
 def test_option_in_hosts_file_replaces_default() -> None:
     command = RealHost("a", ("-o", "serveraliveinterval 60", "me@a"), "10.0.0.5", "python").command("true")
     assert [word for word in command if "alive" in word.lower()] == [
-        "-oServerAliveCountMax=4",
+        "-oServerAliveCountMax=7",
         "serveraliveinterval 60",
     ]
 

@@ -152,3 +152,30 @@ def test_without_faults(database):
 def test_worker_goes_on_if_another_waits_for_its_module_fixture(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(SHORT_WAIT)
     run(pytester, COMMON + TAKE_TURNS, *EACH, passed=4)
+
+
+TAKE_OVER = """
+import contextlib
+
+@pytest.fixture(scope="module")
+def lock():
+    lock = dthreading.Lock(name="database")
+    lock.locked()  # so that both workers use the module's namespace
+    with lock if first else contextlib.nullcontext():
+        yield lock
+
+@often
+def test_with_faults(lock, worker_barrier):
+    worker_barrier.wait()
+    if not first:
+        with lock.within(60):
+            pass
+
+def test_without_faults(lock):
+    pass
+"""
+
+
+def test_worker_goes_on_if_body_of_another_waits_for_its_module_fixture(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest(SHORT_WAIT)
+    run(pytester, COMMON + TAKE_OVER, *EACH, passed=4)
