@@ -34,21 +34,14 @@ class SshWorkers:
         self._hosts = {command: host for host, command in interpreters.items()}
         self._different_files: dict[str, list[Path]] = {}
         """By host, the files with tests that are not as on this machine."""
-
-    @pytest.hookimpl(optionalhook=True)
-    def pytest_xdist_newgateway(self, gateway: Any) -> None:
-        """Adds the project's entries of `sys.path` to the host's own, on the same side of the standard library."""
-        standard = str(Path(os.__file__).parent)
-        leading = {str(Path(entry).absolute()) for entry in itertools.takewhile(standard.__ne__, sys.path)}
-        entries = [entry for entry in import_path() if Path(entry).exists()]
-        before = [entry for entry in entries if entry in leading]
-        after = [entry for entry in entries if entry not in leading]
-        gateway.remote_exec(f"import sys; sys.path[:] = {before!a} + sys.path + {after!a}").waitclose()
+        self._patch = pytest.MonkeyPatch()
+        config.add_cleanup(self._patch.undo)
 
     def configure(self, node: Any) -> str:
         """Prepares a new or replaced worker, and returns the path of the `GroupServer`'s socket on its host."""
         host = self._host_of(node)
-        node.gateway.spec.popen = None  # or pytest-xdist gives the worker the whole `sys.path` of this process
+        # pytest-xdist sends this list next. Without one, it would put the working directory before all modules.
+        self._patch.setattr("xdist.workermanage._sys_path", _sys_path_for(node.gateway))
         # A worker that has finished would not report the loss, and the others may be waiting for the host's replica.
         self._group.when_disconnected(host, lambda: node.notify_inproc("errordown", node=node, error="host is lost"))
         return self._group.control_socket_of(host)
@@ -56,7 +49,6 @@ class SshWorkers:
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any, error: object) -> None:
         """Ends the run if the worker's host is lost, before pytest-xdist tries to start another worker there."""
-        node.gateway.spec.popen = True  # for a worker that replaces it
         if error is not None:
             self._digests_on(self._host_of(node), [])
 
@@ -106,3 +98,16 @@ class SshWorkers:
 
     def _is_ignored(self, path: Path) -> bool:
         return bool(self._config.hook.pytest_ignore_collect(collection_path=path, config=self._config))
+
+
+def _sys_path_for(gateway: Any) -> list[str]:
+    """The host's own `sys.path`, with the project's entries on the same side of the standard library as here."""
+    standard = str(Path(os.__file__).parent)
+    leading = {str(Path(entry).absolute()) for entry in itertools.takewhile(standard.__ne__, sys.path)}
+    entries = [entry for entry in import_path() if Path(entry).exists()]
+    before = [entry for entry in entries if entry in leading]
+    after = [entry for entry in entries if entry not in leading]
+    channel = gateway.remote_exec("import sys; channel.send(sys.path)")
+    own = [entry for entry in channel.receive() if entry]  # "" is the working directory
+    channel.waitclose()
+    return before + own + after
