@@ -92,6 +92,11 @@ class Leftovers:
         """Whether a leftover was reported or ignored."""
         return bool(self._known)
 
+    @property
+    def any_known_hold(self) -> bool:
+        """Whether one of those is a hold."""
+        return any(leftover.is_hold for leftover in self._known)
+
     def note_call(self, subject: str, target: Target, line: str) -> None:
         """Records a call that may wait or take something."""
         self._call_sites[target.group, subject] = CallSite(target, line)
