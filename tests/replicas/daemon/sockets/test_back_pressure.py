@@ -175,6 +175,29 @@ def test_few_method_calls_are_read_although_another_client_has_reached_the_bound
     assert burst.pending_after(0) == 13
 
 
+def test_few_puts_are_read_while_method_calls_of_another_client_wait(burst, monkeypatch):
+    """A pause for each put would cost a look into every pending command."""
+    monkeypatch.setattr(back_pressure, "METHOD_BYTES_MAX", 10 * METHOD_CALL_BYTES)
+    burst.renew(burst.client)
+    burst.renew(burst.other)
+    burst.send(METHOD_CALL, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == 10
+    for number in range(3):
+        burst.other.write(Call(burst.other.session, number, 1, 1, "put", (True, bytes(METHOD_CALL_BYTES)), False))
+    assert burst.pending_after(0) == 13
+
+
+@pytest.mark.parametrize("operation", ["put", METHOD_CALL])
+def test_calls_that_cannot_be_paused_cause_no_count(burst, monkeypatch, operation):
+    """A count for each of them would take quadratic time."""
+    counts = []
+    monkeypatch.setattr(back_pressure, "METHOD_BYTES_MAX", 10 * METHOD_CALL_BYTES)
+    monkeypatch.setattr(back_pressure.BackPressure, "_count", lambda _, table: counts.append(len(table.pending)))
+    burst.send(operation, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == PUTS
+    assert not counts
+
+
 def test_connection_of_a_process_that_has_exited_is_read_to_its_end(burst):
     burst.renew(burst.client)
     burst.send()
