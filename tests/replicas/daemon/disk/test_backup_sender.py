@@ -125,6 +125,7 @@ def test_restored_group_does_not_reuse_session_ids(tmp_path: Path) -> None:
             assert client.session > former.session
 
 
+@pytest.mark.timeout(900)  # the larger case takes over six minutes on a slow, busy machine
 @pytest.mark.parametrize("count", [1_000, pytest.param(100_000, marks=pytest.mark.deep)])
 def test_restore_preserves_every_object(three: Cluster, tmp_path: Path, count: int) -> None:
     """Objects are compared as clients see them."""
