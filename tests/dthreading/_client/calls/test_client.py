@@ -672,6 +672,27 @@ def test_finalizers_can_call_at_any_time(fake: Fake, client: Client, monkeypatch
     assert sorted(fake.state.things["jobs"].items) == list(range(1, 201))
 
 
+def test_call_between_iterations_of_service_thread_does_not_wait_for_keepalive(
+    fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A finalizer may run there, and no garbage is collected until it returns."""
+    client, jobs = make_client(fake, lease=600), target("jobs")
+    client.call(jobs, "echo", (), READ)
+    answers: list[Any] = []
+    service = client._service
+    real = service._run_once_safely
+
+    def call_first() -> None:
+        monkeypatch.setattr(service, "_run_once_safely", real)
+        for number in range(20):
+            service._reader.note_contention(service._clock())  # so that this thread keeps the read role
+            answers.append(client.call(jobs, "echo", (number,), READ).value)
+
+    monkeypatch.setattr(service, "_run_once_safely", call_first)
+    until(lambda: service.wake() or service._run_once_safely is real)
+    until(lambda: answers == [(number,) for number in range(20)])
+
+
 def test_service_thread_can_make_calls(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """A finalizer that the collector runs there cannot wait for an answer that this thread would have to read."""
     jobs = target("jobs")
