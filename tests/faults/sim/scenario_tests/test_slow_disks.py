@@ -24,6 +24,12 @@ def test_group_makes_progress_on_slow_disks(seed: int) -> None:
         assert simulation.kernel.seen["a fetched snapshot is installed"]
 
 
+@pytest.mark.xfail(raises=AssertionError, reason="voters stand as soon as their own promises are durable")
+def test_candidate_that_waits_for_several_syncs_is_not_outbid() -> None:
+    """Five replicas take two seconds for a sync, and the leader's disk hangs. Its successor is outbid twice."""
+    run_group(530064794, SLOW_DISKS)
+
+
 def test_long_run_includes_every_kind_of_slow_disks() -> None:
     plans = [in_long_run(seed, DRAWN).plan(seed) for seed in range(40)]
     assert {plan.faults[0].kind for plan in plans if plan.slow_disks} == set(KINDS)
