@@ -108,7 +108,7 @@ def test_silent_host_ends_run_even_after_its_worker_has_finished(hosts: Differen
 def test_option_in_hosts_file_replaces_default() -> None:
     command = RealHost("a", ("-o", "serveraliveinterval 60", "me@a"), "10.0.0.5", "python").command("true")
     assert [word for word in command if "alive" in word.lower()] == [
-        "-oServerAliveCountMax=7",
+        "-oServerAliveCountMax=4",
         "serveraliveinterval 60",
     ]
 
