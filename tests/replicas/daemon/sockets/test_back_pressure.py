@@ -5,6 +5,7 @@ import pytest
 
 from dthreading._system.platforms import IS_LINUX
 from dthreading.wire.messages import Alive, Call, Close, ConnectorRole, Keepalive, Reply, Resume, Resumed, Status
+from replicas.daemon import server
 from replicas.daemon.sockets import back_pressure
 from replicas.machine.log_commands import METHOD_CALL
 from tests.replicas.daemon.harness import Client
@@ -162,6 +163,16 @@ def test_method_calls_above_their_own_bound_wait_in_their_client(burst, monkeypa
     burst.renew(burst.client)
     burst.send(METHOD_CALL, METHOD_CALL_BYTES)
     assert burst.pending_after(0) == burst.pending_after(0.5) == 10
+
+
+@pytest.mark.parametrize(("limit_mb", "pending"), [(1, 7), (20, 11), (1024, PUTS)])
+def test_bound_for_method_calls_is_lower_under_a_small_memory_limit(burst, monkeypatch, limit_mb, pending):
+    """It is never lower than the bound for other calls."""
+    monkeypatch.setattr(back_pressure, "memory_limit_mb", lambda: limit_mb, raising=False)
+    burst.daemon._back_pressure = back_pressure.BackPressure(burst.daemon.clients, burst.loop, server.now_ms)
+    burst.renew(burst.client)
+    burst.send(METHOD_CALL, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == pending
 
 
 def test_few_method_calls_are_read_although_another_client_has_reached_the_bound(burst, monkeypatch):
