@@ -45,6 +45,12 @@ def test_hosts_meet(worker_barrier, dthreading_group):
         pass
 """
 
+FOR_WORKERS_ONLY = """
+def pytest_ignore_collect(collection_path, config):
+    if collection_path.name == "test_gpu.py" and config.workerinput["workerid"] != "gpu":
+        return True
+"""
+
 WAITS = """
 import socket, time
 
@@ -76,6 +82,8 @@ def test_plugin_runs_tests_on_hosts_that_differ(hosts: DifferentHosts) -> None:
     hosts.deploy("src/shop.py", "")
     hosts.deploy("shop.py", "# a script, which must not hide the module")
     hosts.deploy("together/test_it.py", TOGETHER)
+    hosts.deploy("together/conftest.py", FOR_WORKERS_ONLY)
+    hosts.deploy("together/test_gpu.py", "import no_such_driver")
     hosts.deploy("together/test_changed.py", "")
     (hosts.copy_of_project("b") / "together/test_changed.py").write_text("# an old copy")
     (hosts.project / "together/test_new.py").write_text("def test_new(): pass")

@@ -9,6 +9,7 @@ pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.usefixtures("outside")
 
 WAITS = """
+import multiprocessing
 import anyio
 import dthreading.asyncio as asyncio
 
@@ -39,7 +40,8 @@ def test_error_is_raised_at_await(machines, wait):
 def test_background_task_and_own_timeouts_are_left_alone(machines):
     async def main():
         machines.timeout = 0
-        for wait in (asyncio.create_task, lambda call: asyncio.wait_for(call, 60), with_timeout, with_anyio):
+        timeouts = lambda call: asyncio.wait_for(call, 60), with_timeout, with_anyio, with_timer
+        for wait in (asyncio.create_task, *timeouts):
             permits = asyncio.Semaphore(0, name="permits")
             asyncio.get_running_loop().call_later(0.3, permits.release)
             assert await wait(permits.acquire())
@@ -52,7 +54,26 @@ def test_background_task_and_own_timeouts_are_left_alone(machines):
         with anyio.fail_after(60):
             return await call
 
+    async def with_timer(call):  # as the package async-timeout 4 does it
+        timer = asyncio.get_running_loop().call_later(60, asyncio.current_task().cancel)
+        try:
+            return await call
+        finally:
+            timer.cancel()
+
     asyncio.run(main())
+
+def test_forked_child_is_left_alone(machines):
+    async def main():
+        permits = asyncio.Semaphore(0, name="permits")
+        asyncio.get_running_loop().call_later(0.5, permits.release)
+        await permits.acquire()
+
+    machines.timeout = 0
+    child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(main()))
+    child.start()
+    child.join()
+    assert child.exitcode == 0
 
 def test_wait_goes_on_while_another_task_runs(machines):
     async def scenario(done):
@@ -101,4 +122,4 @@ def test_deadlock_of_main_task_is_detected(machines):
 
 
 def test_awaited_wait_of_main_task_ends_after_machines_timeout(pytester: pytest.Pytester) -> None:
-    run(pytester, WAITS, "--dthreading=1", passed=8)
+    run(pytester, WAITS, "--dthreading=1", passed=9)

@@ -179,3 +179,32 @@ def test_without_faults(lock):
 def test_worker_goes_on_if_body_of_another_waits_for_its_module_fixture(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(SHORT_WAIT)
     run(pytester, COMMON + TAKE_OVER, *EACH, passed=4)
+
+
+SHORT_LIMIT = """
+from dthreading.testing.plugin import shared_nemesis
+
+shared_nemesis.LIMIT_S = 0
+"""
+
+OUTSIDE_THE_GROUP = """
+@pytest.fixture(scope="module")
+def database():
+    yield
+    if first:
+        Path("free").touch()  # as the release of a file lock would
+
+@often
+def test_with_faults(database, worker_barrier):
+    worker_barrier.wait()
+    if not first:
+        until(Path("free").exists)
+
+def test_without_faults(database):
+    pass
+"""
+
+
+def test_worker_goes_on_if_its_module_fixture_holds_something_outside_the_group(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest(SHORT_WAIT + SHORT_LIMIT)
+    run(pytester, COMMON + OUTSIDE_THE_GROUP, *EACH, passed=4)
