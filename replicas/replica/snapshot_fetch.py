@@ -56,18 +56,21 @@ class SnapshotFetch:
             return 0, 0
         return self._offset, self._total
 
-    def want(self, source: int, now_ms: int) -> _Requests:
+    def want(self, source: int, now_ms: int, *, is_urgent: bool = False) -> _Requests:
         """Starts fetching the snapshot of `source`, unless a fetch is making progress. Returns the requests to send.
 
         It is called whenever a peer offers its snapshot, until one is installed. An offer from the sender repeats a
         request that has timed out. It travels behind the parts, so a slow link is not filled with copies.
+
+        An offer of another peer has to wait longer, unless it `is_urgent`. That of a member's leader is: the sender may
+        have died, and the group may then store nothing without this member.
         """
         if self._source is not None and now_ms < self._retry_ms:
             return []
         if self._source is None or self._is_complete:
             self._start(source, now_ms, PART_RETRY_MS)
         elif source != self._source:
-            if now_ms - self._progress_ms < min(self._patience_ms, PATIENCE_MS_MAX):
+            if not is_urgent and now_ms - self._progress_ms < min(self._patience_ms, PATIENCE_MS_MAX):
                 return []
             self._start(source, now_ms, 2 * self._patience_ms)  # on a slow link, no peer is quicker
         return self._ask(source, now_ms)
