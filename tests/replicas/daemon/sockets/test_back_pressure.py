@@ -165,10 +165,10 @@ def test_method_calls_above_their_own_bound_wait_in_their_client(burst, monkeypa
     assert burst.pending_after(0) == burst.pending_after(0.5) == 10
 
 
-@pytest.mark.parametrize(("limit_mb", "pending"), [(1, 7), (20, 11), (1024, PUTS)])
+@pytest.mark.parametrize(("limit_mb", "pending"), [(1, 7), (18, 10), (1024, PUTS)])
 def test_bound_for_method_calls_is_lower_under_a_small_memory_limit(burst, monkeypatch, limit_mb, pending):
     """It is never lower than the bound for other calls."""
-    monkeypatch.setattr(back_pressure, "memory_limit_mb", lambda: limit_mb, raising=False)
+    monkeypatch.setattr(back_pressure, "memory_limit_mb", lambda: limit_mb)
     burst.daemon._back_pressure = back_pressure.BackPressure(burst.daemon.clients, burst.loop, server.now_ms)
     burst.renew(burst.client)
     burst.send(METHOD_CALL, METHOD_CALL_BYTES)
