@@ -25,9 +25,10 @@ def test_group_makes_progress_on_slow_disks(seed: int) -> None:
 
 
 @pytest.mark.xfail(raises=AssertionError, reason="voters stand as soon as their own promises are durable")
-def test_candidate_that_waits_for_several_syncs_is_not_outbid() -> None:
-    """Five replicas take two seconds for a sync, and the leader's disk hangs. Its successor is outbid twice."""
-    run_group(530064794, SLOW_DISKS)
+@pytest.mark.parametrize("seed", [2357, 530064794])
+def test_candidate_that_waits_for_several_syncs_is_not_outbid(seed: int) -> None:
+    """Five replicas take up to two seconds for a sync. Some promise long before the candidate can lead."""
+    run_group(seed, SLOW_DISKS)
 
 
 def test_long_run_includes_every_kind_of_slow_disks() -> None:

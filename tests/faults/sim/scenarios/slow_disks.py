@@ -38,7 +38,7 @@ CALM_US: Final = 3_000_000
 ONSET_US: Final = 4_000_000
 """How long the disks are slow before anything else happens."""
 LASTS_US: Final = 25_000_000
-"""How long they stay slow after that."""
+"""How long they stay slow after that, unless a successor may need longer."""
 
 ELECTION_US: Final = 3_000_000
 ELECTION_SYNCS: Final = 7
@@ -46,7 +46,9 @@ ELECTION_SYNCS: Final = 7
 HANG_SYNCS: Final = 10
 """The further syncs that it may take to tell a hanging disk from a slow one."""
 BALLOTS_MAX: Final = 2
-"""The rounds of ballots that it may take to replace a leader: a slow successor may hand over to a quick one."""
+"""The rounds of ballots that it may take to replace a leader. The second is needed if two replicas stand at once, since
+neither hears of the other before its own promise is synced.
+"""
 COPIES_MAX: Final = 2
 """How often a follower may begin to copy a snapshot. It may change its source while that loses little."""
 
@@ -58,13 +60,27 @@ PART_US: Final = 10_000
 """The time to read or write a part of a snapshot."""
 
 
+def _sync_ms(seed: int, kind: str) -> tuple[int, int]:
+    return COPY_SYNC_MS if kind == "follower returns" else SYNCS_MS[seed // len(KINDS) % len(SYNCS_MS)]
+
+
+def _successor_within_us(seed: int, kind: str) -> int:
+    syncs = ELECTION_SYNCS + HANG_SYNCS if kind == "leader hangs" else ELECTION_SYNCS
+    _, slowest_ms = _sync_ms(seed, kind)
+    return ELECTION_US + syncs * 1000 * slowest_ms
+
+
+def _lasts_us(seed: int, kind: str) -> int:
+    return max(LASTS_US, _successor_within_us(seed, kind))
+
+
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed. Forty seeds in a row have every kind with every range of syncs and size of group."""
     replicas = (3, 5)[seed // (len(KINDS) * len(SYNCS_MS)) % 2]
     plan = drawn(seed, Menu({}, {"lock:a": 1.0, "goods:g": 0.5}), replicas=replicas, clients=3)
     rng, kind = random.Random(f"{seed}/slow disks"), KINDS[seed % len(KINDS)]
     return plan._replace(
-        faults_us=CALM_US + ONSET_US + LASTS_US + 1,
+        faults_us=CALM_US + ONSET_US + _lasts_us(seed, kind) + 1,
         core_only=False,
         straggle=0.0,
         snapshot_every=1_000_000 if kind == "follower returns" else plan.snapshot_every,
@@ -133,7 +149,7 @@ class SlowDisksSimulation(Simulation):
         return _Program(self.watch, number, self.configuration, rng, **self._replica_settings())
 
     def _strike(self, kind: str, rng: random.Random) -> None:
-        sync_ms = COPY_SYNC_MS if kind == "follower returns" else SYNCS_MS[self.plan.seed // len(KINDS) % len(SYNCS_MS)]
+        sync_ms = _sync_ms(self.plan.seed, kind)
         self.kernel.note(f"slow disks {sync_ms}: {kind}")
         for host in self.hosts.values():
             host.sync_us = (1000 * sync_ms[0], 1000 * sync_ms[1])
@@ -177,27 +193,30 @@ class SlowDisksSimulation(Simulation):
     def _kill_leader(self, rng: random.Random) -> None:
         """Kill the leader. Sometimes one disk recovers, whose replica then times out before the others can answer."""
         leader = self._leader()
-        self._expect_successor(leader, ELECTION_SYNCS)
+        one_recovers = rng.random() < 0.5
+        hand_overs = int(one_recovers)  # a slow successor may hand over to the quick replica
+        self._expect_successor(leader, "leader dies", BALLOTS_MAX + hand_overs)
         leader.kill()
-        if rng.random() < 0.5:
+        if one_recovers:
             rng.choice([host for host in self.hosts.values() if host.alive]).heal()
 
     def _hang_leader(self) -> None:
         leader = self._leader()
-        self._expect_successor(leader, HANG_SYNCS + ELECTION_SYNCS)
-        leader.sync_us = (LASTS_US, LASTS_US)
+        self._expect_successor(leader, "leader hangs", BALLOTS_MAX)
+        lasts_us = _lasts_us(self.plan.seed, "leader hangs")
+        leader.sync_us = (lasts_us, lasts_us)
 
-    def _expect_successor(self, leader: Host, syncs: int) -> None:
+    def _expect_successor(self, leader: Host, kind: str, ballots_max: int) -> None:
         before = self._round()
-        within_us = min(LASTS_US, ELECTION_US + syncs * leader.sync_us[1])
+        within_us = _successor_within_us(self.plan.seed, kind)
 
         def check() -> None:
             others = [host for host in self.hosts.values() if host is not leader]
             assert any(map(leads, others)), f"the leader has no successor after {within_us / 1e6:.1f} s"
-            assert self._round() - before <= BALLOTS_MAX, f"a successor has cost {self._round() - before} ballots"
+            assert self._round() - before <= ballots_max, f"a successor has cost {self._round() - before} ballots"
 
         self.later(within_us, check)
-        self.later(LASTS_US, check)
+        self.later(_lasts_us(self.plan.seed, kind), check)
 
     # --- a follower returns
 
