@@ -6,12 +6,22 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replicas.paxos.consensus import Timing
+from replicas.paxos.limits import CANDIDATE_SYNCS
 
 
 class ElectionTimer:
     """The timing of elections; the votes are in candidate.py. `rng` returns a random number from 0 to 1."""
 
-    __slots__ = ("_heard_ms", "_rng", "_timeout_ms", "_timing", "deadline_ms", "leader")
+    __slots__ = (
+        "_heard_ms",
+        "_rng",
+        "_timeout_ms",
+        "_timing",
+        "candidate_deadline_ms",
+        "deadline_ms",
+        "leader",
+        "promising_since_ms",
+    )
 
     def __init__(self, timing: Timing, rng: Callable[[], float], now_ms: int) -> None:
         self._timing = timing
@@ -23,6 +33,10 @@ class ElectionTimer:
         # The first election comes early, since replicas that start together have no leader to wait for. If there is a
         # leader already, the pre-vote keeps this replica from disturbing it.
         self.deadline_ms = now_ms + int(timing.election_ms * rng())
+        self.promising_since_ms: int | None = None
+        """When this replica made its latest promise, or None if that is on its disk."""
+        self.candidate_deadline_ms = now_ms
+        """Until when the candidate that has this replica's promise may still be waiting for disks."""
 
     def draw_timeout_ms(self) -> int:
         """One to two election timeouts, at random, so that candidates rarely collide."""
@@ -39,6 +53,16 @@ class ElectionTimer:
         self.leader = None
         self._timeout_ms = self.draw_timeout_ms()
         self.deadline_ms = now_ms + self._timeout_ms
+
+    def promise_is_durable(self, now_ms: int) -> None:
+        """Allows the candidate time for its further syncs, on the assumption that they take as long as this one.
+
+        A sync counts with `disk_ms` at most, so that a disk which has hung does not delay the next election for long.
+        """
+        assert self.promising_since_ms is not None
+        sync_ms = min(now_ms - self.promising_since_ms, self._timing.disk_ms)
+        self.candidate_deadline_ms = now_ms + CANDIDATE_SYNCS * sync_ms
+        self.promising_since_ms = None
 
     def live_leader(self, now_ms: int) -> int | None:
         """The leader, if it was heard within the election timeout."""

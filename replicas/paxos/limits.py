@@ -29,6 +29,11 @@ SLOWER_DISK_FACTOR: Final = 3
 equal disks it may take twice as long, if the entry just misses a sync. The rest allows for jitter.
 """
 
+CANDIDATE_SYNCS: Final = 3
+"""How many syncs a voter allows its candidate once its own promise is durable. Another voter may need one more, and the
+candidate two for the entries that it has to fetch, since a write can just miss a sync.
+"""
+
 TIMED_ENTRIES: Final = 8
 """How many measurements of its followers a leader remembers, so that one quick sync does not make a disk look good."""
 

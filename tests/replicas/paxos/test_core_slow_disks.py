@@ -7,8 +7,8 @@ import pytest
 
 from replicas.paxos.consensus import Role
 from replicas.paxos.core import Paxos
-from replicas.paxos.limits import TIMED_ENTRIES
-from replicas.paxos.messages import Chosen, Prepare, PreVote, PreVoteGranted, Promise, Refuse
+from replicas.paxos.limits import CANDIDATE_SYNCS, TIMED_ENTRIES
+from replicas.paxos.messages import Accept, Chosen, Prepare, PreVote, PreVoteGranted, Promise, Refuse
 from replicas.paxos.values import Ballot
 from tests.replicas.paxos.harness import COMMAND, TIMING, Bench, core, drain, only
 
@@ -165,5 +165,40 @@ def test_voter_neither_stands_nor_grants_pre_vote_until_promise_is_durable() -> 
     paxos.step(3, PreVote(Ballot(2, 3)))
     assert paxos.take().send_now == []
     paxos.synced(batch)
+    assert has_started_over(paxos)
+
+
+def voter_after_sync(sync_ms: int) -> Paxos:
+    """Replica 2 of three, whose promise to replica 1 has just been synced."""
+    paxos = core(2)
+    paxos.step(1, Prepare(Ballot(1, 1), 1, transfer=False))
+    batch = paxos.take().batch
+    pass_time(paxos, sync_ms)
+    paxos.synced(batch)
+    return paxos
+
+
+def grants_pre_vote(paxos: Paxos) -> bool:
     paxos.step(3, PreVote(Ballot(2, 3)))
-    assert only(drain(paxos), PreVoteGranted)
+    return bool(only(drain(paxos), PreVoteGranted))
+
+
+def test_voter_with_quick_disk_grants_pre_vote_at_once() -> None:
+    assert grants_pre_vote(voter_after_sync(0))
+
+
+@pytest.mark.parametrize(("sync_ms", "counts_ms"), [(1000, 1000), (10 * TIMING.disk_ms, TIMING.disk_ms)])
+def test_voter_with_slow_disk_allows_candidate_further_syncs(sync_ms: int, counts_ms: int) -> None:
+    paxos = voter_after_sync(sync_ms)
+    pass_time(paxos, CANDIDATE_SYNCS * counts_ms - 20)
+    assert not only(drain(paxos), PreVote)
+    assert not grants_pre_vote(paxos)
+    pass_time(paxos, 20)
+    assert grants_pre_vote(paxos)
+
+
+def test_voter_with_slow_disk_replaces_candidate_that_has_led_without_delay() -> None:
+    paxos = voter_after_sync(1000)
+    paxos.step(1, Accept(Ballot(1, 1), base=1, first=1, kinds=b"", values=(), commit=0, chain=paxos.chain, heartbeat=1))
+    pass_time(paxos, TIMING.election_ms)
+    assert grants_pre_vote(paxos)

@@ -24,7 +24,6 @@ def test_group_makes_progress_on_slow_disks(seed: int) -> None:
         assert simulation.kernel.seen["a fetched snapshot is installed"]
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="voters stand as soon as their own promises are durable")
 @pytest.mark.parametrize("seed", [2357, 530064794])
 def test_candidate_that_waits_for_several_syncs_is_not_outbid(seed: int) -> None:
     """Five replicas take up to two seconds for a sync. Some promise long before the candidate can lead."""
