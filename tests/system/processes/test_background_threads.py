@@ -80,6 +80,26 @@ def test_callbacks_unpickling_and_later_workers_of_an_executor_have_the_programs
     program.ends(says=("[] []", "[[]]"))
 
 
+@pytest.mark.parametrize("ending", ["gate.set(); pool.shutdown()", "pool.shutdown(cancel_futures=True)"])
+def test_finalizer_of_an_executors_argument_has_the_programs_mask(start: Programs, ending: str) -> None:
+    """A command that it runs inherits the mask, and a shell's `wait` never ends while SIGCHLD is blocked."""
+    program = start(
+        main(f"""
+        import weakref
+        gate, scratch = threading.Event(name="gate"), UnpickledAsMask()
+        weakref.finalize(scratch, lambda: (say(mask()), gate.set()))
+        pool = Executor(max_workers=1)
+        first = pool.submit(gate.wait)
+        while not first.running():
+            time.sleep(0.01)
+        pool.submit(bool, scratch)
+        del scratch
+        {ending}
+    """)
+    )
+    program.ends(says=("[]",))
+
+
 def test_worker_that_starts_while_a_signal_is_pending_does_not_block_it(start: Programs) -> None:
     program = start(
         main("""
