@@ -97,7 +97,10 @@ class SshWorkers:
                     yield file
 
     def _is_ignored(self, path: Path) -> bool:
-        return bool(self._config.hook.pytest_ignore_collect(collection_path=path, config=self._config))
+        try:
+            return bool(self._config.hook.pytest_ignore_collect(collection_path=path, config=self._config))
+        except Exception:  # noqa: BLE001 - a user's hook may need a worker, since pytest-xdist calls it only there
+            return True
 
 
 def _sys_path_for(gateway: Any) -> list[str]:
