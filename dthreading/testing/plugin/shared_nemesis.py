@@ -6,12 +6,15 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 from dthreading.testing.groups import Group
 from dthreading.testing.nemesis import Nemesis, unused_kinds
 
 __all__ = ["SharedNemesis"]
+
+LIMIT_S: Final = 100.0
+"""How long a worker that keeps fixtures for its next test waits for the end. The others may be waiting for those."""
 
 
 class SharedNemesis:
@@ -46,10 +49,10 @@ class SharedNemesis:
                     self._changed.notify_all()  # before `close`, which may raise
                     self._running.close()
 
-    def wait_until_idle(self) -> None:
-        """Waits until no worker is in the body, and the last fault is undone."""
+    def wait_until_idle(self, *, is_limited: bool) -> None:
+        """Waits until no worker is in the body and the last fault is undone, or if `is_limited` for `LIMIT_S`."""
         with self._changed:
-            self._changed.wait_for(lambda: self._worker_count == 0)
+            self._changed.wait_for(lambda: self._worker_count == 0, LIMIT_S if is_limited else None)
 
     def check(self) -> list[str]:
         """Raises the error of the nemesis, if it has had one so far. Otherwise returns its unused kinds."""
