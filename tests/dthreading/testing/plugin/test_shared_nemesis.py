@@ -208,3 +208,20 @@ def test_without_faults(database):
 def test_worker_goes_on_if_its_module_fixture_holds_something_outside_the_group(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(SHORT_WAIT + SHORT_LIMIT)
     run(pytester, COMMON + OUTSIDE_THE_GROUP, *EACH, passed=4)
+
+
+REPLICA_IS_BEHIND = """
+from dthreading.testing.plugin import leftovers
+
+@often
+def test_releases():
+    list_sessions = leftovers._list_sessions
+    with dthreading.Lock(name=f"lock of {os.getpid()}"):
+        outdated = [list_sessions(None)] * 3
+    leftovers.CLEAN_UP_S = 0
+    leftovers._list_sessions = lambda client: outdated.pop() if outdated else list_sessions(client)
+"""
+
+
+def test_release_that_faults_have_delayed_is_no_leftover(pytester: pytest.Pytester) -> None:
+    run(pytester, COMMON + REPLICA_IS_BEHIND, *EACH, passed=2)
