@@ -34,6 +34,9 @@ __all__ = ["Leftovers"]
 CLEAN_UP_S: Final = 1.0
 """What is still held after this long counts as a leftover: some replicas learn of a release a moment later."""
 
+UNDER_FAULTS_S: Final = 30.0
+"""Replaces `CLEAN_UP_S` while a nemesis may be striking, since a fault delays a release or leaves a replica behind."""
+
 POLL_S: Final = 0.02
 """The interval between queries to the group during `CLEAN_UP_S`."""
 
@@ -116,12 +119,12 @@ class Leftovers:
         self._redelivering.clear()
         self._known.clear()
 
-    def report(self, namespace: str, *, has_called: bool) -> list[str]:
+    def report(self, namespace: str, *, has_called: bool, under_faults: bool) -> list[str]:
         """Returns a message for each new leftover, which is known from then on.
 
-        `has_called` is whether this process has used the namespace.
+        `has_called` is whether this process has used the namespace, and `under_faults` whether faults may be going on.
         """
-        deadline = time.monotonic() + CLEAN_UP_S
+        deadline = time.monotonic() + (UNDER_FAULTS_S if under_faults else CLEAN_UP_S)
         while True:
             messages = self._collect_new(namespace, has_called=has_called)
             if not messages or time.monotonic() >= deadline:
