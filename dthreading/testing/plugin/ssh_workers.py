@@ -60,6 +60,8 @@ class SshWorkers:
         paths = {config.rootpath / name for name in names}
         for argument in config.args:
             paths.update(self._test_files_in(config.invocation_params.dir / argument.partition("::")[0]))
+        folders = {folder for path in paths for folder in path.parents if folder.is_relative_to(config.rootpath)}
+        paths.update(folder / "conftest.py" for folder in folders)  # also those above the arguments
         files = sorted({Path(os.path.normpath(path)) for path in paths})
         host = self._host_of(node)
         pairs = zip(files, self._digests_on(host, files), strict=True)

@@ -87,17 +87,23 @@ def test_plugin_runs_tests_on_hosts_that_differ(hosts: DifferentHosts) -> None:
     hosts.deploy("together/test_changed.py", "")
     (hosts.copy_of_project("b") / "together/test_changed.py").write_text("# an old copy")
     (hosts.project / "together/test_new.py").write_text("def test_new(): pass")
-    outer_conftest = hosts.copy_of_project("b") / "conftest.py"
-    outer_conftest.write_text("# an old copy")
-    try:
-        said, _ = hosts.start_pytest("together").communicate(timeout=WAIT_S)
-    finally:
-        outer_conftest.unlink()
+    run = hosts.start_pytest("together")
+    said, _ = run.communicate(timeout=WAIT_S)
     assert "1 failed, 5 passed" in said, said
     assert "worker 'b' crashed while running 'together/test_it.py::test_worker_crashes'" in said
     warning = "dthreading: the host {} has other tests than this machine, in {}\n"
     assert warning.format("a", "together/test_new.py") in said
-    assert warning.format("b", "conftest.py, together/test_changed.py, together/test_new.py") in said
+    assert warning.format("b", "together/test_changed.py, together/test_new.py") in said
+
+
+@pytest.mark.deep
+def test_warning_covers_conftest_above_arguments(hosts: DifferentHosts) -> None:
+    hosts.deploy("outer/conftest.py", "")
+    hosts.deploy("outer/test_it.py", "def test_it(): pass")
+    (hosts.copy_of_project("b") / "outer/conftest.py").write_text("# an old copy")
+    said, _ = hosts.start_pytest("outer/test_it.py").communicate(timeout=WAIT_S)
+    assert "the host b has other tests than this machine, in outer/conftest.py\n" in said, said
+    assert "the host a" not in said
 
 
 @pytest.mark.deep
