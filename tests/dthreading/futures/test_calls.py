@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Batches, retries and cancellations, with reports that the test writes in place of workers."""
 
+import weakref
 from concurrent.futures import BrokenExecutor, CancelledError, wait
 
 import pytest
@@ -81,6 +82,45 @@ def test_large_call_travels_alone():
     calls, futures = submitted(contents)
     assert [answer_next(calls) for _ in range(4)] == [1, 2, 1, 2]
     assert [future.result(0) for future in futures] == contents
+
+
+class Unit(type):
+    """Its classes can be compared only with each other."""
+
+    def __eq__(cls, other):
+        return cls.symbol == other.symbol
+
+    __hash__ = type.__hash__
+
+
+class Metre(metaclass=Unit):
+    symbol = "m"
+
+
+def test_classes_of_arguments_and_results_are_not_compared():
+    calls, (future,) = submitted([Metre()])
+    answer_next(calls)
+    assert type(future.result(0)) is Metre
+
+
+def test_argument_is_dropped_before_the_next_call_is_completed():
+    calls, _ = submitted([0])
+    answer_next(calls)
+    events = []
+    for number in range(3):
+        argument = {number}
+        weakref.finalize(argument, events.append, f"dropped {number}")
+        submit_to(calls, [argument])[0].add_done_callback(lambda _: events.append("done"))
+    del argument
+    assert answer_next(calls) == 3
+    assert events == ["done", "dropped 0", "done", "dropped 1", "done", "dropped 2"]
+
+
+def test_result_is_not_kept_while_the_next_batch_is_sent():
+    calls, futures = submitted([{1}])
+    answer_next(calls)
+    result = weakref.ref(futures.pop().result(0))
+    assert result() is None
 
 
 def test_call_fails_with_its_third_lost_worker():

@@ -81,7 +81,8 @@ def test_callbacks_unpickling_and_later_workers_of_an_executor_have_the_programs
 
 
 @pytest.mark.parametrize("ending", ["gate.set(); pool.shutdown()", "pool.shutdown(cancel_futures=True)"])
-def test_finalizer_of_an_executors_argument_has_the_programs_mask(start: Programs, ending: str) -> None:
+@pytest.mark.parametrize("call", ["submit(bool, scratch)", "submit(int).add_done_callback(lambda _, kept=scratch: 0)"])
+def test_finalizer_of_an_executors_argument_has_the_programs_mask(start: Programs, call: str, ending: str) -> None:
     """A command that it runs inherits the mask, and a shell's `wait` never ends while SIGCHLD is blocked."""
     program = start(
         main(f"""
@@ -92,7 +93,7 @@ def test_finalizer_of_an_executors_argument_has_the_programs_mask(start: Program
         first = pool.submit(gate.wait)
         while not first.running():
             time.sleep(0.01)
-        pool.submit(bool, scratch)
+        pool.{call}
         del scratch
         {ending}
     """)
