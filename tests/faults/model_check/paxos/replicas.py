@@ -188,6 +188,9 @@ class Replica(Process):
         election = core._election
         election.leader, election._heard_ms, election._timeout_ms = None, 0, TIMING.election_ms
         election.deadline_ms = NOW + TIMING.election_ms
+        election.candidate_deadline_ms = 0
+        if election.promising_since_ms is not None:
+            election.promising_since_ms = NOW
         core._polled = core.idle_until_ms = 0
         core._catch_up._asked_ms = NOW - 2 * TIMING.heartbeat_ms  # it may fetch again immediately
         if core._leadership is not None:
