@@ -110,6 +110,11 @@ class _Program(MonitoredProgram):
         self._jobs.clear()
         return super().boot(now_ms)
 
+    def heal(self) -> None:
+        super().heal()
+        if self._jobs:
+            self._end_job_after(PART_US)  # its syncs no longer hang
+
     def _submit(self, work: SnapshotWork, job: Callable[[], None]) -> None:
         if isinstance(work, KeepSnapshotPart) and work.part.offset == 0:
             self.copies += 1
@@ -120,7 +125,11 @@ class _Program(MonitoredProgram):
     def _begin_job(self) -> None:
         host = self._watch.hosts[self.replica]
         syncs_us = sum(self._rng.randint(*host.sync_us) for _ in range(self._syncs_of(self._jobs[0][0])))
-        self._watch.kernel.at(PART_US + syncs_us, host.do, partial(self._end_job, self.core))
+        self._end_job_after(PART_US + syncs_us)
+
+    def _end_job_after(self, delay_us: int) -> None:
+        _, job = self._jobs[0]
+        self._watch.kernel.at(delay_us, self._watch.hosts[self.replica].do, partial(self._end_job, job))
 
     def _syncs_of(self, work: SnapshotWork) -> int:
         if isinstance(work, FinishSnapshot) or (isinstance(work, KeepSnapshotPart) and work.part.last):
@@ -131,9 +140,9 @@ class _Program(MonitoredProgram):
                 return SEGMENT_SYNCS
         return 0
 
-    def _end_job(self, began_in: Replica, core: Replica) -> None:
-        if core is began_in:  # otherwise the process has restarted
-            _, job = self._jobs.popleft()
+    def _end_job(self, job: Callable[[], None], _: Replica) -> None:
+        if self._jobs and self._jobs[0][1] is job:  # otherwise it has ended early, or the process has restarted
+            self._jobs.popleft()
             job()
             if self._jobs:
                 self._begin_job()
