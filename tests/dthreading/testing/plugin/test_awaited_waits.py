@@ -40,8 +40,7 @@ def test_error_is_raised_at_await(machines, wait):
 def test_background_task_and_own_timeouts_are_left_alone(machines):
     async def main():
         machines.timeout = 0
-        timeouts = lambda call: asyncio.wait_for(call, 60), with_timeout, with_anyio, with_timer
-        for wait in (asyncio.create_task, *timeouts):
+        for wait in (asyncio.create_task, lambda call: asyncio.wait_for(call, 60), with_timeout, with_anyio):
             permits = asyncio.Semaphore(0, name="permits")
             asyncio.get_running_loop().call_later(0.3, permits.release)
             assert await wait(permits.acquire())
@@ -54,14 +53,16 @@ def test_background_task_and_own_timeouts_are_left_alone(machines):
         with anyio.fail_after(60):
             return await call
 
-    async def with_timer(call):  # as the package async-timeout 4 does it
-        timer = asyncio.get_running_loop().call_later(60, asyncio.current_task().cancel)
-        try:
-            return await call
-        finally:
-            timer.cancel()
-
     asyncio.run(main())
+
+def test_timer_that_refers_to_task_is_no_timeout(machines):
+    async def main():
+        asyncio.get_running_loop().call_later(60, asyncio.current_task().cancel)
+        await asyncio.Event(name="never set").wait()
+
+    machines.timeout = 0
+    with pytest.raises(TimeoutError):
+        asyncio.run(main())
 
 def test_forked_child_is_left_alone(machines):
     async def main():
@@ -122,4 +123,4 @@ def test_deadlock_of_main_task_is_detected(machines):
 
 
 def test_awaited_wait_of_main_task_ends_after_machines_timeout(pytester: pytest.Pytester) -> None:
-    run(pytester, WAITS, "--dthreading=1", passed=9)
+    run(pytester, WAITS, "--dthreading=1", passed=10)
