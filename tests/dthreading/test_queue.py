@@ -107,7 +107,9 @@ def choose_call(rng, step, reference, *, has_timeouts):
     calls = [("put_nowait", items[0]), ("get_nowait",), ("state",)] * 2
     calls += [("get",)] * (not jobs.empty())
     if has_timeouts:
-        options = rng.choice([(False, None), (False, -1), (True, -1), (True, 0), (True, 1e-6)])
+        # Before Python 3.13, the standard `SimpleQueue.get` can wait for ever if its timeout ends before it blocks.
+        brief_s = 0 if isinstance(jobs, stdlib.SimpleQueue) and sys.version_info < (3, 13) else 1e-6
+        options = rng.choice([(False, None), (False, -1), (True, -1), (True, 0), (True, brief_s)])
         calls += [("put", items[0], *options), ("get", *options)]
     if not hasattr(jobs, "maxsize"):
         return rng.choice(calls)
