@@ -55,15 +55,12 @@ def why_no_transfer(subject: Subject) -> str:
     return ""
 
 
-def why_no_slow_link(subject: Subject) -> str:
-    return why_no_transfer(subject) or ("" if _can_slow_loopback() else "it needs unshare, ip and tc")
-
-
 @functools.cache
-def _can_slow_loopback() -> bool:
+def why_no_slow_link() -> str:
     if not shutil.which("unshare"):
-        return False
-    return subprocess.run([*SLOW_LOOPBACK, "true"], check=False, capture_output=True).returncode == 0
+        return "a slow link needs unshare"
+    tried = subprocess.run([*SLOW_LOOPBACK, "true"], check=False, capture_output=True)
+    return "a slow link needs network namespaces, ip and tc" if tried.returncode else ""
 
 
 def many_large_answers(subjects: list[Subject]) -> Failures:

@@ -37,6 +37,7 @@ class Situation:
         failures: puts subjects into the situation, and returns the failures of each.
         exempt: returns why it cannot apply to a subject, or "".
         is_batch: whether it needs processes, which all subjects then share.
+        why_skipped: returns why this machine cannot run it, or "".
 
     """
 
@@ -44,6 +45,7 @@ class Situation:
     failures: Callable[[list[Subject]], dict[str, list[str]]]
     exempt: Callable[[Subject], str] = lambda _: ""
     is_batch: bool = False
+    why_skipped: Callable[[], str] = lambda: ""
 
     def why_not(self, subject: Subject) -> str:
         """Return why the pair cannot apply, or ""."""
@@ -147,5 +149,7 @@ SITUATIONS = [
     Situation("pause", processes.pause, is_batch=True),
     Situation("failover", processes.failover, is_batch=True),
     Situation("many_large_answers", pressure.many_large_answers, pressure.why_no_transfer, is_batch=True),
-    Situation("slow_link", pressure.slow_link, pressure.why_no_slow_link, is_batch=True),
+    Situation(
+        "slow_link", pressure.slow_link, pressure.why_no_transfer, is_batch=True, why_skipped=pressure.why_no_slow_link
+    ),
 ]

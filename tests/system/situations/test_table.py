@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every object in every situation: a test for each pair, such as `test_pair[interrupt-Lock-shared]`."""
+"""Every object in every situation: a test for each pair that applies, such as `test_pair[interrupt-Lock-shared]`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.system.situations.table import Subject
 
 def pair(situation: Situation, subject: Subject):
     label = f"{situation.name}-{subject}"
-    marks = [pytest.mark.skip(reason=reason)] if (reason := situation.why_not(subject)) else []
+    marks = [pytest.mark.skip(reason=reason)] if (reason := situation.why_skipped()) else []
     return pytest.param(situation, subject, id=label, marks=marks)
 
 
@@ -26,11 +26,7 @@ def batch_failures(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
     """Runs a situation once for all its selected subjects, even if several workers of xdist ask for it."""
     folder = tmp_path_factory.getbasetemp()
     folder = folder.parent if hasattr(request.config, "workerinput") else folder
-    selected = [
-        item.callspec.params
-        for item in request.session.items
-        if getattr(item, "function", None) is test_pair and not item.get_closest_marker("skip")
-    ]
+    selected = [item.callspec.params for item in request.session.items if getattr(item, "function", None) is test_pair]
 
     @functools.cache
     def failures(situation: Situation) -> dict[str, list[str]]:
@@ -51,7 +47,13 @@ def batch_failures(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
 
 
 @pytest.mark.parametrize(
-    ("situation", "subject"), [pair(situation, subject) for situation in SITUATIONS for subject in SUBJECTS.values()]
+    ("situation", "subject"),
+    [
+        pair(situation, subject)
+        for situation in SITUATIONS
+        for subject in SUBJECTS.values()
+        if not situation.why_not(subject)
+    ],
 )
 def test_pair(situation: Situation, subject: Subject, batch_failures) -> None:
     found = batch_failures(situation) if situation.is_batch else situation.failures([subject])
