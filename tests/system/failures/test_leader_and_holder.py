@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The test of `make test` that kills the leader of three real replicas, and then a lock's holder."""
+
+from __future__ import annotations
+
+from tests.system.programs import Group, Programs
+
+HOLDER = """
+    jobs = queue.Queue(name="jobs")
+    jobs.put("report")
+    with threading.Lock(name="orders"), jobs.task():
+        say("holds")
+        told()
+        jobs.put("invoice")  # refused if the lock were lost
+        say("still holds")
+        told()
+"""
+
+WAITER = """
+    jobs = queue.Queue(name="jobs")
+    with threading.Lock(name="orders"):
+        say(*sorted([jobs.get(), jobs.get()]), jobs.qsize())
+"""
+
+
+def test_lock_and_job_survive_leader_and_pass_on_when_holder_is_killed(group: Group, start: Programs) -> None:
+    holder = start(HOLDER, script="holder", DTHREADING_LEASE="600")
+    holder.hears("holds")
+    waiter = start(WAITER, script="waiter", DTHREADING_LEASE="600")
+    group.until_waiting("orders", 1)
+
+    group.cluster.leader().kill()
+    holder.tell()
+    holder.hears("still holds")
+    group.until_waiting("orders", 1)
+
+    holder.kill()
+    waiter.ends(says=("invoice report 0",), complains=None)
