@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The targets that .ci/run makes one after another, as separate jobs, with real Windows in the place of Wine.
+# No job sets PART, so each run has all the long tests.
 name: CI
 
 on:
@@ -34,6 +35,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make test
+      - run: make test-interrupts
 
   check:
     name: make ${{ matrix.target }}
@@ -53,11 +55,11 @@ jobs:
   deep:
     name: make ${{ matrix.target }}
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 120
     strategy:
       fail-fast: false
       matrix:
-        target: [unit, deep]
+        target: [unit, long, deep]
     # .ci/run installs Debian's packages as root, and tests make network namespaces and leave orphans to be reaped.
     container:
       image: python:3.11-bookworm
@@ -67,6 +69,9 @@ jobs:
         with:
           fetch-depth: 0 # the tests take the earlier releases from the history
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2 # .ci/run fetches the other interpreters with it
+        with:
+          init-shell: none
       - run: .ci/run ${{ matrix.target }}
 
   compat:

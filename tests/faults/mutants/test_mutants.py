@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The simulator's gate: every mutant still applies to the product, and its recorded simulation still catches it.
 
-`make test-mutants` runs each mutant's recorded simulation, which takes under a second, and a few more if that one has
-changed. If no simulation catches a mutant, CI runs the test that does (`unit` in its entry) with the mutant applied.
+`make test-mutants` runs each mutant's recorded simulation, which takes about three seconds, and a few more if that one
+has changed. If no simulation catches a mutant, the test that does (`unit` in its entry) runs with the mutant applied.
 `make mutants` searches afresh without recording; `python -m tests.faults.mutants --record` searches and records.
 """
 

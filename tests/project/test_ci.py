@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: Apache-2.0
+"""CI cannot pass without its tests: the parts cover them all, and a failure or a missing program fails the run."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.rotation import part_numbers
+
+ROOT = Path(__file__).resolve().parents[2]
+
+SUITE = """
+import pytest
+
+def test_single(): pass
+
+@pytest.mark.parametrize("seed", range(8))
+def test_seed(seed): assert seed != 5
+"""
+
+
+def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Run a command without the variables of the `make` that may be running this test."""
+    environment = {"PATH": os.environ["PATH"], "HOME": str(Path.home()), **variables}
+    return subprocess.run(command, cwd=cwd, env=environment, check=False, capture_output=True, text=True)
+
+
+def make_variable(name: str, *settings: str) -> list[str]:
+    return run("make", f"--eval=show: ; @echo $({name})", "show", *settings).stdout.split()
+
+
+def run_part(folder: Path, part: str) -> subprocess.CompletedProcess[str]:
+    (folder / "test_suite.py").write_text(SUITE, encoding="utf-8")
+    options = "-v", "-p", "tests.rotation", f"--part={part}", f"--rootdir={folder}"
+    return run(sys.executable, "-m", "pytest", *options, folder, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+
+
+def test_parts_together_run_each_test_once(tmp_path: Path) -> None:
+    runs = [run_part(tmp_path, f"{number}/3") for number in (1, 2, 3)]
+    names = [name for ran in runs for name in re.findall(r"::(\S+) (?:PASSED|FAILED)", ran.stdout)]
+    assert sorted(names) == [*(f"test_seed[{seed}]" for seed in range(8)), "test_single"]
+    assert sorted(ran.returncode for ran in runs) == [0, 0, 1]
+
+
+@pytest.mark.parametrize("part", ["0/4", "5/4", "2"])
+def test_part_that_does_not_exist_is_refused(tmp_path: Path, part: str) -> None:
+    assert run_part(tmp_path, part).returncode == pytest.ExitCode.USAGE_ERROR
+
+
+def test_parts_share_cases_of_function_evenly() -> None:
+    numbers = part_numbers([f"test_a.py::test_seed[{seed}]" for seed in range(40)], 4)
+    assert Counter(numbers.values()) == {1: 10, 2: 10, 3: 10, 4: 10}
+
+
+def test_parts_together_have_each_interpreter() -> None:
+    (parts,) = make_variable("PARTS")
+    tried = {version for index in range(int(parts)) for version in make_variable("INTERPRETERS", f"PART={index + 1}")}
+    assert tried == set(make_variable("OTHERS"))
+
+
+def test_stages_go_on_after_failure_and_report_it_with_their_part(tmp_path: Path) -> None:
+    (tmp_path / "Makefile").write_text("bad:\n\t@echo why >&2; false\ngood:\n\t@touch good\n", encoding="utf-8")
+    ran = run(ROOT / ".ci/stages", "bad", "good", cwd=tmp_path, PART="2", PARTS="4")
+    assert ran.returncode == 1
+    assert (tmp_path / "good").exists()
+    assert re.findall(r"^(\w+) +[\d.]+ +[\d.]+$", ran.stdout, re.MULTILINE) == ["bad", "good", "total"]
+    assert "why\n" in ran.stderr
+    assert ran.stderr.endswith("Failed: bad\n")
+    assert ran.stdout.endswith("part 2 of 4 of the long tests. To repeat it: .ci/run test-all PART=2\n")
+
+
+@pytest.mark.parametrize(("ci", "status"), [("", 0), ("true", 2)])
+def test_missing_interpreter_fails_only_in_ci(ci: str, status: int) -> None:
+    ran = run("make", "test-on-3.99", CI=ci)
+    assert ran.returncode == status
+    assert "CPython 3.99 is not on this machine" in ran.stdout
+
+
+def test_missing_program_ends_run_and_is_named(tmp_path: Path) -> None:
+    """The path lacks apt too, so nothing is installed."""
+    for program in ("bash", "dirname", "id", "make"):
+        (tmp_path / program).symlink_to(shutil.which(program))
+    ran = run(ROOT / ".ci/run", "help", PATH=str(tmp_path))
+    assert ran.returncode == 1
+    assert "the tests need the program git" in ran.stderr
