@@ -174,6 +174,7 @@ def test_version_and_help_options() -> None:
     help_text = serve("--help").stdout
     assert "exit codes:" in help_text
     assert "--data-dir" in help_text
+    assert "`uninstall` removes the service" in help_text
 
 
 def test_missing_subcommand_lists_commands() -> None:

@@ -182,6 +182,10 @@ def test_help_lists_each_subcommand_once_under_a_heading() -> None:
     assert "positional arguments" not in text
 
 
+def test_help_of_up_says_which_file_it_takes() -> None:
+    assert "the group that a TOML file describes" in " ".join(cli.make_parser().format_help().split())
+
+
 @pytest.mark.parametrize(
     ("words", "said"),
     [

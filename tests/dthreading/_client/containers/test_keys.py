@@ -103,3 +103,13 @@ def test_keys_come_back_with_their_type():
 def test_key_without_one_encoding_raises_type_error(key, message):
     with pytest.raises(TypeError, match=message):
         encode_key(key)
+
+
+@pytest.mark.parametrize("kind", [tuple, frozenset])
+def test_deeply_nested_key_raises_recursion_error_that_names_the_cause(kind):
+    key = kind()
+    for _ in range(10_000):
+        key = kind([key])
+    with pytest.raises(RecursionError, match=r"a key of a shared Dict .* nested too deeply") as raised:
+        encode_key(key)
+    assert raised.value.__suppress_context__  # which has a traceback of a thousand frames

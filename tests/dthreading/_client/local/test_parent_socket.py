@@ -84,7 +84,7 @@ def test_listener_of_other_user_is_not_sent_the_key(server):
 
 def test_request_to_stopped_parent_raises_at_its_deadline(server, monkeypatch):
     monkeypatch.setattr(countdown, "WAIT_S", 0.02)
-    with pytest.raises(GroupUnreachable, match="has not handed over"):
+    with pytest.raises(GroupUnreachable, match=r"has not handed over .* within 0\.02 s: is that process stopped\?$"):
         server.parent.ask(b"key")
 
 

@@ -84,3 +84,19 @@ def test_namespace_limit_counts_bytes():
     assert parse.namespace("X", longest) == longest
     with pytest.raises(ValueError, match="X is longer than NAME_BYTES_MAX"):
         parse.namespace("X", longest + "é")
+
+
+@pytest.mark.parametrize("parser", [parse.servers, parse.nameservers])
+@pytest.mark.parametrize("separator", [";", "; ", " ", "\n"])
+def test_list_with_wrong_separator_is_told_to_use_commas(parser, separator):
+    with pytest.raises(ValueError, match="separate addresses with commas"):
+        parser("X", f"127.0.0.1:1{separator}127.0.0.1:2")
+
+
+def test_mistake_in_one_address_does_not_mention_commas():
+    with pytest.raises(ValueError, match=r"or a DNS name$"):
+        parse.servers("X", "a:1, b:port")
+
+
+def test_socket_path_may_contain_other_separators():
+    assert parse.servers("X", "unix:/a;b c") == ("unix:/a;b c",)

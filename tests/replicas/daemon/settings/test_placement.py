@@ -90,3 +90,10 @@ def test_listen_fd_with_unusable_socket_is_refused(
             bound.bind(name)
         with pytest.raises(BadOptions, match=message):
             parse(["--listen-fd", str(bound.fileno())], {})
+
+
+@pytest.mark.parametrize("option", ["--cluster", "--join"])
+@pytest.mark.parametrize("separator", [";", " "])
+def test_list_with_wrong_separator_is_told_to_use_commas(option: str, separator: str) -> None:
+    with pytest.raises(BadOptions, match="separate addresses with commas"):
+        parse(["--listen", "127.0.0.1:7001", option, THREE.replace(",", separator)], {})
