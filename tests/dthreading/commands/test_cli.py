@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import argparse
 import datetime as dt
 import json
 import re
@@ -180,6 +181,17 @@ def test_help_lists_each_subcommand_once_under_a_heading() -> None:
     assert re.findall(r"^  ([a-z][a-z-]+)  ", text, re.MULTILINE) == list(cli._SUBCOMMANDS)
     assert "running programs:\n  lock " in text
     assert "positional arguments" not in text
+
+
+@pytest.mark.parametrize("positionals", [None, argparse.Namespace(_group_actions=[])])
+def test_help_keeps_one_list_if_argparse_has_other_private_fields(positionals: object) -> None:
+    parser = argparse.ArgumentParser()
+    commands = parser.add_subparsers()
+    commands.add_parser("status", help="show the replicas")
+    plain = parser.format_help()
+    parser._positionals = positionals
+    cli._list_under_headings(parser, commands)
+    assert parser.format_help() == plain
 
 
 def test_help_of_up_says_which_file_it_takes() -> None:
