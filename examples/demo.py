@@ -2,9 +2,9 @@
 """`make demo`: one ordinary program, run three ways, with one result; and then an exact count.
 
 1. index_words.py as it is, with the standard library's `threading` and `queue`: threads in one process.
-2. Its two imports swapped and nothing configured: one producer and four workers as processes, which use all cores.
+2. Its two imports swapped and nothing configured: one producer and four workers as processes.
 3. The same processes on three durable replicas. While they run, the leading replica is killed with SIGKILL and started
-   again, and so is a worker that holds the lock, with another in its place.
+   again. Then a worker is killed while it holds the lock, and a new worker takes its place.
 4. count_jobs.py, whose worker is killed again and again. Its transactions count each job once.
 
 Everything happens in a temporary folder, and every process that is started here is ended here.
@@ -54,13 +54,6 @@ class Result(NamedTuple):
         return f"{self.words} words in {self.files} files, sha256 {self.digest[:16]}..."
 
 
-class Run(NamedTuple):
-    """What a run produced, and how long it took from the start of its processes to their exit."""
-
-    result: Result
-    seconds: float
-
-
 def read_result(folder: Path) -> Result:
     """Summarize both tables, with a digest of all their rows in order."""
     digest = hashlib.sha256()
@@ -73,14 +66,21 @@ def read_result(folder: Path) -> Result:
     return Result(files, words, digest.hexdigest())
 
 
-def finish(on: Stage, processes: list[Child], began: float) -> Run:
+def finish(on: Stage, processes: list[Child]) -> Result:
     """Wait for the processes of a run, and print its result."""
+    deadline = time.monotonic() + PART_S
     for process in processes:
-        process.finish(began + PART_S)
-    seconds = time.monotonic() - began
+        process.finish(deadline)
     result = read_result(on.folder)
     say(f"   {result}")
-    return Run(result, seconds)
+    return result
+
+
+def check_same(result: Result, expected: Result) -> None:
+    """Fail unless a run has produced the same result as the run with threads."""
+    if result != expected:
+        raise Failed("the result differs from that of the threads")
+    say("   The same result as with threads.")
 
 
 def swap_imports() -> str:
@@ -100,38 +100,28 @@ def compile_packages() -> None:
         compileall.compile_dir(str(importlib.resources.files(package)), quiet=2)
 
 
-def run_with_threads() -> Run:
+def run_with_threads() -> Result:
     """Run the unchanged program, in one process with the standard library's modules."""
-    say("1. The program as it is: five threads in one process, with the standard library's threading and queue.")
     with stage() as on:
-        began = time.monotonic()
-        return finish(on, [on.start("plain", str(PROGRAM))], began)
+        return finish(on, [on.start("plain", str(PROGRAM))])
 
 
-def start_processes(on: Stage, text: str) -> tuple[Child, list[Child]]:
-    """Write the program into the stage's folder, and start one producer and its workers."""
+def start_producer(on: Stage, text: str) -> Child:
+    """Write the program into the stage's folder, and start its producer."""
     program = on.folder / PROGRAM.name
     program.write_text(text, encoding="utf-8")
-    workers = [on.start(f"worker {number}", str(program), "work") for number in range(1, WORKERS + 1)]
-    return on.start("producer", str(program), "produce"), workers
+    return on.start("producer", str(program), "produce")
 
 
-def run_with_nothing_configured(text: str) -> Run:
+def start_workers(on: Stage) -> list[Child]:
+    """Start the workers of the program that `start_producer` has written."""
+    return [on.start(f"worker {number}", str(on.folder / PROGRAM.name), "work") for number in range(1, WORKERS + 1)]
+
+
+def run_with_nothing_configured(text: str) -> Result:
     """Run the swapped program on the embedded local group, which its first process starts."""
     with stage(configured=False) as on:
-        began = time.monotonic()
-        producer, workers = start_processes(on, text)
-        return finish(on, [producer, *workers], began)
-
-
-def handed_out(share: float) -> Callable[[str], bool]:
-    """Return a predicate for the producer's line that reports this share of the files as handed out."""
-
-    def recognises(line: str) -> bool:
-        found = re.match(r"count: (\d+) of (\d+) handed out", line)
-        return found is not None and int(found[1]) >= share * int(found[2])
-
-    return recognises
+        return finish(on, [start_producer(on, text), *start_workers(on)])
 
 
 class Group:
@@ -221,31 +211,30 @@ def writes_blocked(on: Stage) -> Iterator[None]:
         yield
 
 
-def run_with_kills(text: str) -> Run:
+def run_with_kills(text: str) -> Result:
     """Run the swapped program on three replicas, and kill the leader and a worker during the run."""
     deadline = time.monotonic() + PART_S
     with stage() as on:
         on.environment["DTHREADING_REDELIVER"] = "1"  # a dead worker's unfinished item is delivered again
         group = Group(on)
         group.wait_until_ready(deadline)
-        began = time.monotonic()
-        producer, workers = start_processes(on, text)
-        producer.wait_for(handed_out(0.25), deadline)
+        producer = start_producer(on, text)
+        producer.wait_for(lambda line: line.endswith("handed out"), deadline)  # it has made its tables
         with writes_blocked(on):
+            workers = start_workers(on)
+            say(f"   The lock is held by {group.holder(workers, deadline).name}, and others wait for it.")
             address = group.kill_leader(deadline)
-        producer.wait_for(handed_out(0.5), deadline)
-        with writes_blocked(on):
             group.restart(address, deadline)
             dead = group.holder(workers, deadline)
             dead.kill()
-        say(f"   Killed {dead.name} (process {dead.pid}) with SIGKILL while it held the lock.")
+        say(f"   Killed {dead.name} (process {dead.pid}) with SIGKILL while it held the lock and an unfinished file.")
         workers.remove(dead)
         workers.append(on.start("worker 5", str(on.folder / PROGRAM.name), "work"))
         say("   Started worker 5 in its place.")
-        run = finish(on, [producer, *workers], began)
+        result = finish(on, [producer, *workers])
         group.wait_until_ready(deadline)
         group.check()
-        return run
+        return result
 
 
 def reached(job: int) -> Callable[[str], bool]:
@@ -273,28 +262,20 @@ def count_with_kills() -> None:
     say(f"   Killed {KILLS} workers with SIGKILL, and counted {counted} of {JOBS} jobs.")
     if counted != JOBS:
         raise Failed("the count is wrong")
+    say("   Every job was counted once.")
 
 
 def main() -> None:
-    """Run the program three ways, and compare the results and the times. Then count jobs."""
+    """Run the program three ways, and compare the results. Then count jobs."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    threads = run_with_threads()
+    say("1. index_words.py as it is: five threads in one process, with the standard library's threading and queue.")
+    expected = run_with_threads()
     say("2. Two imports swapped and nothing configured: five processes.")
     text = swap_imports()
     compile_packages()
-    processes = run_with_nothing_configured(text)
-    say("3. The same five processes on three durable replicas, with kills.")
-    killed = run_with_kills(text)
-    if not threads.result == processes.result == killed.result:
-        raise Failed("the results differ")
-    say("Equal results.")
-    say(f"   threads               {threads.seconds:5.1f} s")
-    say(
-        f"   processes             {processes.seconds:5.1f} s   {threads.seconds / processes.seconds:.1f} times as fast"
-    )
-    say(f"   processes with kills  {killed.seconds:5.1f} s")
-    say("Threads share one GIL, while processes use every idle core.")
-    say("Survived: SIGKILL of the leading replica, and SIGKILL of a worker that held the lock and had taken a file.")
+    check_same(run_with_nothing_configured(text), expected)
+    say("3. The same five processes on three durable replicas, while the leader and a worker are killed.")
+    check_same(run_with_kills(text), expected)
     say("4. That program's writes are safe to repeat. A counter's are not, so count_jobs.py uses transactions.")
     count_with_kills()
 

@@ -5,14 +5,10 @@
     python index_words.py produce    the producer alone; start four workers beside it
     python index_words.py work       one worker
 
-A word that a file uses only once is counted as the common word that it resembles: "methods" as "method". Comparing the
-words takes most of the time. That is pure Python, which the GIL lets only one thread of a process run at a time.
-
 A worker may be killed at any moment: what it wrote is kept by input file, so doing a file twice changes nothing, and a
 file that it had taken is redone by another worker.
 """
 
-import difflib
 import json
 import queue
 import re
@@ -29,8 +25,6 @@ LIBRARY = Path(sysconfig.get_path("stdlib"))
 FILES = 48
 DATABASE = Path("index_words.sqlite")
 WORD = re.compile(r"[a-z]{4,}")
-COMMON = 5  # how often a file uses a word that is common in it
-SIMILARITY = 0.85
 INITIALS = "abcdefghijklmnopqrstuvwxyz"
 WORKERS = 4
 
@@ -72,23 +66,12 @@ def library_files() -> list[str]:
     return [path.name for path in paths[:FILES]]
 
 
-def count_words(text: str) -> Counter[str]:
-    """Count the words of a text. One that occurs once is counted as the common word that it resembles, if any."""
-    found = Counter(WORD.findall(text.lower()))
-    common = [word for word, times in found.items() if times >= COMMON]
-    counts: Counter[str] = Counter()
-    for word, times in found.items():
-        similar = difflib.get_close_matches(word, common, 1, SIMILARITY) if times == 1 else []
-        counts[similar[0] if similar else word] += times
-    return counts
-
-
 def count_file(file: str) -> None:
     """Count the words of one file and store the counts."""
     with open_files:
         text = (LIBRARY / file).read_text(encoding="utf-8", errors="replace")
     by_initial: dict[str, Counter[str]] = {}
-    for word, times in sorted(count_words(text).items()):
+    for word, times in sorted(Counter(WORD.findall(text.lower())).items()):
         by_initial.setdefault(word[0], Counter())[word] = times
     rows = [(file, initial, json.dumps(words)) for initial, words in by_initial.items()]
     with database_lock, transaction() as database:

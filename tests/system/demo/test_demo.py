@@ -78,14 +78,13 @@ def test_demo_survives_kills_and_cleans_up(home: Path) -> None:
         r"Killed the leading replica, 127\.0\.0\.1:\d+ \(process \d+\), with SIGKILL",
         r"Killed worker \d \(process \d+\) with SIGKILL while it held the lock",
         r"Started worker 5 in its place",
-        r"threads +\d+\.\d s\n.*processes +\d+\.\d s .*\n.*processes with kills +\d+\.\d s",
-        r"Survived: ",
         r"Killed 4 workers with SIGKILL, and counted 100 of 100 jobs",
     ):
         assert re.search(words, done.stdout), done.stdout[-8000:]
     results = re.findall(r"\d+ words in 48 files, sha256 \w+", done.stdout)
     assert len(results) == 3
     assert len(set(results)) == 1
+    assert done.stdout.count("The same result as with threads.") == 2
     changed = re.findall(r"  ([-+](?![-+]).*)$", done.stdout, re.MULTILINE)
     assert changed == [
         "-import queue",

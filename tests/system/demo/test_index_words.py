@@ -82,12 +82,6 @@ def test_only_largest_files_are_indexed(program: ModuleType) -> None:
     assert program.library_files() == ["three.py", "one.py"]
 
 
-def test_single_word_counts_as_similar_common_word(program: ModuleType) -> None:
-    text = "method " * 5 + "methods queue queues"
-    assert program.count_words(text) == {"method": 6, "queue": 1, "queues": 1}
-    assert program.count_words(f"{text} methods")["methods"] == 2
-
-
 def test_repeated_task_is_idempotent(program: ModuleType) -> None:
     """A task is redelivered if its first worker dies after writing but before calling task_done."""
     program.prepare_counting()
