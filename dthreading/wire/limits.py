@@ -64,9 +64,10 @@ KEY_BYTES_MAX: Final = 64 * 1024
 """The size of a key of a Dict. A key is never sent in parts, so it must fit one call with the largest value."""
 
 LANES_PER_SESSION_MAX: Final = 65_536
-"""The calls that one process has in progress at a time (the name is historical: a lane is the record of one call).
+"""The calls that one process has in progress at a time.
 
-That record is now called a call slot. It takes 200 bytes on a replica.
+Each has a *lane*, or call slot: the record that keeps a resent call from happening twice. A record takes 200 bytes on a
+replica, so the limit bounds the memory that one session can use for them.
 """
 
 SESSIONS_MAX: Final = 100_000
