@@ -12,7 +12,17 @@ import os
 import re
 from typing import Final
 
-__all__ = ["NOT_A_PATH", "address_of", "addresses_of", "expanded", "flag_of", "is_secret", "seconds_of", "unquoted"]
+__all__ = [
+    "NOT_A_PATH",
+    "address_of",
+    "addresses_of",
+    "comma_advice",
+    "expanded",
+    "flag_of",
+    "is_secret",
+    "seconds_of",
+    "unquoted",
+]
 
 NOT_A_PATH: Final = "is a secret itself: save it in a file that others cannot read, and give the path of that file"
 """The message for a value that `is_secret`. Callers prefix the setting's name, and must not show the value."""
@@ -125,3 +135,10 @@ def addresses_of(text: str) -> list[str]:
     A trailing comma is allowed. Other empty items are kept, so that the caller reports them.
     """
     return [address_of(item) for item in unquoted(text).removesuffix(",").split(",")]
+
+
+def comma_advice(address: str) -> str:
+    """A suffix for the error about an invalid address, if it looks like a list with the wrong separator; else ""."""
+    if re.search(r"[;\s]", address):
+        return "; separate addresses with commas"
+    return ""

@@ -50,13 +50,20 @@ def encode_key(key: object, serializer: Serializer | None = None) -> bytes:
 
     Raises:
         TypeError: equal keys of its type may have different encodings.
+        RecursionError: the key is nested too deeply.
 
     """
     if type(key) is str and len(key) <= KEY_BYTES_MAX:  # a shortcut for the usual key, which takes a third of the time
         return _STR + key.encode(errors="surrogatepass")
-    identity = _identity(key)
-    if _is_plain(key):
-        return identity
+    try:
+        identity = _identity(key)
+        if _is_plain(key):
+            return identity
+    except RecursionError:
+        raise RecursionError(
+            "maximum recursion depth exceeded while encoding a key of a shared Dict or an element of a Set:"
+            " is it nested too deeply?"
+        ) from None
     original = values.encode(key)
     if serializer is not None and original.startswith(PICKLED):
         raise TypeError(f"a key that is a {type(key).__qualname__} would be pickled, which serializer= rules out")

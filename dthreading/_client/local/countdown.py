@@ -27,5 +27,5 @@ class Countdown:
     def count_step(self) -> None:
         """Uses up one step, for which the caller does the waiting. Raises GroupUnreachable if none is left."""
         if self._steps_left <= 0:
-            raise GroupUnreachable(f"{self._failure} within {WAIT_S:g} s (WAIT_S): is it stopped?")
+            raise GroupUnreachable(f"{self._failure} within {WAIT_S:g} s: is that process stopped?")
         self._steps_left -= 1

@@ -26,7 +26,7 @@ VERBS: Final = {
 
 def add_parser(commands: Subcommands) -> None:
     """Registers the subcommand."""
-    about = "set up and start a group on other hosts over ssh, or bring it in line with the file"
+    about = "set up, start or update the group that a TOML file describes, on other hosts over ssh"
     up = commands.add_parser("up", help=about, description=about, epilog="`dthreading docs ssh` says more.")
     up.add_argument("file", metavar="FILE", help="a TOML file with a table for each host")
     up.set_defaults(run=_run, verb="up", host="", successor="", words=[])

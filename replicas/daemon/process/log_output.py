@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
+import os
 import re
 import sys
 import time
@@ -18,7 +19,7 @@ from typing import Final, TextIO
 
 from replicas.daemon.process.line_writer import LineWriter, writer_to
 
-__all__ = ["LogLimiter", "configure_logging", "log", "say"]
+__all__ = ["LogLimiter", "configure_logging", "log", "outputs_are_merged", "say"]
 
 log: Final = logging.getLogger("dthreading.server")
 
@@ -137,6 +138,15 @@ def say(text: str, stream: TextIO | None) -> None:
             writer.write(f"{text}\n")
         elif stream is not None:
             print(text, file=stream, flush=True)
+
+
+def outputs_are_merged() -> bool:
+    """Whether standard output and standard error are known to go to the same file, pipe or terminal."""
+    try:
+        output, errors = os.fstat(sys.stdout.fileno()), os.fstat(sys.stderr.fileno())
+    except (AttributeError, OSError, ValueError):  # a stream is None, has no descriptor, or is closed
+        return False
+    return output.st_ino != 0 and os.path.samestat(output, errors)  # on Windows, every pipe has the number 0
 
 
 def configure_logging(*, replica: int, level: str, as_json: bool) -> None:
