@@ -79,6 +79,18 @@ def test_leader_whose_disk_alone_hangs_hands_over_after_disk_timeout(*, were_slo
     assert bench.leader() != 1
 
 
+@pytest.mark.parametrize(("quick", "slow"), [(2, 3), (3, 2)])
+def test_leader_whose_disk_hangs_hands_over_to_quickest_follower(quick: int, slow: int) -> None:
+    """Both followers have every entry by then."""
+    bench = led_by_first()
+    hold_disks(bench, 1, slow)
+    bench.propose(1, b"a")
+    bench.run(TIMING.disk_ms // 2)
+    hold_disks(bench, 1)
+    bench.run(TIMING.disk_ms)
+    assert bench.leader() == quick
+
+
 def test_leader_stays_after_one_quick_sync_of_slow_followers() -> None:
     bench = led_by_first()
     hold_disks(bench, 1, 2, 3)

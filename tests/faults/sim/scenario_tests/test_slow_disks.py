@@ -30,6 +30,16 @@ def test_candidate_that_waits_for_several_syncs_is_not_outbid(seed: int) -> None
     run_group(seed, SLOW_DISKS)
 
 
+def test_slow_leader_hands_over_to_quickest_follower() -> None:
+    """Several followers have every entry, and the first of them has a slow disk too."""
+    run_group(700621, SLOW_DISKS)
+
+
+@pytest.mark.parametrize("seed", [700297, 700337])
+def test_read_that_shares_a_slow_sync_with_a_later_write_is_not_late(seed: int) -> None:
+    run_group(seed, SLOW_DISKS)
+
+
 def test_long_run_includes_every_kind_of_slow_disks() -> None:
     plans = [in_long_run(seed, DRAWN).plan(seed) for seed in range(40)]
     assert {plan.faults[0].kind for plan in plans if plan.slow_disks} == set(KINDS)
