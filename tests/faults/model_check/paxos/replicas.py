@@ -197,6 +197,7 @@ class Replica(Process):
             for follower in core._leadership.followers.values():
                 follower.heard_ms = NOW
             core._leadership.delays = FollowerDelays()
+            core._leadership._quickest = None
         if core._candidacy is not None:
             core._candidacy.is_outbid = True  # so that any candidacy may time out
 
