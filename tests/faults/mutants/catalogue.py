@@ -66,6 +66,7 @@ SIMULATIONS: Final = {
     "reused_reads": (),  # no simulation has an embedded group
     "journal": (),  # no simulation has an embedded group
     "long_queues": (),  # no simulation has priorities of several shapes, or an embedded group
+    "many_objects": (),  # no simulation has that many objects
 }
 """The simulations to search for each area's mutants, cheapest first. The default is "group"."""
 
