@@ -412,6 +412,21 @@ def test_clients_are_told_leader_and_redirected_without_one() -> None:
     }
 
 
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_replica_that_is_cut_off_tells_downloading_clients_that_it_has_no_leader(role: str) -> None:
+    group = Group()
+    replica = group.leader() if role == "leader" else other_than(group.leader())
+    group.open(replica, 7)
+    group.open(replica, 8)
+    group.replicas[replica].set_client_full(7, is_full=True)
+    group.replicas[replica].set_client_full(7, is_full=False)  # its reads have a turn, while answers are still held
+    for other in group.replicas:
+        group.cut |= {(replica, other), (other, replica)}
+    group.pass_ms(2_500)
+    assert group.received[7].count(wire.Leader("")) == 1
+    assert wire.Leader("") not in group.received[8]
+
+
 def test_delete_is_answered_when_applied() -> None:
     group = Group()
     leader = group.leader()
