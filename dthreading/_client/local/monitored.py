@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor, Moved
+from dthreading._client.naming import explain
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies.local import (
     Local,
@@ -183,7 +184,7 @@ def moved_to(proxy: T) -> T:
         if not isinstance(proxy, Monitored):  # another thread has finished the move
             return proxy
         if proxy._local_is_elsewhere():
-            share(proxy)
+            share(proxy, reason=explain.FORK)
         elif has_warning(proxy):
             proxy._local_first_use()
         elif moving_counterpart(proxy) is not None:
