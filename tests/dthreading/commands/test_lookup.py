@@ -37,6 +37,7 @@ def test_find_one_prefers_given_namespace_to_own(find):
         ("stock", "mill", "in 'mill', but in: shop"),
         ("ordres", None, "did you mean 'orders'"),
         ("xyz", None, "`dthreading locks` lists"),
+        pytest.param("x" * 100_000, None, "^[^x]* 100000 characters[^x]*$", id="long name"),
     ],
 )
 def test_find_one_says_why_no_single_object_matches(find, name, namespace, message):

@@ -219,8 +219,9 @@ def test_why_shows_each_open_block_with_its_line(programs: Programs) -> None:
     """
     programs(source, script="worker").hears("has both")
     text = (programs.folder / "worker.py").read_text().splitlines()
-    _, oldest, *lines = why_with_stacks(programs.environment, "busy").splitlines()
+    _, oldest, hint, *lines = why_with_stacks(programs.environment, "busy").splitlines()
     assert oldest.startswith("  The oldest item has been there for ")
+    assert "no max_deliveries" in hint
     for head, place, count, mark in ((*lines[:2], "2 items", "thread"), (*lines[2:], "1 item", "task")):
         assert head.startswith(f"A block has {count}: worker.py ")
         assert head.endswith(" s")
@@ -260,6 +261,24 @@ def test_why_shows_transaction_that_waits_for_room(group: Cluster, programs: Pro
 def test_why_gives_command_that_shows_failed_items(command, fake_group) -> None:
     fake_group.objects = [entry("my jobs", "Queue", size=0, unfinished=0, max_deliveries=1, failed=2)]
     assert "  `dthreading show 'my jobs'` says why items have failed" in command("why", "my jobs").out.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("fields", "has_hint"),
+    [
+        ({}, True),
+        ({"max_deliveries": 3}, False),
+        ({"unserved_s": 3600}, False),
+        ({"kind": "SimpleQueue"}, False),
+        ({"name": "jobs.failed"}, False),
+    ],
+)
+def test_why_says_that_served_backlog_has_no_max_deliveries(command, fake_group, fields, has_hint) -> None:
+    queue = entry("jobs", "Queue", size=1, unfinished=1, oldest={"for_s": 5}) | fields
+    fake_group.objects = [queue]
+    said = command("why", queue["name"]).out
+    assert "The oldest item" in said
+    assert ("no max_deliveries" in said) == has_hint
 
 
 def test_why_counts_entries_of_container(command, fake_group) -> None:

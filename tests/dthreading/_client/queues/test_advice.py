@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The messages about copied items, items that cannot be pickled, and a `peek` that is cut short."""
+
+import datetime as dt
+import enum
+import inspect
+import pickle
+from pathlib import Path
+
+import pytest
+
+from dthreading import asyncio, queue
+from dthreading._client.naming import names
+from dthreading._client.process import logger
+from dthreading._client.queues import advice
+from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
+from tests.system.programs import until
+
+pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
+
+
+class Jobs(queue.Queue):
+    pass
+
+
+class SimpleJobs(queue.SimpleQueue):
+    pass
+
+
+class Job:
+    pass
+
+
+class Command(enum.Enum):
+    STOP = 1
+
+
+@pytest.fixture
+def warnings(caplog, monkeypatch):
+    """Returns the messages logged so far."""
+    monkeypatch.setattr(advice, "_logged", {})
+
+    def messages():
+        until(lambda: not logger._worker.is_busy)
+        return caplog.messages
+
+    return messages
+
+
+@pytest.mark.parametrize("cls", [Jobs, SimpleJobs])
+@pytest.mark.parametrize("item", [Job(), (1, Job()), [Job()], {"job": Job()}, ([].append, 1)])
+def test_subclass_warns_once_of_copies(warnings, cls, item):
+    for jobs in (cls(), cls()):
+        jobs.put(item)
+        jobs.get()
+    (message,) = warnings()
+    assert "hands out copies" in message
+    assert f"derive {__name__}.{cls.__name__} from" in message
+
+
+def test_subclass_warns_of_copy_within_batch(warnings):
+    jobs = Jobs()
+    jobs.put_many([1, Job()])
+    jobs.get_many(2)
+    assert len(warnings()) == 1
+
+
+def test_subclass_does_not_warn_of_values(warnings):
+    jobs = Jobs()
+    for item in (1, Path("a"), dt.date.min, (Command.STOP, 1), Job, len, Path.cwd, Jobs(name="replies")):
+        jobs.put(item)
+        jobs.get()
+    assert not warnings()
+
+
+def test_subclass_that_is_meant_to_be_shared_does_not_warn(warnings):
+    sent = Jobs()
+    for jobs in (sent, pickle.loads(pickle.dumps(sent)), Jobs(name="jobs"), Jobs(max_deliveries=2)):
+        jobs.put(Job())
+        jobs.get()
+    assert not warnings()
+
+
+def result_of(call):
+    return asyncio.run(call) if inspect.iscoroutine(call) else call
+
+
+@pytest.mark.parametrize(
+    ("call", "method", "cure"),
+    [
+        ("queue.Queue()", "put", "pass private=True"),
+        ("queue.Queue()", "put_many", "pass private=True"),
+        ("queue.SimpleQueue()", "put", "pass private=True"),
+        ("asyncio.Queue()", "put", "pass private=True"),
+        ("asyncio.Queue()", "put_many", "pass private=True"),
+        ("Jobs()", "put", "derive"),
+        ("Jobs(private=True)", "put", "derive"),
+        ("queue.Queue(name='pool')", "put", ""),
+        ("queue.Queue(redeliver=True)", "put", ""),
+    ],
+)
+def test_error_for_unpicklable_item_names_only_a_cure_that_works(monkeypatch, call, method, cure):
+    monkeypatch.setattr(names, "_taken", set())
+    module = {"__name__": "shop", "queue": queue, "asyncio": asyncio, "Jobs": Jobs}
+    exec(compile(f"pool = {call}", "shop.py", "exec"), module)
+    with pytest.raises(TypeError, match="generator") as caught:
+        result_of(getattr(module["pool"], method)([(n for n in ())]))
+    _, _, given = str(caught.value).partition("If it is for one process only, ")
+    assert given.startswith(cure)
+    assert bool(given) == bool(cure)
+
+
+@pytest.mark.parametrize("module", [queue, asyncio], ids=["threads", "asyncio"])
+def test_peek_warns_once_when_its_limit_cuts_the_result(warnings, module, placement):
+    jobs = module.Queue(**placement)
+    first = list(range(BATCH_ITEMS_MAX))
+    result_of(jobs.put_many(first))
+    assert result_of(jobs.peek(10_000)) == first
+    jobs.put_nowait("last")
+    assert result_of(jobs.peek(BATCH_ITEMS_MAX)) == first
+    assert not warnings()
+    for _ in range(2):
+        assert result_of(jobs.peek(10_000)) == first
+    (message,) = warnings()
+    assert "only the first 4,096 items" in message
+
+
+def test_error_for_long_listing_states_the_limit_of_peek():
+    jobs = queue.Queue(name="jobs")
+    jobs.put_many(range(BATCH_ITEMS_MAX + 1))
+    with pytest.raises(AttributeError, match=r"peek\(n\) returns at most 4,096"):
+        list(jobs.queue)
