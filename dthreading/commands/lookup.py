@@ -22,7 +22,7 @@ from dthreading.commands.queries import NoAnswer, ask_one, best_answer
 from dthreading.wire.admin.answers import ObjectName, ShownObject
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
-from dthreading.wire.limits import OBJECTS_LISTED_MAX
+from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 
 __all__ = [
     "add_name_arguments",
@@ -63,6 +63,10 @@ def find_one(
     """
     name = arguments.name
     place = arguments.namespace
+    if len(name) > NAME_BYTES_MAX:
+        raise CommandRefused(
+            f"there is no object with a name of {len(name)} characters: the limit is {NAME_BYTES_MAX} bytes"
+        )
     status, listed = list_objects(settings, name)
     named = _entries_named(listed, name, or_failed=or_failed)
     if not named:
