@@ -41,8 +41,11 @@ def blocks(page: str, language: str) -> list[str]:
     return [text for kind, text in BLOCK.findall((DOCS / page).read_text(encoding="utf-8")) if kind == language]
 
 
-def steps_of(page: str) -> deque[File | Command]:
-    return steps_in((DOCS / page).read_text(encoding="utf-8"))
+def steps_of(page: str, section: str | None = None) -> deque[File | Command]:
+    markdown = (DOCS / page).read_text(encoding="utf-8")
+    if section is not None:
+        (markdown,) = [part for part in markdown.split("\n## ") if part.startswith(f"{section}\n")]
+    return steps_in(markdown)
 
 
 def steps_in(markdown: str) -> deque[File | Command]:
@@ -67,9 +70,9 @@ class Reader(contextlib.ExitStack):
 
     """
 
-    def __init__(self, page: str, home: Path) -> None:
+    def __init__(self, page: str, home: Path, *, section: str | None = None) -> None:
         super().__init__()
-        self.steps = steps_of(page)
+        self.steps = steps_of(page, section)
         self.replacements: dict[str, str] = {}
         self.home = home
         self.folder = home / "work"
