@@ -13,9 +13,9 @@ from client_fake import Fake
 
 from dthreading._client.calls.client import Client
 from dthreading._client.session.calls import CHANGE, GET, READ, CallPolicy
-from dthreading.wire.codec import encode
+from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
-from dthreading.wire.messages import Acknowledge, Call, Reply, Status
+from dthreading.wire.messages import Acknowledge, Call, Keepalive, Reply, Status
 from tests.call_helpers import Caller, said, target, until
 
 JOBS = target("jobs")
@@ -77,6 +77,26 @@ def test_get_behind_uploads_returns_when_its_acknowledgement_has_arrived(
     read_on_first_sleep(fake, client, monkeypatch)
     assert get_behind_uploads(fake, client).result().value == "job"
     assert said(fake, Acknowledge)
+
+
+def test_get_behind_uploads_queues_a_keepalive_directly_behind_its_acknowledgement(
+    fake: Fake, make_client: Callable[..., Client], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With an upload in between, the item would be lost if the process died during that upload."""
+    client = make_client(fake, patience=60, lease=300)
+    getter = Caller(client, JOBS, "wait", (), GET)
+    until(lambda: said(fake, Call))
+    (get,) = said(fake, Call)
+    link = client._service.dialer.link
+    with monkeypatch.context() as stalled:
+        stalled.setattr(link, "writable", lambda: None)
+        fill_connection(fake, client)
+        fake.say(Reply(get.call_slot, get.number, Status.OK, "job"))
+        until(lambda: client._service.session.is_keepalive_queued)
+        queued = [type(decode(data[4:])) for data in link.outbox.copy()]
+    set_reading(fake, is_reading=True)
+    assert queued[:3] == [Acknowledge, Keepalive, Call]
+    assert getter.result().value == "job"
 
 
 def test_interrupt_ends_the_wait_for_an_acknowledgement(

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The place of a keepalive among acknowledgements and uploads, while other threads change the outbox."""
+
+from collections import deque
+from collections.abc import Callable
+
+import pytest
+
+from dthreading._client.session.frames import acknowledge_frame
+from dthreading._client.session.keepalives import BACKLOG_BYTES, Keepalives
+from dthreading.wire.codec import encode
+from dthreading.wire.framing import frame
+from dthreading.wire.messages import Call, Keepalive
+
+FIRST_KEEPALIVE, KEEPALIVE = (frame(encode(Keepalive(7, beat))) for beat in (1, 2))
+ACKNOWLEDGEMENT, OTHER_ACKNOWLEDGEMENT = (acknowledge_frame(7, call_slot, 1) for call_slot in (0, 1))
+UPLOAD = frame(encode(Call(7, 2, 1, 1, "put", (bytes(BACKLOG_BYTES),), False)))
+
+
+class Outbox(deque[bytes]):
+    """Runs a step of another thread just after the next copy is made."""
+
+    other_thread: Callable[[], object] | None = None
+
+    def copy(self) -> deque[bytes]:
+        frames = deque(self)
+        step, self.other_thread = self.other_thread, None
+        if step is not None:
+            step()
+        return frames
+
+
+def connection_with(*frames: bytes) -> tuple[Keepalives, Outbox]:
+    outbox = Outbox()
+    keepalives = Keepalives(outbox)
+    keepalives.send(FIRST_KEEPALIVE)
+    outbox.clear()
+    outbox.extend(frames)
+    return keepalives, outbox
+
+
+@pytest.mark.parametrize("first", [OTHER_ACKNOWLEDGEMENT, FIRST_KEEPALIVE], ids=["acknowledgement", "keepalive"])
+def test_keepalive_directly_follows_the_leading_acknowledgements(first: bytes) -> None:
+    keepalives, outbox = connection_with(first, ACKNOWLEDGEMENT, UPLOAD)
+    assert list(keepalives.send(KEEPALIVE)) == [UPLOAD]
+    assert list(outbox) == [first, ACKNOWLEDGEMENT, KEEPALIVE, UPLOAD]
+
+
+def test_keepalive_follows_an_acknowledgement_although_another_is_added_meanwhile() -> None:
+    keepalives, outbox = connection_with(ACKNOWLEDGEMENT, UPLOAD)
+    outbox.other_thread = lambda: outbox.appendleft(OTHER_ACKNOWLEDGEMENT)
+    assert list(keepalives.send(KEEPALIVE)) == [OTHER_ACKNOWLEDGEMENT, UPLOAD]
+    assert list(outbox) == [ACKNOWLEDGEMENT, KEEPALIVE, OTHER_ACKNOWLEDGEMENT, UPLOAD]
+
+
+def test_keepalive_overtakes_an_upload_although_an_acknowledgement_is_written_meanwhile() -> None:
+    keepalives, outbox = connection_with(ACKNOWLEDGEMENT, UPLOAD)
+    outbox.other_thread = outbox.popleft
+    assert list(keepalives.send(KEEPALIVE)) == [UPLOAD]
+    assert list(outbox) == [KEEPALIVE, UPLOAD]
