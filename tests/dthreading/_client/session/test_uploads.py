@@ -12,12 +12,22 @@ JOBS = target("jobs")
 
 
 def with_item() -> Script:
+    """Its acknowledgement was queued while the outbox had other frames."""
     script = opened()
     get = completed_call(script, JOBS, 0, 1, GET)
     script.session.received(get)
     script.session.finish(get)
     script.sent()
     return script
+
+
+def receive_with_empty_outbox(script: Script) -> None:
+    get = script.call(JOBS, "get", policy=GET)
+    script.sent()
+    answer(script, get)
+    script.session.received(get)
+    script.session.finish(get)
+    script.sent()
 
 
 def upload(script: Script, size: int = LARGE_CALL_BYTES) -> PendingCall:
@@ -51,6 +61,50 @@ def test_item_is_behind_an_upload_until_a_keepalive_is_answered() -> None:
     alive = send_keepalive(script)
     assert script.session.may_be_behind_uploads()
     script.receive(alive)
+    assert not script.session.may_be_behind_uploads()
+
+
+@pytest.mark.parametrize("other_getters", [0, 8])
+@pytest.mark.parametrize("size", [LARGE_CALL_BYTES, 1_000_000])
+def test_item_that_was_acknowledged_alone_is_not_behind_a_later_upload(size: int, other_getters: int) -> None:
+    script = opened()
+    for _ in range(other_getters):
+        script.call(JOBS, "get", policy=GET)
+    receive_with_empty_outbox(script)
+    script.call(JOBS, "qsize", policy=READ)  # it takes the call slot of the get
+    upload(script, size)
+    assert not script.session.may_be_behind_uploads()
+
+
+def test_item_that_was_acknowledged_alone_needs_no_confirmation_when_a_keepalive_repeats_that() -> None:
+    script = opened()
+    read = completed_call(script, JOBS, 0, 1, READ)
+    receive_with_empty_outbox(script)
+    script.session.finish(read)  # the upload takes this call slot
+    upload(script, 1_000_000)
+    send_keepalive(script)
+    assert not script.session.may_be_behind_uploads()
+
+
+def test_item_is_behind_an_earlier_upload_that_has_left_the_outbox() -> None:
+    script = opened()
+    receive_with_empty_outbox(script)
+    upload(script)
+    receive_with_empty_outbox(script)
+    assert script.session.may_be_behind_uploads()
+
+
+@pytest.mark.parametrize("sends_keepalive", [False, True])
+def test_item_that_was_acknowledged_alone_is_behind_a_resent_upload(sends_keepalive: bool) -> None:
+    """The acknowledgement may have been lost with the connection."""
+    script = opened()
+    receive_with_empty_outbox(script)
+    upload(script)
+    if sends_keepalive:
+        send_keepalive(script)
+    script.reconnect()
+    assert script.session.may_be_behind_uploads()
+    script.receive(send_keepalive(script))
     assert not script.session.may_be_behind_uploads()
 
 
