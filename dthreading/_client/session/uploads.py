@@ -5,14 +5,14 @@ Such a frame may wait in either end's kernel although the outbox is empty, and a
 group has reported as parked has been read, and delays nothing.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from dthreading._client.session.calls import CallSlot
 from dthreading._client.session.endings import CHANGES
 from dthreading.wire.framing import frame
 
-__all__ = ["LARGE_CALL_BYTES", "has_uploads"]
+__all__ = ["LARGE_CALL_BYTES", "has_uploads", "may_have_uploads"]
 
 LARGE_CALL_BYTES: Final = 1024
 """After a call of this size, a busy replica may pause the reading of the connection."""
@@ -21,6 +21,14 @@ _LARGE_FRAME_BYTES: Final = len(frame(bytes(LARGE_CALL_BYTES)))
 
 SMALL_CALLS_BYTES_MAX: Final = 8 * 1024
 """Smaller calls count only above this total. TCP sends that much without waiting for the other end."""
+
+CHECKED_CALLS_MAX: Final = 64
+"""The most calls that `may_have_uploads` looks at. It runs for each item, and thousands of tasks may be waiting."""
+
+
+def may_have_uploads(call_slots: Collection[CallSlot]) -> bool:
+    """Like `has_uploads`, but in bounded time: it returns True if there are too many calls to check."""
+    return len(call_slots) > CHECKED_CALLS_MAX or has_uploads(list(call_slots))
 
 
 def has_uploads(call_slots: Iterable[CallSlot]) -> bool:
