@@ -158,6 +158,15 @@ def test_method_calls_below_their_own_bound_are_all_read(burst):
     assert burst.pending_after(0) == PUTS
 
 
+def test_method_calls_wait_in_their_client_only_while_results_wait_for_the_log(burst):
+    burst.renew(burst.client)
+    burst.core._executor.unapplied_bytes = back_pressure.PENDING_BYTES_MAX
+    burst.send(METHOD_CALL, METHOD_CALL_BYTES)
+    assert burst.pending_after(0) == burst.pending_after(0.25) == 5
+    burst.core._executor.unapplied_bytes = 0
+    assert burst.pending_after(0.125) == PUTS
+
+
 def test_method_calls_above_their_own_bound_wait_in_their_client(burst, monkeypatch):
     monkeypatch.setattr(back_pressure, "METHOD_BYTES_MAX", 10 * METHOD_CALL_BYTES)
     burst.renew(burst.client)
