@@ -43,7 +43,7 @@ def decision(script: Script, call: PendingCall, *, is_renewed_in_wait: bool = Fa
 
     service = Service(Settings(servers=("127.0.0.1:1",)), "a test", lambda: script.now, threaded=False)
     service._wait_after_pause = wait
-    is_kept = service.keep_back(script.session, call)
+    is_kept = service.defer_after_pause(script.session, call)
     assert is_kept == (call in script.session.kept_back)
     steps.append("keep" if is_kept else "send")
     return ", ".join(steps)
