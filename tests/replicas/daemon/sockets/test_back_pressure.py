@@ -212,7 +212,7 @@ def test_calls_that_cannot_be_paused_cause_no_count(burst, monkeypatch, operatio
     """A count for each of them would take quadratic time."""
     counts = []
     monkeypatch.setattr(back_pressure, "METHOD_BYTES_MAX", 10 * METHOD_CALL_BYTES)
-    monkeypatch.setattr(back_pressure.BackPressure, "_count", lambda _, table: counts.append(len(table.pending)))
+    monkeypatch.setattr(back_pressure._PendingBytes, "count_total", lambda _, table: counts.append(len(table.pending)))
     burst.send(operation, METHOD_CALL_BYTES)
     assert burst.pending_after(0) == PUTS
     assert not counts
