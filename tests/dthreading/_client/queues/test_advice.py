@@ -4,6 +4,7 @@
 import datetime as dt
 import enum
 import inspect
+import logging
 import pickle
 from pathlib import Path
 
@@ -29,6 +30,15 @@ class SimpleJobs(queue.SimpleQueue):
 
 class Job:
     pass
+
+
+class Record(logging.LogRecord):
+    pass
+
+
+class Table(type):
+    def __getattr__(cls, name):
+        raise AttributeError(name) if name.startswith("__") else KeyError(name)
 
 
 class Command(enum.Enum):
@@ -71,6 +81,22 @@ def test_subclass_does_not_warn_of_values(warnings):
         jobs.put(item)
         jobs.get()
     assert not warnings()
+
+
+def test_subclass_does_not_warn_of_custom_log_record(warnings):
+    records = Jobs()
+    records.put(Record("shop", logging.INFO, "shop.py", 1, "sold", (), None))
+    assert records.get().msg == "sold"
+    assert not warnings()
+
+
+def test_subclass_returns_item_whose_metaclass_raises_for_unknown_attributes(warnings, monkeypatch):
+    cls = Table("Row", (), {})
+    monkeypatch.setitem(globals(), "Row", cls)  # for pickle; pytest could not collect a module with this class
+    jobs = Jobs()
+    jobs.put(cls())
+    assert type(jobs.get()) is cls
+    assert len(warnings()) == 1
 
 
 def test_subclass_that_is_meant_to_be_shared_does_not_warn(warnings):

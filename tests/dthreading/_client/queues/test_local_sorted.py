@@ -3,6 +3,7 @@
 
 import pickle
 import random
+from collections import Counter
 from contextlib import suppress
 
 import pytest
@@ -21,6 +22,21 @@ class Job:
         return self.deadline < other.deadline
 
 
+class Message(dict):
+    def __lt__(self, other):
+        return self["deadline"] < other["deadline"]
+
+
+class JobWithIntResult(Job):
+    def __lt__(self, other):
+        return int(self.deadline < other.deadline)
+
+
+class JobWithNoneResult(Job):
+    def __lt__(self, other):
+        return self.deadline < other.deadline or None
+
+
 def drained(jobs):
     return [jobs.get_nowait() for _ in range(jobs.qsize())]
 
@@ -32,6 +48,31 @@ def test_items_come_in_their_own_order_and_ties_in_arrival_order(monkeypatch, wr
     jobs = queue.PriorityQueue()
     jobs.put_many(items)
     assert jobs.peek(100) == list(jobs.queue) == drained(jobs) == sorted(items)
+
+
+@pytest.mark.parametrize(
+    "wrap", [lambda n: Message(deadline=n), lambda n: (Message(deadline=n), "a"), JobWithIntResult, JobWithNoneResult]
+)
+def test_own_order_of_a_dict_or_with_a_result_other_than_bool_is_used(wrap):
+    items = [wrap(n) for n in (2, 3, 1)]
+    jobs = queue.PriorityQueue()
+    jobs.put_many(items)
+    with pytest.raises(TypeError, match="cannot order by"):
+        pickle.dumps(jobs)
+    assert drained(jobs) == sorted(items)
+
+
+@pytest.mark.parametrize("item", [None, {}, {1}, Counter("a"), Job(None)])
+def test_item_without_an_order_is_refused(item):
+    with pytest.raises(TypeError, match="cannot order by"):
+        queue.PriorityQueue().put(item)
+
+
+def test_queue_with_an_ordered_dict_subclass_after_the_priority_can_move():
+    items = [(1, Message(deadline=n)) for n in (2, 1)]
+    jobs = queue.PriorityQueue()
+    jobs.put_many(items)
+    assert drained(pickle.loads(pickle.dumps(jobs))) == items
 
 
 def test_put_raises_the_error_of_the_comparison_and_adds_nothing():
