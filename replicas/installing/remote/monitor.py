@@ -23,7 +23,7 @@ ELECTION_S: Final = 30.0
 
 POLL_S: Final = 0.5
 
-BEHIND_MAX: Final = 5000
+CAUGHT_UP_LAG_ENTRIES: Final = 5000
 """A replica that lags by no more entries counts as caught up: replicas are never asked at the same moment."""
 
 EXIT_LOG_LINES: Final = 5
@@ -142,7 +142,7 @@ class GroupMonitor:
 
 
 def _serves(answer: ReplicaStatus) -> bool:
-    return bool(answer["leader"]) and answer["behind"] <= BEHIND_MAX and not answer.get("cannot_store")
+    return bool(answer["leader"]) and answer["behind"] <= CAUGHT_UP_LAG_ENTRIES and not answer.get("cannot_store")
 
 
 def _check_running(host: RemoteHost) -> None:
