@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from dthreading.wire import codec
@@ -11,7 +13,9 @@ from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.learner_progress import NEAR_ENTRIES, NEAR_MS, LearnerProgress
+from replicas.replica.members.learner_reporter import LOG_MS, LearnerReporter
 from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS
+from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.members.harness import group
 
@@ -173,8 +177,31 @@ def test_learner_progress_shows_total_rate_and_time_left() -> None:
     learner.heard(Learning(60_000, 0), 4000)
     assert learner.describe(90_000) == "catches up: 60,000 of 90,000 entries, 60,000 a second, about 1 s left"
     learner.heard(Learning(89_000, 0), 5000)
+    learner.compare(89_000)
     assert learner.describe(90_000) == "has caught up with 89,000 entries"
     assert LearnerProgress(Learning(0, 0), 1000).describe(90_000) == "catches up: 0 of 90,000 entries, 0 a second"
+
+
+def test_learner_that_has_long_lacked_few_entries_is_not_described_as_caught_up() -> None:
+    learner = LearnerProgress(Learning(10, 0), 0)
+    learner.compare(10)
+    learner.heard(Learning(10, 0), 100)
+    learner.compare(20)
+    assert learner.describe(20) == "has caught up with 10 entries"
+    learner.heard(Learning(10, 0), 2 * NEAR_MS)
+    learner.compare(20)
+    assert learner.describe(20) == "catches up: 10 of 20 entries, 0 a second"
+
+
+@pytest.mark.parametrize(("applied", "progress"), [(10, "catches up: 10 of 20"), (20, "has caught up with 20")])
+def test_learner_logs_that_it_has_caught_up_only_once_it_has_recent_entries(applied: int, progress: str) -> None:
+    paxos = Mock(known_chosen=0)
+    reporter = LearnerReporter(paxos, Mock(links=lambda _: []), applied=0)
+    output = ReplicaOutput()
+    reporter.report(Mock(applied=0), 0, (0, 0), output)
+    paxos.known_chosen = 20
+    reporter.report(Mock(applied=applied), LOG_MS, (0, 0), output)
+    assert output.notices[-1].startswith(f"not a member yet: {progress} entries")
 
 
 def test_new_leader_continues_pending_add() -> None:
