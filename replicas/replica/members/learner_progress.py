@@ -7,7 +7,7 @@ from typing import Final
 
 from replicas.replica.peer_messages import Learning
 
-__all__ = ["NEAR_ENTRIES", "LearnerProgress"]
+__all__ = ["LearnerProgress"]
 
 NEAR_ENTRIES: Final = 4096
 """A learner that is *near* the end of the log lacks at most this many entries. They fill one page."""
@@ -73,6 +73,11 @@ class LearnerProgress:
         """Whether `compare` has found it to have all that was chosen at some time within `NEAR_MS` of its report."""
         return self._reached_ms is not None and self.heard_ms - self._reached_ms <= NEAR_MS
 
+    def is_near(self, chosen: int) -> bool:
+        """Whether the learner is near the end of a log that is chosen up to slot `chosen`, and so may be promoted."""
+        lacks_few_entries = self.learning.applied + NEAR_ENTRIES >= chosen
+        return not self.learning.snapshot_bytes and lacks_few_entries and self.is_recent
+
     def describe(self, chosen: int) -> str:
         """Describes the learner's progress, rate and remaining time, in a log that is chosen up to slot `chosen`."""
         applied, fetched, total = self.learning
@@ -82,10 +87,9 @@ class LearnerProgress:
             left = _time_left(total - fetched, self.snapshot_rate)
             pace = f"{self.snapshot_rate / 1e6:,.1f} MB a second{left}"
             return f"fetches a snapshot: {fetched / 1e6:,.1f} of {total / 1e6:,.1f} MB, {pace}"
-        missing = max(0, chosen - applied)
-        if applied and missing <= NEAR_ENTRIES:
+        if applied and self.is_near(chosen):
             return f"has caught up with {applied:,} entries"
-        left = _time_left(missing, self.rate)
+        left = _time_left(chosen - applied, self.rate)
         return f"catches up: {applied:,} of {chosen:,} entries, {self.rate:,} a second{left}"
 
 

@@ -47,6 +47,8 @@ class LearnerReporter:
         self._next_report_ms = now_ms + REPORT_MS
         learning = Learning(machine.applied, *snapshot)
         self._progress.heard(learning, now_ms)
+        if self._paxos.known_chosen:
+            self._progress.compare(self._paxos.known_chosen)
         output.send_now += [(other, learning) for other in self._known_peers.links(machine)]
         if now_ms >= self._next_log_ms:
             self._next_log_ms = now_ms + LOG_MS
