@@ -33,6 +33,7 @@ MODULES = (
     "cost.peak_memory",
     "cost.slow_disk_memory",
     "cost.large_state",
+    "cost.many_queues",
     "cost.bounded_growth",
     "cost.idle_cpu",
     "cost.status_page",
