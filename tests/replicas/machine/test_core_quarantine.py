@@ -180,7 +180,9 @@ def test_fault_in_hook_quarantines_object(bench: LoudBench, ann: Client, bob: Cl
     assert [type(fault) for fault in bench.faults] == [ZeroDivisionError]
     with pytest.raises(InternalError):
         waiting.outcome()
+    assert bench.machine.describe("status")["broken"] == 1
     bench.machine = Machine.restore([bench.machine.dump()])
+    assert bench.machine.describe("status")["broken"] == 1
     with pytest.raises(InternalError):
         other.look()
     bob.close()
@@ -188,6 +190,7 @@ def test_fault_in_hook_quarantines_object(bench: LoudBench, ann: Client, bob: Cl
     assert bench.object("g").fault is not None  # visible to operators until it is deleted
     bench.do(log_commands.Delete("n", "g"))
     assert not bench.machine.registry.objects
+    assert bench.machine.describe("status")["broken"] == 0
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
 
 

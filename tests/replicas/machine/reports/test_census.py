@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine.reports.census import SLICE, Census
+from replicas.machine.reports.census import NAMED_MAX, SLICE, Census
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
@@ -65,10 +65,19 @@ def test_census_counts_tasks_of_empty_queues_and_lists_fullest_first(bench: Benc
             queue.get(False)
     census = counted(bench)
     assert (census.items, census.unfinished, census.failed) == (4, 7, 0)
-    assert [(one.owner.name, one.items, one.unfinished) for one in census.fullest(5)] == [
+    assert [(one.owner.name, one.items, one.unfinished) for one in census.fullest()] == [
         ("long", 4, 5),
         ("taken", 0, 2),
     ]
+
+
+def test_census_ranks_fullest_queues_slice_by_slice(bench: Bench, ann: Client) -> None:
+    queues = [ann.attach("Queue", str(number), 0, False) for number in range(SLICE + 1)]
+    for queue in [*queues, queues[70], queues[70], queues[SLICE]]:
+        queue.put(False, b"item", call_slot=0)
+    census = counted(bench)
+    assert len(census._fullest) == NAMED_MAX + 1
+    assert [backlog.owner.name for backlog in census.fullest()[:3]] == ["70", str(SLICE), "0"]
 
 
 def stalls(census: Census) -> list[float]:

@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from replicas.replica.admin import quota_report
 from replicas.replica.admin.quota_report import name_largest_objects, nearly_used
 from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.machine.harness import Bench
@@ -25,3 +28,15 @@ def test_largest_objects_of_the_total_include_state_that_no_other_quota_counts(b
     (quota,) = nearly_used(bench.machine, QuotaLimits(total_bytes_max=100_000))
     name_largest_objects(bench.machine, quota)
     assert (quota["namespace"], quota["largest"]) == ("mail", ["index", "jobs"])
+
+
+@pytest.mark.parametrize(("compared_max", "largest"), [(2, ["a", "b"]), (1, [])])
+def test_largest_objects_are_not_named_among_too_many(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, compared_max: int, largest: list[str]
+) -> None:
+    monkeypatch.setattr(quota_report, "COMPARED_MAX", compared_max)
+    for name in "ab":
+        bench.open().attach("SimpleQueue", name).put(True, b"item", None, 1)
+    (quota,) = nearly_used(bench.machine, QuotaLimits(objects_per_namespace_max=2))
+    name_largest_objects(bench.machine, quota)
+    assert quota["largest"] == largest

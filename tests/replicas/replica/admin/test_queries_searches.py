@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Operators' searches in a state with more objects than one slice has."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.wire.messages import Query
+from replicas.machine import log_commands
+from replicas.machine.reports import inspection
+from replicas.replica.admin import queries
+from replicas.replica.core import Replica
+from tests.replicas.machine.harness import Bench
+from tests.replicas.replica.harness import Group
+
+QUEUES = 30
+SLICE = 5
+OPERATOR = 7
+
+
+@pytest.fixture
+def replica(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> Replica:
+    """A replica with the state of `bench`. Its fullest queues are in different slices."""
+    for module in (inspection, queries):
+        monkeypatch.setattr(module, "SEARCHED_AT_ONCE", SLICE)
+    client = bench.open()
+    for number in range(QUEUES):
+        size = {3: 200, 14: 300, 28: 100}.get(number, 1)
+        client.attach("Queue", f"q{number}", 0, False).put(False, bytes(size))
+    core = Group().replicas[1]
+    core.snapshot_installed(bench.machine.applied, core.paxos.configuration, 0, core.paxos.promised, bench.machine)
+    core.take()
+    return core
+
+
+def ask(replica: Replica, *arguments: object, connection: int = OPERATOR) -> None:
+    replica.on_client_message(connection, Query(1, "locks", arguments), b"")
+
+
+def answers(replica: Replica) -> list[dict[int, Any]]:
+    """Runs iterations while the replica wants them. Returns the answers of each, by connection."""
+    iterations = []
+    while replica.wants_iteration:
+        assert replica.due
+        iterations.append({connection: answer.value for connection, answer in replica.take().to_clients})
+    return iterations
+
+
+def test_searches_do_one_slice_in_each_iteration(replica: Replica) -> None:
+    ask(replica, "absent", connection=1)
+    ask(replica, "absent", connection=2)
+    slices = [{}] * (QUEUES // SLICE)
+    assert answers(replica) == [*slices, {1: []}, *slices, {2: []}]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "names"),
+    [
+        ((), [f"q{number}" for number in range(QUEUES)]),
+        (("9",), ["q9", "q19", "q29"]),
+        (("", 4), ["q14", "q3", "q28", "q0"]),
+        (("q2", 2, ("n",)), ["q2", "q28"]),
+        (("", 4, ("other*",)), []),
+    ],
+)
+def test_search_selects_from_all_slices(replica: Replica, arguments: tuple[object, ...], names: list[str]) -> None:
+    ask(replica, *arguments)
+    listed = answers(replica)[-1][OPERATOR]
+    assert [shown["name"] for shown in listed] == names
+    assert all("oldest" in shown for shown in listed)
+
+
+def test_search_shows_changes_between_slices(replica: Replica, bench: Bench) -> None:
+    ask(replica, "3")
+    replica.take()
+    for name in ("q3", "q23"):
+        bench.do(log_commands.Delete("n", name))
+    bench.open().attach("Lock", "lock 3").acquire(True, 1)
+    assert [shown["name"] for shown in answers(replica)[-1][OPERATOR]] == ["q13", "lock 3"]
+
+
+def test_search_ends_with_its_connection(replica: Replica) -> None:
+    ask(replica)
+    ask(replica, "absent", connection=2)
+    replica.take()
+    replica.client_gone(OPERATOR)
+    assert list(filter(None, answers(replica))) == [{2: []}]
+
+
+@pytest.mark.parametrize("arguments", [("", "many"), ("", 5, 5)])
+def test_search_with_wrong_arguments_ends_its_connection(replica: Replica, arguments: tuple[object, ...]) -> None:
+    ask(replica, *arguments)
+    assert replica.take().disconnect == [(OPERATOR, "'locks' was asked with arguments that it does not take")]
+    assert not replica.wants_iteration
