@@ -43,6 +43,8 @@ def quarantine(state: MachineState, broken: Replicated, error: Exception) -> Ref
     message = f"{broken.kind} {broken.name!r} broke on the replicas ({type(error).__name__}) and is in quarantine"
     fault = Refused("internal", message)
     broken.fault = fault
+    if broken.number in state.registry.numbers:  # a hook may also fail after its object was dropped
+        state.registry.broken.add(broken.number)
     note_fault(state, error)
     evict(state, broken, fault)
     if isinstance(broken, UserObject):

@@ -25,10 +25,10 @@ from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.replica.admin.ages import Ages
 from replicas.replica.leases.leader_tasks import LeaderTasks
 
-__all__ = ["Observer"]
+__all__ = ["OBJECTS_QUERY", "Observer"]
 
 # The names on the wire of the queries whose reports have times.
-_OBJECTS_QUERY: Final = "locks"
+OBJECTS_QUERY: Final = "locks"
 _SESSIONS_QUERY: Final = "sessions"
 _JEOPARDY_QUERY: Final = "endangered"
 
@@ -69,8 +69,8 @@ class Observer(NamedTuple):
     def answer(self, machine: Machine, query: Query) -> QueryAnswer:
         """Answers a query about the replicated state. Raises ProtocolError if its name or arguments are wrong."""
         report = self._run_query(machine, query)
-        if query.name == _OBJECTS_QUERY:
-            self._complete_objects(machine, report)
+        if query.name == OBJECTS_QUERY:
+            self.complete_objects(machine, report)
         elif query.name in {_SESSIONS_QUERY, _JEOPARDY_QUERY}:
             self.add_times(report)
         return QueryAnswer(query.number, report)
@@ -87,7 +87,7 @@ class Observer(NamedTuple):
             count = len(query.arguments)
             raise ProtocolError(f"no question {query.name!r} with {count} arguments is known") from None
 
-    def _complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
+    def complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
         """Adds the ages of holders, waiters and backlogs, and any slow method that is running."""
         running = {
             (obj.namespace, obj.name): RunningMethod(method=method, for_s=seconds)

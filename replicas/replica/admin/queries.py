@@ -3,20 +3,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, Protocol
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.admin.answers import ShownObject
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
 from dthreading.wire.versions import CLASSES_SINCE, MACHINE_VERSION, REQUEST_LOG_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Logged, Requested
-from replicas.machine.reports.inspection import totals_of
+from replicas.machine.reports.inspection import SEARCHED_AT_ONCE, search_objects, totals_of
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.consensus import Consensus, Role
 from replicas.replica.admin import operator_commands
-from replicas.replica.admin.observer import Observer
+from replicas.replica.admin.observer import OBJECTS_QUERY, Observer
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.early_releases import EarlyReleases
 from replicas.replica.members import class_requests
@@ -79,6 +80,16 @@ class _DelayedQuery(NamedTuple):
     query: Query
 
 
+class _Search(NamedTuple):
+    """A query for a list of objects, in a state that has too many to search them in one step."""
+
+    connection: int
+    query: Query
+    machine: Machine
+    """The state that is searched, even if a snapshot replaces it meanwhile."""
+    slices: Iterator[list[ShownObject] | None]
+
+
 class _Submit(Protocol):
     def __call__(self, *commands: Logged) -> None:
         """Puts the commands into the log."""
@@ -105,6 +116,8 @@ class Queries:
         self._observer = observer
         self.commands = operator_commands.OperatorCommands()
         self.delayed: list[_DelayedQuery] = []
+        self.searches: list[_Search] = []
+        """The unfinished searches, oldest first. While there are any, `continue_search` should be called soon."""
 
     def ask(
         self,
@@ -132,7 +145,33 @@ class Queries:
             releases.flush()
             self.delayed.append(_DelayedQuery(releases.last, connection, query))
         else:
+            self._inspect(connection, query, machine, output)
+
+    def gone(self, connection: int) -> None:
+        """Forgets the commands and searches of a connection that has ended."""
+        self.commands.gone(connection)
+        self.searches = [search for search in self.searches if search.connection != connection]
+
+    def _inspect(self, connection: int, query: Query, machine: Machine, output: ReplicaOutput) -> None:
+        """Answers a query about the replicated state, or adds it to `searches`."""
+        if query.name == OBJECTS_QUERY and len(machine.registry.objects) > SEARCHED_AT_ONCE:
+            self.searches.append(_Search(connection, query, machine, search_objects(machine, *query.arguments)))
+        else:
             output.to_clients.append((connection, self._observer().answer(machine, query)))
+
+    def continue_search(self, output: ReplicaOutput) -> None:
+        """Does one slice of the oldest search, and answers its query after the last."""
+        connection, query, machine, slices = self.searches[0]
+        try:
+            listed = next(slices)
+        except TypeError:
+            del self.searches[0]
+            self._refuse_arguments(connection, query, output)
+            return
+        if listed is not None:
+            del self.searches[0]
+            self._observer().complete_objects(machine, listed)
+            output.to_clients.append((connection, QueryAnswer(query.number, listed)))
 
     def _record(self, connection: int, query: Query, machine: Machine, output: ReplicaOutput) -> None:
         """Logs an operator's request, and passes it on to the others. It does not wait: a backup needs no majority."""
@@ -153,8 +192,10 @@ class Queries:
                 return
             del self.delayed[0]
             try:
-                output.to_clients.append((connection, self._observer().answer(machine, query)))
+                self._inspect(connection, query, machine, output)
             except (TypeError, ProtocolError):
-                reason = f"{query.name!r} was asked with arguments that it does not take"
-                output.disconnect.append((connection, reason))
-                self._clients.remove_connection(connection)
+                self._refuse_arguments(connection, query, output)
+
+    def _refuse_arguments(self, connection: int, query: Query, output: ReplicaOutput) -> None:
+        output.disconnect.append((connection, f"{query.name!r} was asked with arguments that it does not take"))
+        self._clients.remove_connection(connection)
