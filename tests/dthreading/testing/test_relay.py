@@ -3,6 +3,7 @@
 
 import contextlib
 import socket
+import time
 
 import pytest
 
@@ -50,3 +51,15 @@ def test_client_is_disconnected_if_server_refuses():
 
     with relayed(refuse) as (_, client):
         assert client.recv(1) == b""
+
+
+def test_idle_connection_outlasts_default_socket_timeout(request):
+    request.addfinalizer(lambda: socket.setdefaulttimeout(None))
+    socket.setdefaulttimeout(0.05)
+    near, server = socket.socketpair()
+    with near, server, relayed(lambda: near) as (_, client):
+        time.sleep(0.2)
+        for sender, receiver in ((client, server), (server, client)):
+            receiver.settimeout(None)
+            sender.sendall(b"x")
+            assert receiver.recv(1) == b"x"

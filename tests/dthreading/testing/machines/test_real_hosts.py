@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import codecs
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 
 from dthreading.testing.machines.real_hosts import RealHost, read_hosts
 from tests.dthreading.testing.machines.different_hosts import USER_ID, DifferentHosts, other_python, own_python
-from tests.ssh_hosts import WAIT_S, new_simulation
+from tests.ssh_hosts import WAIT_S, new_simulation, require_sshd
 
 TOGETHER = f"""
 import csv, os, socket, sys
@@ -129,6 +130,36 @@ def test_option_in_hosts_file_replaces_default() -> None:
         "-oServerAliveCountMax=4",
         "serveraliveinterval 60",
     ]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("configuration", "entry", "expected"),
+    [
+        ("", [], [20, 5, 4]),
+        ("BatchMode yes", [], [20, 5, 4]),
+        ("ConnectTimeout 2m\nServerAliveInterval 60", [], [120, 60, 4]),
+        ("ConnectTimeout 0\nServerAliveCountMax 30", [], [0, 5, 30]),
+        ("ConnectTimeout 1\nServerAliveInterval 1\nServerAliveCountMax 1", [], [20, 5, 4]),
+        ("Host other\nConnectTimeout 120", [], [20, 5, 4]),
+        ("ConnectTimeout 120", ["-o", "ConnectTimeout=3"], [3, 5, 4]),
+    ],
+)
+def test_longer_timeouts_of_ssh_configuration_are_kept(
+    tmp_path: Path, configuration: str, entry: list[str], expected: list[int]
+) -> None:
+    require_sshd()
+    path = tmp_path / "config"
+    path.write_text(configuration)
+    host = RealHost("a", ("-F", str(path), *entry, "127.0.0.1"), "127.0.0.1", "python").with_configured_timeouts()
+    lines = subprocess.check_output(host.command("true", "-G"), text=True).splitlines()
+    for name, value in zip(("connecttimeout", "serveraliveinterval", "serveralivecountmax"), expected, strict=True):
+        assert f"{name} {value}" in lines
+
+
+def test_unreadable_ssh_configuration_leaves_host_unchanged(tmp_path: Path) -> None:
+    host = RealHost("a", ("-F", str(tmp_path / "missing"), "127.0.0.1"), "127.0.0.1", "python")
+    assert host.with_configured_timeouts() == host
 
 
 def test_hosts_file_may_have_byte_order_mark(tmp_path: Path) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compatibility with common pytest plugins, using the real ones, all installed together."""
+"""Compatibility with common pytest plugins and libraries, using the real ones, all installed together."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ pytest_plugins = ["pytester"]
 
 PLUGINS = Path(sys.prefix) / "pytest-plugins"
 IN_ORDER = "-pno:randomly"
+TWO_MACHINES = ("--dthreading=1", "--machines=2", IN_ORDER)
 
 
 @pytest.fixture(autouse=True)
@@ -115,3 +116,165 @@ def test_asyncio_and_randomly_keep_tests_isolated_and_workers_in_step(pytester: 
     """A module-scoped event loop is a fixture that outlives tests but does not use the group."""
     said = run(pytester, SHUFFLED, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=8)
     assert "Using --randomly-seed" in said
+
+
+SHOP = """
+import socket
+
+def greet():
+    if socket.gethostname() == "m1":
+        return "first"
+    if socket.gethostname() == "m2":
+        return "second"
+    return "program"
+"""
+
+COVERED = """
+import shop
+
+def test_worker():
+    shop.greet()
+
+def test_program(machines):
+    assert machines("web").call(shop.greet) == "program"
+"""
+
+
+def test_pytest_cov_combines_coverage_of_workers_and_programs(pytester: pytest.Pytester) -> None:
+    """With a `data_file`, pytest-cov would not find the data that a remote worker sends."""
+    require_machines()
+    # `sitecustomize` replaces coverage's .pth file, which has no effect in a folder on PYTHONPATH.
+    pytester.makepyfile(shop=SHOP, sitecustomize="import coverage; coverage.process_startup()")
+    (pytester.path / ".coveragerc").write_text("[run]\npatch = subprocess\ndata_file = measured/data")
+    said = run(pytester, COVERED, *TWO_MACHINES, "--cov=shop", "--cov-fail-under=100", passed=3, skipped=1)
+    assert "Total coverage: 100.00%" in said
+    assert not list(pytester.path.glob(".coverage.*"))
+
+
+NOTES_TIMER = """
+from pathlib import Path
+
+def pytest_timeout_set_timer(item):
+    item.is_timed_after_program = Path("program has run").exists()
+"""
+
+ONE_IS_LATE = """
+def test_program(machines):
+    machines("web").run("sleep", "1")
+    open("program has run", "w").close()
+
+def test_group(dthreading_group, request):
+    assert request.node.is_timed_after_program
+"""
+
+
+def test_pytest_timeout_starts_timer_after_wait_for_other_machines(pytester: pytest.Pytester) -> None:
+    require_machines()
+    pytester.makeconftest(NOTES_TIMER)
+    run(pytester, ONE_IS_LATE, *TWO_MACHINES, "--timeout=200", passed=3, skipped=1)
+
+
+PATCHES = {
+    "gevent": "from gevent import monkey; monkey.patch_all()",
+    "eventlet": "import eventlet; eventlet.monkey_patch()",
+}
+
+USES_PROGRAMS = """
+pytestmark = pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
+
+def test_programs(machines):
+    web = machines("web")
+    program = web.start("cat")
+    program.send("hello")
+    program.wait_for("hello")
+    program.kill()
+    program.send("too late")
+    text = "x" * 1_000_000
+    assert web.run("cat", input=text).stdout == text
+    web.run("true", input=text)
+    web.run("python", "-c", "import dthreading; dthreading.Event(name='open').set()")
+
+def test_group(dthreading_group):
+    assert dthreading_group.wait_until_ready().alive
+"""
+
+USES_OBJECTS = """
+def test_overdue_waits(machines):
+    machines.timeout = 0
+    for _ in range(2):
+        with pytest.raises(TimeoutError, match="machines.timeout"):
+            dthreading.Event(name="never set").wait()
+
+def test_workers_meet(worker_barrier):
+    with dthreading.Lock(name="orders"):
+        pass
+    worker_barrier.wait()
+"""
+
+
+@pytest.mark.parametrize("library", PATCHES)
+def test_green_threads_from_conftest_run_programs(pytester: pytest.Pytester, library: str) -> None:
+    """Since pytest-forked is installed, the test's process also serves the group."""
+    pytester.makeconftest(PATCHES[library])
+    run(pytester, USES_PROGRAMS, "--dthreading=1", passed=2)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("library", PATCHES)
+def test_green_threads_from_conftest_work_on_two_machines(pytester: pytest.Pytester, library: str) -> None:
+    require_machines()
+    pytester.makeconftest(PATCHES[library])
+    run(pytester, USES_PROGRAMS, *TWO_MACHINES, passed=3, skipped=1)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("library", PATCHES)
+def test_green_threads_from_early_plugin_use_shared_objects(pytester: pytest.Pytester, library: str) -> None:
+    """It runs without pytest-rerunfailures, whose relay would keep gevent's loop from ever being empty."""
+    require_machines()
+    pytester.makepyfile(green=PATCHES[library])
+    run(pytester, USES_PROGRAMS + USES_OBJECTS, *TWO_MACHINES, "-pgreen", "-pno:rerunfailures", passed=6, skipped=2)
+
+
+UNDER_ASYNC_TIMEOUT = """
+import async_timeout
+import dthreading.asyncio as asyncio
+
+def test_waits(machines):
+    async def main():
+        permits = asyncio.Semaphore(0, name="permits")
+        async with async_timeout.timeout(200):
+            asyncio.get_running_loop().call_later(0.5, permits.release)
+            await permits.acquire()
+        with pytest.raises(TimeoutError, match="machines.timeout"):
+            async with async_timeout.timeout(None):
+                await permits.acquire()
+
+    assert not issubclass(async_timeout.Timeout, asyncio.Timeout)
+    machines.timeout = 0
+    asyncio.run(main())
+"""
+
+
+def test_async_timeout_with_deadline_replaces_machines_timeout(pytester: pytest.Pytester) -> None:
+    require_machines()
+    run(pytester, UNDER_ASYNC_TIMEOUT, *TWO_MACHINES, passed=1, skipped=1)
+
+
+IDLES = """
+def test_program(machines):
+    web = machines("web")
+    time.sleep(0.5)
+    web.run("python", "-c", "import dthreading; dthreading.Event(name='open').set()")
+
+def test_group(dthreading_group):
+    time.sleep(0.5)
+    assert dthreading_group.replicas[0].alive
+"""
+
+
+def test_default_socket_timeout_does_not_end_idle_connections(pytester: pytest.Pytester) -> None:
+    """The sockets of pytest-rerunfailures would time out, with our plugin or without."""
+    require_machines()
+    pytester.makeconftest("import socket; socket.setdefaulttimeout(0.2)")
+    run(pytester, IDLES, *TWO_MACHINES, "-pno:rerunfailures", passed=3, skipped=1)
