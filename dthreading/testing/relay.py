@@ -22,6 +22,7 @@ class Relay:
     def __init__(self, listener: socket.socket, connect: Callable[[], socket.socket]) -> None:
         _, port, *_ = listener.getsockname()
         self.port: int = port
+        listener.settimeout(None)  # overrides `socket.setdefaulttimeout`
         self._listener = listener
         self._connect = connect
         self._clients: set[socket.socket] = set()
@@ -47,7 +48,9 @@ class Relay:
 
 
 def copy_both_ways(one: socket.socket, other: socket.socket) -> None:
-    """Copies bytes in both directions, until both have ended."""
+    """Copies bytes in both directions, until both have ended, however long they are idle."""
+    one.settimeout(None)
+    other.settimeout(None)
     back = threading.Thread(target=_copy, args=(other, one), name="dthreading-relay", daemon=True)
     back.start()
     _copy(one, other)
