@@ -3,6 +3,7 @@
 
 A background thread polls the registered checks. When a check returns an error, the thread signals the main thread,
 whose signal handler raises the error inside the waiting call. The call is then undone, as after Ctrl-C.
+Under gevent or eventlet, threads are greenlets, which cannot be signalled. There the error is thrown into the greenlet.
 """
 
 from __future__ import annotations
@@ -11,15 +12,16 @@ import _thread
 import contextlib
 import os
 import signal
+import sys
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading._system.platforms import IS_POSIX
 
-__all__ = ["Wait", "Waits"]
+__all__ = ["Wait", "Waits", "is_main_thread"]
 
 POLL_S: Final = 0.2
 """The polling interval."""
@@ -54,6 +56,12 @@ class _Interruption(NamedTuple):
     error: Exception
 
 
+def is_main_thread() -> bool:
+    """Whether the caller is the main thread. eventlet represents that thread by a second object."""
+    current = threading.current_thread()
+    return current is threading.main_thread() or type(current).__name__ == "_MainThread"
+
+
 def _wake_main_thread() -> None:
     if IS_POSIX:
         main_id = threading.main_thread().ident
@@ -76,6 +84,9 @@ class Waits:
         """What the polling thread leaves for the signal handler."""
         self._polling_pid = 0
         """The id of the process in which the polling thread runs; a forked child needs its own."""
+        self._main_native_id = 0
+        self._main_greenlet: Any = None
+        """The greenlet that runs the test, if the package greenlet is in use."""
 
     def begin(self, subject: str, timeout: float | None) -> None:
         """Records that the main thread may be waiting, until `end` is called."""
@@ -92,9 +103,12 @@ class Waits:
 
         Outside the main thread this does nothing, since no signal handler can be installed there.
         """
-        if threading.current_thread() is not threading.main_thread():
+        if not is_main_thread():
             yield
             return
+        self._main_native_id = threading.get_native_id()
+        if greenlet := sys.modules.get("greenlet"):
+            self._main_greenlet = greenlet.getcurrent()
         if self._polling_pid != os.getpid():
             self._polling_pid = os.getpid()
             threading.Thread(target=self._poll, name="dthreading-waits", daemon=True).start()
@@ -119,8 +133,20 @@ class Waits:
             if wait is not self.present:
                 return
             if error := check(wait):
-                self._interruption = _Interruption(wait, error)
-                _wake_main_thread()
+                self._interrupt(_Interruption(wait, error))
+
+    def _interrupt(self, interruption: _Interruption) -> None:
+        is_green = threading.get_native_id() == self._main_native_id
+        if is_green:
+            _thread.start_new_thread(self._throw_if_still_waiting, (interruption,))
+        else:
+            self._interruption = interruption
+            _wake_main_thread()
+
+    def _throw_if_still_waiting(self, interruption: _Interruption) -> None:
+        """Raises the error in the test's greenlet. It needs a thread of its own, since `throw` does not return."""
+        if interruption.wait is self.present:
+            self._main_greenlet.throw(interruption.error)
 
     def _raise_if_still_waiting(self, *_: object) -> None:
         """The signal handler. It raises the error in the main thread, unless the wait has ended meanwhile."""

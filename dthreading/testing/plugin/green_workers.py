@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets a worker of pytest-xdist receive its tests after gevent or eventlet has patched the standard library.
+
+A native thread receives them, and sets an event for which the main thread waits. If that event is green, the wait
+raises `LoopExit` under gevent, and never ends under eventlet.
+"""
+
+from __future__ import annotations
+
+import _thread
+import math
+import time
+from typing import Any, Final
+
+import pytest
+
+__all__ = ["replace_green_events"]
+
+POLL_S: Final = 0.01
+"""How often an event is checked. It is short, since a worker may wait before each test."""
+
+
+class _PolledEvent:
+    """An event that native and green threads can share. Other green threads run during a wait."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def set(self) -> None:
+        self._is_set = True
+
+    def clear(self) -> None:
+        self._is_set = False
+
+    def wait(self, timeout: float | None = None) -> bool:
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        while not self._is_set and time.monotonic() < deadline:
+            time.sleep(POLL_S)
+        return self._is_set
+
+
+def replace_green_events(config: pytest.Config) -> None:
+    """Gives this worker a new queue of tests if threads are green. Call it before the worker collects its tests."""
+    origin = getattr(_thread.start_new_thread, "__module__", None) or ""
+    if not origin.startswith(("gevent", "eventlet")):
+        return
+    plugin: Any
+    for plugin in config.pluginmanager.get_plugins():
+        # The classes cannot be imported, since a worker gets their source from the starting process.
+        queue: Any = getattr(plugin, "torun", None) if type(plugin).__name__ == "WorkerInteractor" else None
+        if type(queue).__name__ == "TestQueue":
+            model = plugin.channel.gateway.execmodel  # it also makes the event for which the worker waits at its exit
+            model.Event = _PolledEvent
+            model.RLock = _thread.RLock  # neither library patches it
+            plugin.torun = type(queue)(model)
