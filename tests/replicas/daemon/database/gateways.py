@@ -10,7 +10,8 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 
@@ -24,7 +25,6 @@ PGBOUNCER = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
 def gateway(postgres: Postgres, *, bytes_per_s: float = float("inf")) -> Iterator[str]:
     """Yields the URL of a gateway. Each connection gets its own backend, that upload rate, and a random cancel key."""
     folder = postgres.primary.data.with_name("gateway")
-    folder.mkdir()
 
     def upload(client: socket.socket, backend: socket.socket) -> None:
         with contextlib.suppress(OSError):
@@ -44,6 +44,16 @@ def gateway(postgres: Postgres, *, bytes_per_s: float = float("inf")) -> Iterato
                     client.sendall(head + (os.urandom(len(body)) if head.startswith(b"K") else body))
             client.shutdown(socket.SHUT_RDWR)
 
+    with accepting(folder, carry):
+        yield f"host={folder} user=postgres"
+
+
+@contextlib.contextmanager
+def accepting(folder: Path, carry: Callable[[socket.socket], None]) -> Iterator[None]:
+    """Listens in `folder` as PostgreSQL would, and passes each connection to `carry` on a new thread."""
+    folder.mkdir(exist_ok=True)
+    folder.chmod(0o755)
+
     def accept() -> None:
         with contextlib.suppress(OSError):
             while True:
@@ -53,10 +63,12 @@ def gateway(postgres: Postgres, *, bytes_per_s: float = float("inf")) -> Iterato
         thread = threading.Thread(target=accept)
         thread.start()
         try:
-            yield f"host={folder} user=postgres"
+            (folder / SOCKET).chmod(0o666)  # a standby may run as another user
+            yield
         finally:
             listener.shutdown(socket.SHUT_RDWR)
             thread.join()
+            (folder / SOCKET).unlink()
 
 
 @contextlib.contextmanager

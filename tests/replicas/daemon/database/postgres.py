@@ -121,17 +121,17 @@ class Postgres:
         self.standby.stop()
         self._keeper.close()
 
-    def copy(self, *words: str) -> None:
-        """Replaces the standby's directory with a backup of the primary."""
-        self.standby.make("pg_basebackup", "-h", self.primary.data, "--checkpoint=fast", *words)
+    def copy(self, *words: str, through: Path | None = None) -> None:
+        """Replaces the standby's directory with a backup of the primary. `through` is the folder of a proxy."""
+        self.standby.make("pg_basebackup", "-h", through or self.primary.data, "--checkpoint=fast", *words)
         (self.standby.data / ".s.PGSQL.5432.lock").unlink()
         with (self.standby.data / "postgresql.auto.conf").open("a") as settings:
             settings.write("synchronous_standby_names = ''\n")
 
-    def add_standby(self, *, synchronous: bool) -> None:
+    def add_standby(self, *, synchronous: bool, through: Path | None = None) -> None:
         """Returns once the standby streams and the group's leader has recorded whether it is synchronous."""
         self.primary.set("synchronous_standby_names", "")
-        self.copy("--write-recovery-conf")
+        self.copy("--write-recovery-conf", through=through)
         self.standby.start()
         self.primary.set("synchronous_standby_names", "*" if synchronous else "")
         self.primary.until(lambda: self.primary.ask("SELECT state FROM pg_stat_replication") == "streaming")
@@ -247,6 +247,14 @@ class Servers(Cluster):
     def follower(self) -> Any:
         leader = self.leader()
         return next(node for node in self.nodes if node is not leader and node.alive)
+
+    def store(self, megabytes: int) -> None:
+        """Makes the group's state at least that large."""
+        source = (
+            f"import dthreading\nfor key in range({2 * megabytes}): dthreading.Dict(name='large')[key] = bytes(500_000)"
+        )
+        environment = self.client_environment(DTHREADING_NAMESPACE="large", DTHREADING_LEASE="120")
+        subprocess.run([sys.executable, "-c", source], env=environment, cwd=ROOT, check=True)
 
     def logs(self) -> str:
         return "".join(node.log() for node in self.nodes)
