@@ -21,13 +21,13 @@ from replicas.daemon.disk.new_group import end_sessions, fence_floor, move_to_ne
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
-from replicas.database.requests import Doubt, Save
+from replicas.database.requests import Doubt
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader
 
-__all__ = ["join_group", "load", "raise_fence_floor", "restore", "save"]
+__all__ = ["join_group", "load", "raise_fence_floor", "restore", "snapshot_to_save"]
 
 RETRY_S: Final = 0.5
 """The pause between attempts of a starting server to reach the database."""
@@ -117,18 +117,13 @@ def load(tables: Tables, storage: MemoryStorage) -> SnapshotHeader:
         raise FatalError(ExitCode.REFUSED, f"the snapshot in {tables.name} is damaged. {error} {advice}") from None
 
 
-def save(tables: Tables, storage: MemoryStorage, replica: int, task: Save) -> SnapshotHeader | None:
-    """Carries out a `Save`. Returns the saved header; None if the term is over or the database has a newer snapshot."""
+def snapshot_to_save(storage: MemoryStorage, doubt: Doubt) -> tuple[SnapshotHeader, bytes]:
+    """The header and contents that a `Save` with this doubt uploads."""
     header = storage.snapshot
     assert header is not None
-    renews = task.doubt >= Doubt.LOSS
-    if renews:
-        header, contents = _renewed_snapshot(storage, header.configuration, task.doubt)
-    else:
-        contents = b"".join(storage.whole_snapshot())
-    if tables.save(task.term, replica, header, contents, renews=renews):
-        return header
-    return None
+    if doubt >= Doubt.LOSS:
+        return _renewed_snapshot(storage, header.configuration, doubt)
+    return header, b"".join(storage.whole_snapshot())
 
 
 def _renewed_snapshot(

@@ -9,7 +9,7 @@ import psycopg
 
 from replicas.daemon.database.dialing import SILENCE_S, reason
 from replicas.daemon.database.tables import Tables
-from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
+from replicas.daemon.disk.worker import JobThread
 from replicas.daemon.process.exits import FatalError
 from replicas.daemon.process.log_output import log
 from replicas.daemon.process.loop import Loop
@@ -20,7 +20,7 @@ __all__ = ["SecretRecorder"]
 class SecretRecorder:
     """Records the name of the leader's secret when it changes, and in each term, since a failover may have lost it."""
 
-    def __init__(self, tables: Tables, thread: SnapshotKeeper, loop: Loop) -> None:
+    def __init__(self, tables: Tables, thread: JobThread, loop: Loop) -> None:
         self._tables = tables
         self._thread = thread
         self._loop = loop

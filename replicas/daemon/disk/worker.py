@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A thread for blocking disk work, which reports its first error to the loop."""
+"""A thread for blocking work on a disk or a database, which reports its first error to the loop."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ import asyncio
 import queue
 import threading
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeVar
 
 __all__ = ["JobThread"]
 
 CLOSE_S: Final = 2.0
 """How long `close` waits for the running job: a disk that hangs must not keep the process alive."""
+
+T = TypeVar("T")
 
 
 class JobThread:
@@ -40,6 +42,10 @@ class JobThread:
             self._thread.start()
         self._jobs.put(job)
 
+    def run_then(self, work: Callable[[], T], then: Callable[[T], None]) -> None:
+        """Queues `work`, and passes its result to `then` in the loop."""
+        self.submit(lambda: self._loop.call_soon_threadsafe(then, work()))
+
     def close(self) -> None:
         """Ends the thread after the running job, and drops the others."""
         self.stopped = True
@@ -56,3 +62,4 @@ class JobThread:
             except Exception as error:  # noqa: BLE001 - if the thread died silently, its owner would wait for ever
                 self.stopped = True
                 self._loop.call_soon_threadsafe(self._failed, error)
+            del job  # it may hold a whole snapshot, and the next job may be days away

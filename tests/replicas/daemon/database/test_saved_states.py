@@ -11,7 +11,7 @@ from replicas.daemon.database import dialing, saved_states
 from replicas.daemon.database.tables import Tables
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import ExitCode, FatalError
-from replicas.database.requests import Doubt, Save
+from replicas.database.requests import Doubt
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration
@@ -23,7 +23,7 @@ from tests.replicas.machine.harness import Bench, Client
 class FakeTables:
     """One snapshot and the name of one secret. `set_up` first raises the given errors."""
 
-    name, group, secret, is_exposed, term = "locks", "", "", False, 1
+    name, group, secret, is_exposed = "locks", "", "", False
 
     def __init__(self, *errors: Exception) -> None:
         self.errors = list(errors)
@@ -37,9 +37,6 @@ class FakeTables:
     def create_group(self, header: SnapshotHeader, contents: bytes) -> bool:
         self.snapshot = header.encode(), contents
         return True
-
-    def save(self, term: int, replica: int, header: SnapshotHeader, contents: bytes, *, renews: bool) -> bool:
-        return term == self.term and self.create_group(header, contents)
 
     def load(self) -> tuple[bytes, bytes] | None:
         return self.snapshot
@@ -107,14 +104,11 @@ def test_damaged_snapshot_is_refused() -> None:
 @pytest.mark.parametrize("doubt", Doubt)
 def test_save_ends_sessions_after_loss_and_renames_copied_group(bench: Bench, ann: Client, doubt: Doubt) -> None:
     tables, loaded = FakeTables(), MemoryStorage()
-    header = saved_states.save(tables, snapshot_of(bench), 7, Save(tables.term, doubt))
+    header, contents = saved_states.snapshot_to_save(snapshot_of(bench), doubt)
+    tables.create_group(header, contents)
     assert saved_states.load(tables, loaded) == header
     assert list(restore_machine(loaded).sessions) == ([] if doubt >= Doubt.LOSS else [ann.id])
     assert descends(header.configuration.cluster, "g") == (doubt is Doubt.COPIED)
-
-
-def test_save_after_term_has_ended_returns_none(bench: Bench) -> None:
-    assert saved_states.save(FakeTables(), snapshot_of(bench), 7, Save(0, Doubt.NONE)) is None
 
 
 def test_raise_fence_floor_keeps_other_settings() -> None:

@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 
 from replicas.daemon.database import saved_states
-from replicas.daemon.database.tables import Tables
+from replicas.daemon.database.pacing import Pacer
+from replicas.daemon.database.snapshot_rows import LeaderTerm
+from replicas.daemon.database.tables import Tables, Upload
 from replicas.daemon.process.exits import FatalError
 from replicas.storage import MemoryStorage
 from tests.replicas.daemon.database.postgres import Postgres, Servers
@@ -70,9 +72,9 @@ def test_snapshot_is_not_saved_over_another_group(postgres: Postgres, monkeypatc
     postgres.primary.ask("UPDATE dthreading_group SET id = 'another', term = 1, leader = 1")
     before = contents(postgres)
     with pytest.raises(FatalError, match="holds another group now"):
-        tables.save(1, 1, header, b"state", renews=False)
+        tables.save(Upload(LeaderTerm(1, 1), Pacer(waits=True)), header, b"state")
     monkeypatch.setattr(tables, "connect", lambda: connection)
-    assert not tables.save(1, 1, header, b"state", renews=False)
+    assert not tables.save(Upload(LeaderTerm(1, 1), Pacer(waits=True)), header, b"state")
     assert contents(postgres) == before
 
 
