@@ -129,6 +129,9 @@ class Fire:
 
     """
 
+    fences_jump = False
+    """Whether a fault may make the fences jump ahead."""
+
     def __init__(
         self, folder: Path, size: int, kinds: tuple[str, ...], seed: int, *, machines: bool = True, sync_s: float = 0.0
     ) -> None:
@@ -155,7 +158,7 @@ class Fire:
                 assert client.hears() == "busy", (self.folder / f"{client.label}.log").read_text()
             self.inject_faults(seconds)
             left = self.end()
-        self.judgement = check_histories(self.folder)
+        self.judgement = check_histories(self.folder, fences_jump=self.fences_jump)
         self.judgement.faults += left
         return self.judgement
 

@@ -25,16 +25,20 @@ from typing import ClassVar
 from dthreading.testing.nemesis import NEMESES, Striker
 from tests.faults.nemesis.harness import LEASE_S, Fire
 from tests.replicas.daemon.database.postgres import Postgres, Servers
+from tests.replicas.daemon.database.slow_link import standby_behind_link
 
 OF_SERVERS = ("kill-leader", "kill-random", "pause")
 OF_THE_DATABASE = ("cut", "cut-off", "late", "freeze", "restart", "dump")
 OF_STANDBYS = ("synchronous", "standby-down", "two-primaries", "asynchronous", "backup")
+DURING_UPLOADS = ("upload-failover", "upload-cut", "upload-cut-off", "upload-stop", "upload-kill-all")
+
+IS_UPLOADING = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%KEY SHARE'"
 
 
 class Faults(Striker):
     """Injects faults one at a time. After each there is a leader, and no standby."""
 
-    KINDS: ClassVar = (*OF_SERVERS, "stop", "kill-all", *OF_THE_DATABASE, *OF_STANDBYS)
+    KINDS: ClassVar = (*OF_SERVERS, "stop", "kill-all", *OF_THE_DATABASE, *OF_STANDBYS, *DURING_UPLOADS)
 
     def __init__(self, postgres: Postgres, servers: Servers, *kinds: str, seed: int) -> None:
         super().__init__(*kinds, every=LEASE_S / 2, lasts=2 * LEASE_S, seed=seed)
@@ -83,8 +87,32 @@ class Faults(Striker):
                 postgres.primary.stop(rng.choice((signal.SIGINT, signal.SIGQUIT)))
                 yield "the database is away"
                 postgres.primary.start()
+            case _ if kind in DURING_UPLOADS:
+                yield from self._during_upload(kind.removeprefix("upload-"), rng)
             case _:
                 yield from self._of_standbys(kind)
+
+    def _during_upload(self, kind: str, rng: random.Random) -> Iterator[str]:
+        """Injects that fault while the leader saves a snapshot, which a slow standby delays."""
+        postgres, servers = self._postgres, self._servers
+
+        def start_upload() -> bool:
+            servers.command("backup", servers.directory / "backup", servers=servers.leader().address)
+            return bool(postgres.primary.ask(IS_UPLOADING))
+
+        servers.store(megabytes=6)
+        with standby_behind_link(postgres) as link:
+            link.bytes_per_s = 2_000_000
+            servers.until(start_upload)
+            self._ending.wait(2 * rng.random())
+            if kind == "failover":
+                postgres.fail_over()
+                yield "a synchronous standby takes over during an upload"
+                return
+            with self._fault(kind, rng) as done:
+                yield f"{done} during an upload"
+            postgres.primary.set("synchronous_standby_names", "")
+            postgres.standby.stop()
 
     def _of_standbys(self, kind: str) -> Iterator[str]:
         postgres, servers = self._postgres, self._servers
@@ -119,6 +147,8 @@ class Faults(Striker):
 
 class DatabaseFire(Fire):
     """A nemesis run against the database, during which clients are also killed and paused."""
+
+    fences_jump = True
 
     def __init__(self, postgres: Postgres, folder: Path, kinds: tuple[str, ...], seed: int) -> None:
         super().__init__(folder, 2, kinds, seed, machines=False)

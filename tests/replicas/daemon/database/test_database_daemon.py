@@ -88,8 +88,8 @@ def test_snapshots_truncate_log_and_corrupt_one_is_rejected(
         assert does("put([bytes(500_000)] * 5)") is None
         assert group.command("backup", tmp_path / "backup").returncode == 0
         group.until(lambda: postgres.primary.ask(f"SELECT slot > {before} FROM dthreading_group"))
-    group.until(lambda: postgres.primary.ask("SELECT count(*) FROM dthreading_snapshot") == 3)
-    assert postgres.primary.ask("SELECT min(first) FROM dthreading_log") == before + 1
+    group.until(lambda: postgres.primary.ask("SELECT count(DISTINCT name) FROM dthreading_snapshot") == 1)
+    group.until(lambda: postgres.primary.ask("SELECT min(first) FROM dthreading_log") == before + 1)
     group.restart()
     assert does("drain() == [bytes(500_000)] * 10") is True
     postgres.primary.ask("DELETE FROM dthreading_snapshot WHERE part = 2")
@@ -235,9 +235,14 @@ def test_machine_version_upgrades_once_all_servers_support_it(postgres: Postgres
 
 
 @pytest.mark.deep
-def test_history_under_nemesis_is_consistent(postgres: Postgres, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "kinds",
+    [("kill-leader", "pause", "stop", "cut", "late", "restart"), ("upload-failover", "upload-cut")],
+    ids=["small state", "during uploads"],
+)
+def test_history_under_nemesis_is_consistent(postgres: Postgres, tmp_path: Path, kinds: tuple[str, ...]) -> None:
     """Asynchronous failover is left out: on a busy machine it may coincide with a change of leader."""
-    fire = DatabaseFire(postgres, tmp_path, ("kill-leader", "pause", "stop", "cut", "late", "restart"), seed=1)
+    fire = DatabaseFire(postgres, tmp_path, kinds, seed=1)
     judgement = fire.run(15)
     assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])
     assert judgement.calls > 0
