@@ -3,12 +3,13 @@
 
 from __future__ import annotations
 
-import errno
 import fcntl
 import os
 import sys
 from pathlib import Path
 from typing import Final
+
+from dthreading._system.file_sync import sync_fully
 
 assert sys.platform != "win32"
 
@@ -17,29 +18,10 @@ __all__ = ["REPLACES_OPEN_FILES", "lock", "open_folder", "read_at", "sync_file",
 REPLACES_OPEN_FILES: Final = True
 """Whether a rename may replace a file that is open."""
 
-_FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
-"""The fcntl command that flushes the drive's cache. Only macOS has it, and needs it: its fsync does not do that."""
-
-_UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL, errno.ENOSYS})
-"""How a file system, such as a network share, says that it has no full sync."""
-
-
-def _sync_fully(descriptor: int) -> None:
-    if _FULL_SYNC is None:
-        os.fsync(descriptor)
-        return
-    try:
-        fcntl.fcntl(descriptor, _FULL_SYNC)
-    except OSError as error:
-        if error.errno not in _UNSUPPORTED:
-            raise  # a second sync could succeed although the data is lost
-        os.fsync(descriptor)
-
-
 if sys.platform == "linux":
     sync_file = getattr(os, "fdatasync", os.fsync)
 else:
-    sync_file = _sync_fully
+    sync_file = sync_fully
 
 
 def read_at(descriptor: int, length: int, offset: int) -> bytes:
@@ -76,7 +58,7 @@ class _Folder:
         os.unlink(name, dir_fd=self._descriptor)
 
     def sync(self) -> None:
-        _sync_fully(self._descriptor)
+        sync_fully(self._descriptor)
 
     def close(self) -> None:
         if self._descriptor >= 0:

@@ -18,13 +18,12 @@ from dthreading._client.containers.keys import decode_key, encode_key
 from dthreading._client.discovery import embedded
 from dthreading._client.naming import source_marks
 from dthreading._client.settings import workers
-from dthreading._system import descriptors
+from dthreading._system import descriptors, file_sync
 from dthreading.errors import GroupUnreachable
 from dthreading.testing.groups.sites import PortableLoopback
 from dthreading.wire.classes import standard_types
 from dthreading.wire.kinds.containers import identity_of
 from replicas.daemon.sockets.streams import Stream
-from replicas.storage import posix_files
 from replicas.storage.disk import Directory
 
 
@@ -63,7 +62,7 @@ def test_lookalikes_use_no_file_lock_outside_linux(monkeypatch):
 
 
 def test_directory_is_synced_fully_on_macos(tmp_path, monkeypatch):
-    monkeypatch.setattr(posix_files, "_FULL_SYNC", 51)
+    monkeypatch.setattr(file_sync, "_FULL_SYNC", 51)
     with contextlib.closing(Directory(tmp_path)) as directory, mock.patch.object(fcntl, "fcntl") as called:
         directory.sync()
     called.assert_called_once_with(mock.ANY, 51)
@@ -71,17 +70,17 @@ def test_directory_is_synced_fully_on_macos(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("code", [errno.ENOTSUP, errno.ENOTTY, errno.EINVAL])
 def test_full_sync_falls_back_on_fsync_where_unsupported(monkeypatch, code):
-    monkeypatch.setattr(posix_files, "_FULL_SYNC", 51)
+    monkeypatch.setattr(file_sync, "_FULL_SYNC", 51)
     with mock.patch.object(fcntl, "fcntl", side_effect=OSError(code, "")), mock.patch.object(os, "fsync") as fsync:
-        posix_files._sync_fully(7)
+        file_sync.sync_fully(7)
     fsync.assert_called_once_with(7)
 
 
 def test_full_sync_that_fails_is_not_retried(monkeypatch):
-    monkeypatch.setattr(posix_files, "_FULL_SYNC", 51)
+    monkeypatch.setattr(file_sync, "_FULL_SYNC", 51)
     failure = OSError(errno.EIO, "bad disk")
     with mock.patch.object(fcntl, "fcntl", side_effect=failure), pytest.raises(OSError, match="bad disk"):
-        posix_files._sync_fully(7)
+        file_sync.sync_fully(7)
 
 
 @pytest.mark.parametrize(("old", "new"), [((3, 11, 9), (3, 11, 10)), ((3, 12, 3), (3, 12, 4))])

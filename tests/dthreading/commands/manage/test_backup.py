@@ -102,7 +102,10 @@ def test_link_of_another_user_is_refused(command, file):
 
 def test_folder_is_synced_after_the_rename(command, fake_group, file, monkeypatch):
     synced = []
-    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append((os.fstat(descriptor).st_ino, file.read_bytes())))
+    monkeypatch.setattr(
+        "dthreading.commands.manage.backup.sync_fully",
+        lambda descriptor: synced.append((os.fstat(descriptor).st_ino, file.read_bytes())),
+    )
     fake_group.answer("backup.next", WHOLE, b"")
     assert command("backup", file).code == 0
     assert synced == [(file.stat().st_ino, b"earlier"), (file.parent.stat().st_ino, WHOLE)]
@@ -114,7 +117,7 @@ def test_failed_sync_of_folder_is_reported_unless_unsupported(command, fake_grou
         if stat.S_ISDIR(os.fstat(descriptor).st_mode):
             raise OSError(error, os.strerror(error))
 
-    monkeypatch.setattr(os, "fsync", fsync)
+    monkeypatch.setattr("dthreading.commands.manage.backup.sync_fully", fsync)
     fake_group.answer("backup.next", WHOLE, b"")
     assert command("backup", file).code == code
 
@@ -172,7 +175,9 @@ def test_standard_output_gets_only_the_backup(backup_to, fake_group, file, optio
 @pytest.mark.parametrize(("before", "after"), [(0o644, 0o600), (0o664, 0o600), (0o640, 0o640)])
 def test_redirected_backup_is_synced_and_closed_to_others(backup_to, fake_group, file, monkeypatch, before, after):
     synced = []
-    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
+    monkeypatch.setattr(
+        "dthreading.commands.manage.backup.sync_fully", lambda descriptor: synced.append(os.fstat(descriptor).st_size)
+    )
     fake_group.answer("backup.next", WHOLE, b"")
     file.chmod(before)
     assert backup_to(file).code == 0
