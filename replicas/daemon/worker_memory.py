@@ -13,7 +13,8 @@ import os
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from replicas.daemon.process.memory_limit import killing_limit_mb, used_mb
+from replicas.daemon.process.log_output import log
+from replicas.daemon.process.memory_limit import killing_limit_mb, may_end_calls, used_mb
 
 __all__ = ["MemoryWatch"]
 
@@ -103,10 +104,17 @@ class MemoryWatch:
         needed_mb = total_mb + min(growth_mb, MARGIN_MB)
         is_full = activity.is_running and growth_mb > 0 and self._exceeds_limit(needed_mb)
         if is_full and all(other.growth_mb() <= growth_mb for other in others):
-            self._on_full()
+            self._end_call_or_warn()
         elif self._limit_mb is not None and self._loop.time() < self._until_s:
             filling_s = (self._limit_mb - total_mb - MARGIN_MB) / FILLING_MB_PER_S
             self._timer = self._loop.call_later(min(max(filling_s, CHECK_S_MIN), CHECK_S_MAX), self._check)
+
+    def _end_call_or_warn(self) -> None:
+        if may_end_calls():
+            self._on_full()
+            return
+        log.warning("a method has nearly filled the memory limit of %s MiB, and may be killed", self._limit_mb)
+        self.close()  # one warning for each worker is enough
 
     def _exceeds_limit(self, needed_mb: int) -> bool:
         if self._limit_mb is not None and needed_mb > self._limit_mb:

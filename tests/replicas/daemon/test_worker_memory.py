@@ -24,6 +24,7 @@ class FakeWorker:
         self.is_starting = self.is_running = self.is_ended = False
         monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: self.limit_mb)
         monkeypatch.setattr(worker_memory, "used_mb", self._used_mb)
+        monkeypatch.setattr(worker_memory, "may_end_calls", lambda: True)
         self.watch = MemoryWatch(loop, PID, lambda: self, lambda: setattr(self, "is_ended", True), list)
 
     def _used_mb(self, pid: int) -> int:
@@ -45,6 +46,17 @@ def test_call_is_ended_within_the_margin(loop: ManualLoop, monkeypatch: pytest.M
     worker.mb += 1
     loop.advance(CHECK_S_MAX)
     assert worker.is_ended
+
+
+def test_call_that_may_not_be_ended_gets_one_warning(
+    loop: ManualLoop, monkeypatch: pytest.MonkeyPatch, logged: list[str]
+) -> None:
+    worker = FakeWorker(loop, monkeypatch, 400)
+    monkeypatch.setattr(worker_memory, "may_end_calls", lambda: False)
+    worker.run(up_to_mb=360)
+    worker.run(up_to_mb=369)
+    assert not worker.is_ended
+    assert logged == ["WARNING a method has nearly filled the memory limit of 400 MiB, and may be killed"]
 
 
 def test_small_call_in_small_container_goes_on(loop: ManualLoop, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,6 +104,7 @@ def test_all_workers_count_and_the_call_that_has_grown_most_is_ended(
     other, greedy = -1, -2
     used = {other: 20, greedy: 20}
     monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: 400)
+    monkeypatch.setattr(worker_memory, "may_end_calls", lambda: True)
     monkeypatch.setattr(worker_memory, "used_mb", lambda pid: used.get(pid, REPLICA_MB))
     ended: list[int] = []
     watches: list[MemoryWatch] = []

@@ -117,6 +117,7 @@ def test_call_near_memory_limit_is_killed(
 ) -> None:
     limit_mb = used_mb(os.getpid()) + 50
     monkeypatch.setattr(worker_memory, "killing_limit_mb", lambda: limit_mb)
+    monkeypatch.setattr(worker_memory, "may_end_calls", lambda: True)
     replica.call("fill", 80)
     replica.loop.until(lambda: logged)
     replica.loop.advance(worker_memory.CHECK_S_MIN)
