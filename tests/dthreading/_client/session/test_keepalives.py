@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The place of a keepalive among acknowledgements and uploads, while other threads change the outbox."""
 
+import sys
 from collections import deque
 from collections.abc import Callable
 
@@ -58,3 +59,24 @@ def test_keepalive_overtakes_an_upload_although_an_acknowledgement_is_written_me
     outbox.other_thread = outbox.popleft
     assert list(keepalives.send(KEEPALIVE)) == [UPLOAD]
     assert list(outbox) == [KEEPALIVE, UPLOAD]
+
+
+def test_writer_finds_an_acknowledgement_first_while_a_keepalive_is_placed() -> None:
+    """Otherwise a get could empty the outbox, and return although its acknowledgement is not written."""
+    keepalives, outbox = connection_with(ACKNOWLEDGEMENT, UPLOAD)
+    first_frames = set()
+    profiler = sys.getprofile()
+    sys.setprofile(lambda *_: first_frames.add(outbox[0]))
+    try:
+        keepalives.send(KEEPALIVE)
+    finally:
+        sys.setprofile(profiler)
+    assert first_frames == {ACKNOWLEDGEMENT}
+
+
+def test_keepalive_comes_first_if_the_first_upload_is_written_meanwhile() -> None:
+    next_upload = frame(encode(Call(7, 3, 1, 1, "put", (bytes(BACKLOG_BYTES),), False)))
+    keepalives, outbox = connection_with(UPLOAD, next_upload)
+    outbox.other_thread = outbox.popleft
+    assert next_upload in keepalives.send(KEEPALIVE)
+    assert list(outbox) == [KEEPALIVE, next_upload]
