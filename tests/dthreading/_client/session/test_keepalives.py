@@ -50,8 +50,8 @@ def test_keepalive_directly_follows_the_leading_acknowledgements(first: bytes) -
 def test_keepalive_follows_an_acknowledgement_although_another_is_added_meanwhile() -> None:
     keepalives, outbox = connection_with(ACKNOWLEDGEMENT, UPLOAD)
     outbox.other_thread = lambda: outbox.appendleft(OTHER_ACKNOWLEDGEMENT)
-    assert list(keepalives.send(KEEPALIVE)) == [OTHER_ACKNOWLEDGEMENT, UPLOAD]
-    assert list(outbox) == [ACKNOWLEDGEMENT, KEEPALIVE, OTHER_ACKNOWLEDGEMENT, UPLOAD]
+    assert list(keepalives.send(KEEPALIVE)) == [UPLOAD]
+    assert list(outbox) == [OTHER_ACKNOWLEDGEMENT, ACKNOWLEDGEMENT, KEEPALIVE, UPLOAD]
 
 
 def test_keepalive_overtakes_an_upload_although_an_acknowledgement_is_written_meanwhile() -> None:
