@@ -164,3 +164,12 @@ def test_many_small_calls_are_an_upload_if_they_are_changes(policy, is_upload: b
         assert not script.session.may_be_behind_uploads()
         script.call(JOBS, "call", bytes(500), policy=policy)
     assert script.session.may_be_behind_uploads() == is_upload
+
+
+def test_keepalive_is_in_flight_from_its_write_until_its_answer() -> None:
+    script = opened()
+    alive = send_keepalive(script)
+    script.session.renew_now(script.now)  # this keepalive stays in the outbox
+    assert script.session.is_keepalive_in_flight
+    script.receive(alive)
+    assert not script.session.is_keepalive_in_flight
