@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
 from replicas.daemon.admin_queries import address_error
+from replicas.replica.admin import quota_report
 from tests.replicas.daemon.harness import Running
 
 
@@ -21,6 +23,21 @@ def test_state_query_is_answered_by_replica(running: Running) -> None:
 
 def test_status_is_answered_before_group_exists(forming: Running) -> None:
     assert forming.operator().query("status")["role"] == "forming"
+
+
+def test_status_names_largest_of_many_objects_while_other_queries_are_answered(
+    start_daemon: Callable[..., Running], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(quota_report, "COMPARED_AT_ONCE", 1)
+    running = start_daemon("--total-mb-max=1")
+    client = running.client()
+    for name, size in {"a": 200, "b": 100, "c": 300, "d": 900_000}.items():
+        client.call(client.attach("SimpleQueue", name), "put", True, bytes(size))
+    operator = running.operator()
+    operator.write(Query(100, "status", ()))
+    assert operator.query("locks", "absent") == ()
+    (quota,) = operator.take(QueryAnswer).value["quotas"]
+    assert quota["largest"] == ("d", "c", "a")
 
 
 @pytest.mark.parametrize("name", ["members.add", "objects.list"])

@@ -34,7 +34,7 @@ def queue_of(running: Running) -> Callable[..., object]:
 
 
 def problems(running: Running) -> list[Problem]:
-    return list(problems_of(running.health.status(), 0))
+    return list(problems_of(running.operator().query("status"), 0))
 
 
 def test_quotas_above_limit_get_one_warning_with_value(start: Start, logged: list[str]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from replicas.machine import log_commands
 from replicas.replica.admin import quota_report
 from replicas.replica.admin.quota_report import name_largest_objects, nearly_used
 from replicas.replica.clients.quota_limits import QuotaLimits
@@ -26,17 +27,24 @@ def test_largest_objects_of_the_total_include_state_that_no_other_quota_counts(b
     (index,) = (obj for obj in bench.machine.registry.objects.values() if obj.name == "index")
     index.add_footprint(100_000)  # as a replicated class counts its state
     (quota,) = nearly_used(bench.machine, QuotaLimits(total_bytes_max=100_000))
-    name_largest_objects(bench.machine, quota)
+    assert not list(name_largest_objects(bench.machine, quota))  # a small state takes one step
     assert (quota["namespace"], quota["largest"]) == ("mail", ["index", "jobs"])
 
 
-@pytest.mark.parametrize(("compared_max", "largest"), [(2, ["a", "b"]), (1, [])])
-def test_largest_objects_are_not_named_among_too_many(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch, compared_max: int, largest: list[str]
+@pytest.mark.parametrize("limits", [QuotaLimits(objects_per_namespace_max=6), QuotaLimits(total_bytes_max=1)])
+@pytest.mark.parametrize(("deleted", "largest"), [("", ["e", "a", "d"]), ("abe", ["d", "f"])])
+def test_largest_objects_come_from_all_slices_unless_deleted_or_empty(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, limits: QuotaLimits, deleted: str, largest: list[str]
 ) -> None:
-    monkeypatch.setattr(quota_report, "COMPARED_MAX", compared_max)
-    for name in "ab":
-        bench.open().attach("SimpleQueue", name).put(True, b"item", None, 1)
-    (quota,) = nearly_used(bench.machine, QuotaLimits(objects_per_namespace_max=2))
-    name_largest_objects(bench.machine, quota)
+    monkeypatch.setattr(quota_report, "COMPARED_AT_ONCE", 2)
+    for name, size in {"a": 400, "b": 100, "c": 0, "d": 300, "e": 500, "f": 200}.items():
+        queue = bench.open().attach("SimpleQueue", name)
+        if size:
+            queue.put(True, bytes(size), None, 1)
+    (quota,) = nearly_used(bench.machine, limits)
+    slices = name_largest_objects(bench.machine, quota)
+    next(slices)
+    for name in deleted:
+        bench.do(log_commands.Delete("n", name))
+    assert list(slices)
     assert quota["largest"] == largest
