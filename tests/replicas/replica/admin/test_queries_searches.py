@@ -49,10 +49,16 @@ def answers(replica: Replica) -> list[dict[int, Any]]:
 
 
 def test_searches_do_one_slice_in_each_iteration(replica: Replica) -> None:
-    ask(replica, "absent", connection=1)
-    ask(replica, "absent", connection=2)
-    slices = [{}] * (QUEUES // SLICE)
-    assert answers(replica) == [*slices, {1: []}, *slices, {2: []}]
+    ask(replica, connection=1)
+    ask(replica, connection=2)
+    slices = [[]] * (QUEUES // SLICE)
+    assert list(map(list, answers(replica))) == [*slices, [1], *slices, [2]]
+
+
+def test_searches_with_few_matches_share_an_iteration(replica: Replica) -> None:
+    for connection in range(5):
+        ask(replica, "absent", connection=connection)
+    assert list(map(list, answers(replica))) == [[0, 1, 2], [3, 4]]
 
 
 @pytest.mark.parametrize(
@@ -73,12 +79,13 @@ def test_search_selects_from_all_slices(replica: Replica, arguments: tuple[objec
 
 
 def test_search_shows_changes_between_slices(replica: Replica, bench: Bench) -> None:
-    ask(replica, "3")
+    ask(replica)
     replica.take()
     for name in ("q3", "q23"):
         bench.do(log_commands.Delete("n", name))
     bench.open().attach("Lock", "lock 3").acquire(True, 1)
-    assert [shown["name"] for shown in answers(replica)[-1][OPERATOR]] == ["q13", "lock 3"]
+    remaining = [f"q{number}" for number in range(QUEUES) if number not in {3, 23}]
+    assert [shown["name"] for shown in answers(replica)[-1][OPERATOR]] == [*remaining, "lock 3"]
 
 
 def test_search_ends_with_its_connection(replica: Replica) -> None:
