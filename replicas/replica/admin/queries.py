@@ -87,7 +87,7 @@ class _Search(NamedTuple):
     query: Query
     machine: Machine
     """The state that is searched, even if a snapshot replaces it meanwhile."""
-    slices: Iterator[list[ShownObject] | None]
+    slices: Iterator[list[ShownObject] | float]
 
 
 class _Submit(Protocol):
@@ -117,7 +117,7 @@ class Queries:
         self.commands = operator_commands.OperatorCommands()
         self.delayed: list[_DelayedQuery] = []
         self.searches: list[_Search] = []
-        """The unfinished searches, oldest first. While there are any, `continue_search` should be called soon."""
+        """The unfinished searches, oldest first. While there are any, `continue_searches` should be called soon."""
 
     def ask(
         self,
@@ -159,19 +159,31 @@ class Queries:
         else:
             output.to_clients.append((connection, self._observer().answer(machine, query)))
 
-    def continue_search(self, output: ReplicaOutput) -> None:
-        """Does one slice of the oldest search, and answers its query after the last."""
+    def continue_searches(self, output: ReplicaOutput) -> None:
+        """Does slices until they have cost as much as one in which all objects match.
+
+        Searches for one name are cheap, and many programs may ask at once, as with `usage()`. At one slice in each
+        iteration, they would time out on a busy replica.
+        """
+        cost = 0.0
+        while self.searches and cost < SEARCHED_AT_ONCE:
+            cost += self._continue_oldest_search(output)
+
+    def _continue_oldest_search(self, output: ReplicaOutput) -> float:
+        """Does one slice, or answers the query after the last. Returns the cost, in matches."""
         connection, query, machine, slices = self.searches[0]
         try:
-            listed = next(slices)
+            result = next(slices)
         except TypeError:
             del self.searches[0]
             self._refuse_arguments(connection, query, output)
-            return
-        if listed is not None:
-            del self.searches[0]
-            self._observer().complete_objects(machine, listed)
-            output.to_clients.append((connection, QueryAnswer(query.number, listed)))
+            return 0
+        if not isinstance(result, list):
+            return result
+        del self.searches[0]
+        self._observer().complete_objects(machine, result)
+        output.to_clients.append((connection, QueryAnswer(query.number, result)))
+        return len(result)
 
     def _record(self, connection: int, query: Query, machine: Machine, output: ReplicaOutput) -> None:
         """Logs an operator's request, and passes it on to the others. It does not wait: a backup needs no majority."""
