@@ -174,6 +174,23 @@ def test_pytest_timeout_starts_timer_after_wait_for_other_machines(pytester: pyt
     run(pytester, ONE_IS_LATE, *TWO_MACHINES, "--timeout=200", passed=3, skipped=1)
 
 
+OVERTAKES = """
+def test_first(worker_id):
+    while worker_id == "gw0" and not os.path.exists("overtaken"):
+        time.sleep(0.05)
+
+@pytest.mark.nemesis("kill")
+def test_second():
+    open("overtaken", "w").close()
+"""
+
+
+@pytest.mark.deep
+def test_untimed_test_waits_for_nobody_if_hook_removes_nemesis(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest("def pytest_runtest_protocol(item): item.own_markers.clear()")
+    run(pytester, OVERTAKES, "--dthreading=1", "--dist=each", "--tx=2*popen", IN_ORDER, passed=4)
+
+
 PATCHES = {
     "gevent": "from gevent import monkey; monkey.patch_all()",
     "eventlet": "import eventlet; eventlet.monkey_patch()",
@@ -198,13 +215,32 @@ def test_group(dthreading_group):
     assert dthreading_group.wait_until_ready().alive
 """
 
-USES_OBJECTS = """
+OVERDUE_WAITS = """
 def test_overdue_waits(machines):
     machines.timeout = 0
     for _ in range(2):
         with pytest.raises(TimeoutError, match="machines.timeout"):
             dthreading.Event(name="never set").wait()
+"""
 
+UNLIMITED_WAITS = """
+import eventlet
+
+def wait_for_late_event(name):
+    event = dthreading.Event(name=name)
+    eventlet.spawn_after(1, event.set)
+    return event.wait()
+
+def test_waits_in_timeout_block_and_in_background(machines):
+    machines.timeout = 0
+    with eventlet.Timeout(200):
+        assert wait_for_late_event("block")
+    results = eventlet.Queue()
+    eventlet.spawn_n(lambda: results.put(wait_for_late_event("background")))
+    assert results.get()
+"""
+
+USES_OBJECTS = """
 def test_workers_meet(worker_barrier):
     with dthreading.Lock(name="orders"):
         pass
@@ -233,7 +269,48 @@ def test_green_threads_from_early_plugin_use_shared_objects(pytester: pytest.Pyt
     """It runs without pytest-rerunfailures, whose relay would keep gevent's loop from ever being empty."""
     require_machines()
     pytester.makepyfile(green=PATCHES[library])
-    run(pytester, USES_PROGRAMS + USES_OBJECTS, *TWO_MACHINES, "-pgreen", "-pno:rerunfailures", passed=6, skipped=2)
+    run(pytester, USES_PROGRAMS + USES_OBJECTS, *TWO_MACHINES, "-pgreen", "-pno:rerunfailures", passed=5, skipped=1)
+
+
+@pytest.mark.deep
+def test_machines_timeout_ends_wait_under_gevent(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(green=PATCHES["gevent"])
+    run(pytester, OVERDUE_WAITS, "--dthreading=1", "-pgreen", passed=1)
+
+
+@pytest.mark.deep
+def test_machines_timeout_leaves_waits_alone_under_eventlet(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(green=PATCHES["eventlet"])
+    run(pytester, UNLIMITED_WAITS, "--dthreading=1", "-pgreen", passed=1)
+
+
+SLOW_SCHEDULER = """
+import time
+
+def pytest_runtest_logreport(report):
+    if hasattr(report, "node") and report.when == "call":
+        time.sleep(0.1)
+"""
+
+FORBIDS_SLEEP = """
+from unittest import mock
+
+@pytest.fixture(scope="session")
+def sleep():
+    with mock.patch("time.sleep") as sleep:
+        yield sleep
+
+@pytest.mark.parametrize("number", range(8))
+def test_does_not_sleep(sleep, number):
+    sleep.assert_not_called()
+"""
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("library", PATCHES)
+def test_green_worker_waits_for_tests_without_calling_mocked_sleep(pytester: pytest.Pytester, library: str) -> None:
+    pytester.makeconftest(PATCHES[library] + SLOW_SCHEDULER)
+    run(pytester, FORBIDS_SLEEP, "--dthreading=1", "-n1", passed=8)
 
 
 UNDER_ASYNC_TIMEOUT = """
