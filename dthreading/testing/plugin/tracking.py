@@ -23,7 +23,7 @@ from dthreading._client.session.calls import Answer, CallPolicy, Target
 from dthreading.errors import DThreadingError
 from dthreading.testing.plugin.imports import Imports
 from dthreading.testing.plugin.leftovers import Leftovers
-from dthreading.testing.plugin.wait_timeouts import Waits, is_main_thread
+from dthreading.testing.plugin.wait_timeouts import Waits
 
 __all__ = ["Tracker", "silence_abandoned_threads"]
 
@@ -111,7 +111,7 @@ class Tracker:
                 line = _caller_line(sys._getframe(1))
                 self._leftovers.note_call(subject, target, line)  # before the call, which may never return
 
-            is_main = is_main_thread()
+            is_main = threading.current_thread() is threading.main_thread()
             is_main_wait = is_main and policy.parks
             try:
                 if is_main_wait:

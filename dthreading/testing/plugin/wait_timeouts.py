@@ -3,7 +3,8 @@
 
 A background thread polls the registered checks. When a check returns an error, the thread signals the main thread,
 whose signal handler raises the error inside the waiting call. The call is then undone, as after Ctrl-C.
-Under gevent or eventlet, threads are greenlets, which cannot be signalled. There the error is thrown into the greenlet.
+Under gevent, threads are greenlets, which cannot be signalled. There the error is thrown into the greenlet.
+Under eventlet, the current thread is never `threading.main_thread()`, so no wait is interrupted.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading._system.platforms import IS_POSIX
 
-__all__ = ["Wait", "Waits", "is_main_thread"]
+__all__ = ["Wait", "Waits"]
 
 POLL_S: Final = 0.2
 """The polling interval."""
@@ -54,12 +55,6 @@ class _Interruption(NamedTuple):
 
     wait: Wait
     error: Exception
-
-
-def is_main_thread() -> bool:
-    """Whether the caller is the main thread. eventlet represents that thread by a second object."""
-    current = threading.current_thread()
-    return current is threading.main_thread() or type(current).__name__ == "_MainThread"
 
 
 def _wake_main_thread() -> None:
@@ -103,7 +98,7 @@ class Waits:
 
         Outside the main thread this does nothing, since no signal handler can be installed there.
         """
-        if not is_main_thread():
+        if threading.current_thread() is not threading.main_thread():
             yield
             return
         self._main_native_id = threading.get_native_id()
