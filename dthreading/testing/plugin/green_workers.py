@@ -8,11 +8,15 @@ raises `LoopExit` under gevent, and never ends under eventlet.
 from __future__ import annotations
 
 import _thread
+import functools
 import math
-import time
+import sys
+from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
+
+from dthreading._system.os_calls import monotonic
 
 __all__ = ["replace_green_events"]
 
@@ -23,7 +27,8 @@ POLL_S: Final = 0.01
 class _PolledEvent:
     """An event that native and green threads can share. Other green threads run during a wait."""
 
-    def __init__(self) -> None:
+    def __init__(self, sleep: Callable[[float], object]) -> None:
+        self._sleep = sleep
         self._is_set = False
 
     def is_set(self) -> bool:
@@ -36,23 +41,25 @@ class _PolledEvent:
         self._is_set = False
 
     def wait(self, timeout: float | None = None) -> bool:
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
-        while not self._is_set and time.monotonic() < deadline:
-            time.sleep(POLL_S)
+        deadline = math.inf if timeout is None else monotonic() + timeout
+        while not self._is_set and monotonic() < deadline:
+            self._sleep(POLL_S)
         return self._is_set
 
 
 def replace_green_events(config: pytest.Config) -> None:
     """Gives this worker a new queue of tests if threads are green. Call it before the worker collects its tests."""
     origin = getattr(_thread.start_new_thread, "__module__", None) or ""
-    if not origin.startswith(("gevent", "eventlet")):
+    library, _, _ = origin.partition(".")
+    if library not in {"gevent", "eventlet"}:
         return
+    sleep = sys.modules[library].sleep  # saved now, since a fixture's mock may stay in place between tests
     plugin: Any
     for plugin in config.pluginmanager.get_plugins():
         # The classes cannot be imported, since a worker gets their source from the starting process.
         queue: Any = getattr(plugin, "torun", None) if type(plugin).__name__ == "WorkerInteractor" else None
         if type(queue).__name__ == "TestQueue":
             model = plugin.channel.gateway.execmodel  # it also makes the event for which the worker waits at its exit
-            model.Event = _PolledEvent
+            model.Event = functools.partial(_PolledEvent, sleep)
             model.RLock = _thread.RLock  # neither library patches it
             plugin.torun = type(queue)(model)
