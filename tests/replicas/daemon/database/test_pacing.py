@@ -68,6 +68,16 @@ def test_step_matches_batch_of_log_as_far_as_link_allows(standby: FakeStandby, t
     assert standby.receive(pacer, 3, MB) == [STEP_BYTES_MIN, expected, expected // 2]
 
 
+def test_log_is_deleted_faster_than_it_grows(standby: FakeStandby) -> None:
+    """Deleting recent rows writes too little to complete a step, so the steps stay small."""
+    pacer = Pacer(waits=True)
+    assert pacer.log_bytes == STEP_BYTES_MIN
+    pacer.note_append(5 * MB, took_s=0.3)
+    assert pacer.log_bytes == 10 * MB
+    standby.receive(pacer, 1, MB)
+    assert pacer.log_bytes == STEP_BYTES_MAX
+
+
 def test_small_writes_share_one_wait(standby: FakeStandby) -> None:
     pacer = Pacer(waits=True)
     for _ in range(6):

@@ -29,6 +29,15 @@ HOLD_UPLOADS = """
     CREATE TRIGGER hold BEFORE INSERT ON dthreading_snapshot FOR EACH ROW WHEN (NEW.part = 1) EXECUTE FUNCTION hold();
     SELECT pg_advisory_lock(1)"""
 
+RECORD_DELETES = """
+    CREATE TABLE deletes (id bigint);
+    CREATE FUNCTION record_delete() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO deletes VALUES (txid_current());
+        RETURN NULL;
+    END $$;
+    CREATE TRIGGER record_delete AFTER DELETE ON dthreading_log FOR EACH ROW EXECUTE FUNCTION record_delete();
+    CREATE TRIGGER record_delete AFTER DELETE ON dthreading_snapshot FOR EACH ROW EXECUTE FUNCTION record_delete()"""
+
 
 def back_up(postgres: Postgres, group: Servers) -> int:
     """Makes the leader write a snapshot, and returns a slot that it includes."""
@@ -121,3 +130,26 @@ def test_next_term_does_not_wait_for_upload_and_repeats_it(postgres: Postgres, p
         assert "was not saved" not in group.logs()
         group.restart()
         holder.has_lost_nothing()
+
+
+def test_without_standby_each_table_is_cleared_by_one_statement(postgres: Postgres) -> None:
+    """Where each commit is slow, a statement for each row would not keep up with a busy log."""
+    with Servers(postgres.url, 1, options=("--election-ms", "3000")) as group:
+        group.store(megabytes=6)
+        former = back_up(postgres, group)
+        group.until(lambda: is_saved(postgres, former))
+        with postgres.primary.connect() as connection:
+            connection.execute(RECORD_DELETES)
+        group.store(megabytes=1)
+        back_up(postgres, group)
+        group.until(lambda: postgres.primary.ask("SELECT min(first) FROM dthreading_log") > former)
+        assert postgres.primary.ask("SELECT count(DISTINCT id) FROM deletes") == 2
+
+
+def test_parts_left_by_stopped_leader_are_deleted_before_next_upload(postgres: Postgres) -> None:
+    with Servers(postgres.url, 1, options=("--election-ms", "3000")) as group, unfinished_upload(postgres, group):
+        group.stop(group.leader())
+        group.start()
+        back_up(postgres, group)
+        group.until(lambda: postgres.primary.ask("SELECT last_value FROM uploads") > 1)
+        assert postgres.primary.ask("SELECT count(DISTINCT name) FROM dthreading_snapshot") == 2
