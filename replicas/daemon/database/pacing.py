@@ -37,17 +37,23 @@ class Pacer:
     """Chooses the size of the steps for one snapshot, and waits between them.
 
     Args:
-        waits: False if no call can be answered until the snapshot is saved, so that waiting would only lose time.
+        waits: False if steps would only lose time: there is no synchronous standby, or no call can be answered until
+            the snapshot is saved.
 
     """
 
     def __init__(self, *, waits: bool) -> None:
-        self._waits = waits
+        self.waits = waits
         self.step_bytes = STEP_BYTES_MIN if waits else STEP_BYTES_MAX
-        """How much the next statement should write or delete."""
+        """How much the next statement should write."""
         self._unconfirmed_bytes = 0
         self._batch_bytes = 0  # the size that matches the log's largest batch in this step
         self._latency_s = 0.0  # the part of a wait that smaller steps would only repeat
+
+    @property
+    def log_bytes(self) -> int:
+        """How much of the log the next statement should delete: two batches, since the log may gain one meanwhile."""
+        return max(self.step_bytes, 2 * self._batch_bytes)
 
     def note_append(self, size: int, took_s: float) -> None:
         """Lets the next step match a batch that the log has committed, or the log would outgrow its snapshots.
@@ -61,7 +67,7 @@ class Pacer:
     def pace(self, connection: DatabaseConnection, wal_bytes: int) -> None:
         """Counts what a statement has written, and waits for the standby if that completes a step."""
         self._unconfirmed_bytes += wal_bytes
-        if not self._waits or self._unconfirmed_bytes < self.step_bytes:
+        if not self.waits or self._unconfirmed_bytes < self.step_bytes:
             return
         began_s = time.monotonic()
         connection.execute_slow(_AWAIT_STANDBY, extra_s=STANDBY_S)

@@ -92,14 +92,14 @@ class SnapshotTasks:
         self.times_renewed = 0
         """How often this replica has renewed the group."""
 
-    def start(self, task: SnapshotTask) -> None:
+    def start(self, task: SnapshotTask, *, is_synchronous: bool) -> None:
         """Starts the task. `DatabaseLog.on_task_finished` follows, even if the task fails."""
         if not isinstance(task, Save):
             self._daemon.snapshots.run_then(self._load, self._on_load_done)
             return
         is_ready = self._database_log.ready
         leader = LeaderTerm(task.term, self._daemon.replica)
-        upload = Upload(leader, Pacer(waits=is_ready), renews=task.doubt >= Doubt.LOSS)
+        upload = Upload(leader, Pacer(waits=is_ready and is_synchronous), renews=task.doubt >= Doubt.LOSS)
         self._upload = upload
         on_done = partial(self._on_save_done, upload, gives_back=not is_ready)
         # The storage is read on the thread that changes it.
