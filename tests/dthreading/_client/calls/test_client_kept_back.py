@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from client_fake import Fake
@@ -13,7 +13,7 @@ from client_fake import Fake
 from dthreading._client.calls import client as client_module
 from dthreading._client.calls.client import Client
 from dthreading._client.connection import service, session_events
-from dthreading._client.session.calls import CHANGE, PUT, READ, PendingCall, Request, Target
+from dthreading._client.session.calls import CHANGE, PUT, READ, CoroutineWake, PendingCall, Request, Target
 from dthreading._client.session.retry_policy import Deadline
 from dthreading.errors import GroupUnreachable, OutcomeUnknown, WrongGroup
 from dthreading.wire.messages import Lifetime
@@ -42,7 +42,7 @@ def kept_back_put(client: Client) -> Caller:
 
 
 def start_change(client: Client, *, is_awaited: bool = False) -> PendingCall:
-    wake = SimpleNamespace(has_callback=not is_awaited, locked=lambda: False)
+    wake = Mock(CoroutineWake, has_callback=not is_awaited, locked=lambda: False)
     return client.start_call(Request(JOBS, "put", (1,), CHANGE), wake)
 
 
