@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -10,6 +12,7 @@ import pytest
 from dthreading.wire.messages import Query
 from replicas.machine import log_commands
 from replicas.machine.reports import inspection
+from replicas.objects.clock import HostClocks
 from replicas.replica.admin import queries
 from replicas.replica.core import Replica
 from tests.replicas.machine.harness import Bench
@@ -20,8 +23,31 @@ SLICE = 5
 OPERATOR = 7
 
 
+@dataclass
+class Clock:
+    now_ms: int = 0
+    slice_ms: int = 20
+
+    def read(self, life: int) -> HostClocks:
+        return HostClocks(boot=life, steady_us=self.now_ms * 1000, host=0, wall_us=0)
+
+    def search_objects(self, *arguments: Any) -> Iterator[object]:
+        for result in inspection.search_objects(*arguments):
+            self.now_ms += self.slice_ms
+            yield result
+
+
 @pytest.fixture
-def replica(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> Replica:
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    """The replica's clock, which each slice advances."""
+    clock = Clock()
+    monkeypatch.setattr(Replica, "_clocks_from_ticks", clock.read)
+    monkeypatch.setattr(queries, "search_objects", clock.search_objects)
+    return clock
+
+
+@pytest.fixture
+def replica(bench: Bench, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Replica:
     """A replica with the state of `bench`. Its fullest queues are in different slices."""
     for module in (inspection, queries):
         monkeypatch.setattr(module, "SEARCHED_AT_ONCE", SLICE)
@@ -48,17 +74,28 @@ def answers(replica: Replica) -> list[dict[int, Any]]:
     return iterations
 
 
-def test_searches_do_one_slice_in_each_iteration(replica: Replica) -> None:
+def test_searches_on_idle_replica_do_one_slice_in_each_iteration(replica: Replica) -> None:
     ask(replica, connection=1)
     ask(replica, connection=2)
     slices = [[]] * (QUEUES // SLICE)
     assert list(map(list, answers(replica))) == [*slices, [1], *slices, [2]]
 
 
-def test_searches_with_few_matches_share_an_iteration(replica: Replica) -> None:
+@pytest.mark.parametrize(
+    ("slice_ms", "other_work_ms", "search_ms"),
+    [(20, 5, 20), (20, 60, 60), (1, 10, 10), (20, 500, 100), (150, 500, 150)],
+)
+def test_searches_on_busy_replica_take_as_long_as_other_work_up_to_a_limit(
+    replica: Replica, clock: Clock, slice_ms: int, other_work_ms: int, search_ms: int
+) -> None:
+    clock.slice_ms = slice_ms
     for connection in range(5):
-        ask(replica, "absent", connection=connection)
-    assert list(map(list, answers(replica))) == [[0, 1, 2], [3, 4]]
+        ask(replica, connection=connection)
+    for _ in range(3):
+        clock.now_ms += other_work_ms
+        began_ms = clock.now_ms
+        replica.take()
+        assert clock.now_ms - began_ms == search_ms
 
 
 @pytest.mark.parametrize(
