@@ -14,6 +14,7 @@ from dthreading.wire.versions import CLASSES_SINCE, MACHINE_VERSION, REQUEST_LOG
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Logged, Requested
 from replicas.machine.reports.inspection import SEARCHED_AT_ONCE, search_objects, totals_of
+from replicas.objects.clock import HostClocks
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.consensus import Consensus, Role
 from replicas.replica.admin import operator_commands
@@ -25,6 +26,9 @@ from replicas.replica.members.membership import Membership
 from replicas.replica.output import ReplicaOutput
 
 __all__ = ["Queries", "needs_leader", "role_of", "status"]
+
+SEARCH_US_MAX: Final = 100_000
+"""After searching for this long, an iteration begins no further slice. It is far below the election timeout."""
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
 
@@ -87,7 +91,7 @@ class _Search(NamedTuple):
     query: Query
     machine: Machine
     """The state that is searched, even if a snapshot replaces it meanwhile."""
-    slices: Iterator[list[ShownObject] | float]
+    slices: Iterator[list[ShownObject] | None]
 
 
 class _Submit(Protocol):
@@ -118,6 +122,7 @@ class Queries:
         self.delayed: list[_DelayedQuery] = []
         self.searches: list[_Search] = []
         """The unfinished searches, oldest first. While there are any, `continue_searches` should be called soon."""
+        self._searched_until_us = 0  # when the last slice ended
 
     def ask(
         self,
@@ -159,31 +164,32 @@ class Queries:
         else:
             output.to_clients.append((connection, self._observer().answer(machine, query)))
 
-    def continue_searches(self, output: ReplicaOutput) -> None:
-        """Does slices until they have cost as much as one in which all objects match.
+    def continue_searches(self, clocks: Callable[[], HostClocks], output: ReplicaOutput) -> None:
+        """Does one slice or more: for as long as has passed since the last slice, up to `SEARCH_US_MAX`.
 
-        Searches for one name are cheap, and many programs may ask at once, as with `usage()`. At one slice in each
-        iteration, they would time out on a busy replica.
+        Searches thus get about half of a busy replica's time. At one slice in each iteration, they would time out.
         """
-        cost = 0.0
-        while self.searches and cost < SEARCHED_AT_ONCE:
-            cost += self._continue_oldest_search(output)
+        began_us = clocks().steady_us
+        deadline_us = began_us + min(began_us - self._searched_until_us, SEARCH_US_MAX)
+        while self.searches:
+            self._continue_oldest_search(output)
+            self._searched_until_us = clocks().steady_us
+            if self._searched_until_us >= deadline_us:
+                return
 
-    def _continue_oldest_search(self, output: ReplicaOutput) -> float:
-        """Does one slice, or answers the query after the last. Returns the cost, in matches."""
+    def _continue_oldest_search(self, output: ReplicaOutput) -> None:
+        """Does one slice, or answers the query after the last."""
         connection, query, machine, slices = self.searches[0]
         try:
-            result = next(slices)
+            listed = next(slices)
         except TypeError:
             del self.searches[0]
             self._refuse_arguments(connection, query, output)
-            return 0
-        if not isinstance(result, list):
-            return result
-        del self.searches[0]
-        self._observer().complete_objects(machine, result)
-        output.to_clients.append((connection, QueryAnswer(query.number, result)))
-        return len(result)
+            return
+        if listed is not None:
+            del self.searches[0]
+            self._observer().complete_objects(machine, listed)
+            output.to_clients.append((connection, QueryAnswer(query.number, listed)))
 
     def _record(self, connection: int, query: Query, machine: Machine, output: ReplicaOutput) -> None:
         """Logs an operator's request, and passes it on to the others. It does not wait: a backup needs no majority."""
