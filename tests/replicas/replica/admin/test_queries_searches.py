@@ -5,11 +5,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
-from dthreading.wire.messages import Query
+from dthreading._client.discovery.admin_client import TIMEOUT_S
+from dthreading.wire.messages import MoveOn, Query, QueryAnswer
+from replicas.daemon.sockets.admin_client import ANSWER_S
 from replicas.machine import log_commands
 from replicas.machine.reports import inspection
 from replicas.objects.clock import HostClocks
@@ -96,6 +99,20 @@ def test_searches_on_busy_replica_take_as_long_as_other_work_up_to_a_limit(
         began_ms = clock.now_ms
         replica.take()
         assert clock.now_ms - began_ms == search_ms
+
+
+def test_slow_searches_keep_their_clients_from_timing_out(replica: Replica, clock: Clock) -> None:
+    clock.slice_ms = 700
+    arrivals: dict[int, dict[float, type]] = {1: {}, 2: {}}
+    for connection in arrivals:
+        ask(replica, connection=connection)
+    while replica.wants_iteration:
+        for connection, message in replica.take().to_clients:
+            arrivals[connection][clock.now_ms / 1000] = type(message)
+    for messages in arrivals.values():
+        assert max(later - earlier for earlier, later in pairwise([0, *messages])) < TIMEOUT_S
+        assert min(messages) >= ANSWER_S  # until then, the live page may be waiting, and refuses a `MoveOn`
+        assert list(messages.values()) == [MoveOn] * (len(messages) - 1) + [QueryAnswer]
 
 
 @pytest.mark.parametrize(
