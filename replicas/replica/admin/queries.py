@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.answers import ShownObject
 from dthreading.wire.admin.status import ReplicaStatus
-from dthreading.wire.messages import Query, QueryAnswer
+from dthreading.wire.messages import MoveOn, Query, QueryAnswer
 from dthreading.wire.versions import CLASSES_SINCE, MACHINE_VERSION, REQUEST_LOG_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Logged, Requested
@@ -29,6 +30,11 @@ __all__ = ["Queries", "needs_leader", "role_of", "status"]
 
 SEARCH_US_MAX: Final = 100_000
 """After searching for this long, an iteration begins no further slice. It is far below the election timeout."""
+
+SILENCE_US_MAX: Final = 3_000_000
+"""How long a client waits for its search without a message. A command gives up after 5 s of silence. The live page
+accepts no message but the answer, and has given up after 3 s.
+"""
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
 
@@ -84,7 +90,8 @@ class _DelayedQuery(NamedTuple):
     query: Query
 
 
-class _Search(NamedTuple):
+@dataclass
+class _Search:
     """A query for a list of objects, in a state that has too many to search them in one step."""
 
     connection: int
@@ -92,6 +99,7 @@ class _Search(NamedTuple):
     machine: Machine
     """The state that is searched, even if a snapshot replaces it meanwhile."""
     slices: Iterator[list[ShownObject] | None]
+    silent_since_us: int
 
 
 class _Submit(Protocol):
@@ -112,12 +120,15 @@ class Queries:
         submit: _Submit,
         read_status: Callable[[], ReplicaStatus],
         observer: Callable[[], Observer],
+        *,
+        clocks: Callable[[], HostClocks],
     ) -> None:
         self._clients = clients
         self._members = members
         self._submit = submit
         self._read_status = read_status
         self._observer = observer
+        self._clocks = clocks
         self.commands = operator_commands.OperatorCommands()
         self.delayed: list[_DelayedQuery] = []
         self.searches: list[_Search] = []
@@ -160,36 +171,45 @@ class Queries:
     def _inspect(self, connection: int, query: Query, machine: Machine, output: ReplicaOutput) -> None:
         """Answers a query about the replicated state, or adds it to `searches`."""
         if query.name == OBJECTS_QUERY and len(machine.registry.objects) > SEARCHED_AT_ONCE:
-            self.searches.append(_Search(connection, query, machine, search_objects(machine, *query.arguments)))
+            slices = search_objects(machine, *query.arguments)
+            self.searches.append(_Search(connection, query, machine, slices, self._clocks().steady_us))
         else:
             output.to_clients.append((connection, self._observer().answer(machine, query)))
 
-    def continue_searches(self, clocks: Callable[[], HostClocks], output: ReplicaOutput) -> None:
+    def continue_searches(self, output: ReplicaOutput) -> None:
         """Does one slice or more: for as long as has passed since the last slice, up to `SEARCH_US_MAX`.
 
-        Searches thus get about half of a busy replica's time. At one slice in each iteration, they would time out.
+        Searches thus get up to half of a busy replica's time, and delay the calls of a quiet replica by one slice.
         """
-        began_us = clocks().steady_us
+        began_us = self._clocks().steady_us
         deadline_us = began_us + min(began_us - self._searched_until_us, SEARCH_US_MAX)
         while self.searches:
             self._continue_oldest_search(output)
-            self._searched_until_us = clocks().steady_us
+            self._searched_until_us = self._clocks().steady_us
             if self._searched_until_us >= deadline_us:
-                return
+                break
+        self._restart_timeouts(self._searched_until_us, output)
 
     def _continue_oldest_search(self, output: ReplicaOutput) -> None:
         """Does one slice, or answers the query after the last."""
-        connection, query, machine, slices = self.searches[0]
+        search = self.searches[0]
         try:
-            listed = next(slices)
+            listed = next(search.slices)
         except TypeError:
             del self.searches[0]
-            self._refuse_arguments(connection, query, output)
+            self._refuse_arguments(search.connection, search.query, output)
             return
         if listed is not None:
             del self.searches[0]
-            self._observer().complete_objects(machine, listed)
-            output.to_clients.append((connection, QueryAnswer(query.number, listed)))
+            self._observer().complete_objects(search.machine, listed)
+            output.to_clients.append((search.connection, QueryAnswer(search.query.number, listed)))
+
+    def _restart_timeouts(self, now_us: int, output: ReplicaOutput) -> None:
+        """Sends `MoveOn` to the clients of slow searches. It is the only message that every release's commands skip."""
+        for search in self.searches:
+            if now_us - search.silent_since_us >= SILENCE_US_MAX:
+                search.silent_since_us = now_us
+                output.to_clients.append((search.connection, MoveOn("the search is still running")))
 
     def _record(self, connection: int, query: Query, machine: Machine, output: ReplicaOutput) -> None:
         """Logs an operator's request, and passes it on to the others. It does not wait: a backup needs no majority."""
