@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Statements that reach the database after their sender has given up must not damage the group's snapshot."""
+"""The deletion of old rows: late statements must not damage the snapshot, and a long log must need no extra space."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from replicas.daemon.database import saved_states
 from replicas.daemon.database.dialing import DatabaseConnection
 from replicas.daemon.database.pacing import Pacer
-from replicas.daemon.database.snapshot_rows import LeaderTerm
+from replicas.daemon.database.snapshot_rows import LeaderTerm, delete_log
 from replicas.daemon.database.tables import Tables, Upload
 from replicas.storage import MemoryStorage
 from tests.replicas.daemon.database.postgres import Postgres
@@ -42,3 +42,16 @@ def test_late_delete_spares_later_upload(postgres: Postgres, monkeypatch: pytest
         assert tables.save(Upload(LeaderTerm(term, 1), Pacer(waits=waits)), header, b"state")
         assert tables.load() == (header.encode(), b"state")
         assert postgres.primary.ask("SELECT count(DISTINCT name) FROM dthreading_snapshot") == 1
+
+
+def test_delete_log_needs_no_temporary_file(postgres: Postgres) -> None:
+    """The table has no statistics, so PostgreSQL would rather sort its rows than read them in the index's order."""
+    tables = Tables(postgres.url)
+    saved_states.join_group(tables, MemoryStorage(), "new:1", [])
+    postgres.primary.ask("ALTER TABLE dthreading_log SET (autovacuum_enabled = off)")
+    rows = "SELECT slot, slot, 0, repeat('x', 1500)::bytea FROM generate_series(1, 6001) slot"
+    postgres.primary.ask(f"INSERT INTO dthreading_log {rows}")
+    postgres.primary.ask("ALTER ROLE postgres SET temp_file_limit = 0")
+    with tables.connect() as connection:
+        delete_log(connection, 6000, Pacer(waits=True))
+    assert postgres.primary.ask("SELECT array_agg(last) FROM dthreading_log") == [6001]
