@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -140,6 +141,32 @@ def test_search_shows_changes_between_slices(replica: Replica, bench: Bench) -> 
     bench.open().attach("Lock", "lock 3").acquire(True, 1)
     remaining = [f"q{number}" for number in range(QUEUES) if number not in {3, 23}]
     assert [shown["name"] for shown in answers(replica)[-1][OPERATOR]] == [*remaining, "lock 3"]
+
+
+def test_search_checks_no_further_empty_objects_once_its_list_is_full(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = bench.open()
+    for number in range(10 * SLICE):
+        client.attach("Event", f"e{number}")
+    forbids_namespace = Mock(return_value=False)
+    monkeypatch.setattr(inspection, "SEARCHED_AT_ONCE", SLICE)
+    monkeypatch.setattr(inspection, "cache", lambda _: forbids_namespace)
+    *_, listed = inspection.search_objects(bench.machine, "", 2)
+    assert [shown["name"] for shown in listed] == ["e0", "e1"]
+    assert 0 < forbids_namespace.call_count <= 2 * SLICE
+
+
+def test_search_replaces_matches_that_were_deleted(replica: Replica, bench: Bench) -> None:
+    client = bench.open()
+    for number in range(3 * SLICE):
+        client.attach("Event", f"e{number}")
+    ask(replica, "e", 2)
+    for _ in range(QUEUES // SLICE + 3):
+        replica.take()
+    for number in range(2 * SLICE):
+        bench.do(log_commands.Delete("n", f"e{number}"))
+    assert [shown["name"] for shown in answers(replica)[-1][OPERATOR]] == ["e10", "e11"]
 
 
 def test_search_ends_with_its_connection(replica: Replica) -> None:
