@@ -28,6 +28,9 @@ from replicas.replica.output import ReplicaOutput
 
 __all__ = ["Queries", "needs_leader", "role_of", "status"]
 
+SEARCH_US_MIN: Final = 10_000
+"""An iteration searches for at least this long, or the pauses between iterations would take longer than the search."""
+
 SEARCH_US_MAX: Final = 100_000
 """After searching for this long, an iteration begins no further slice. It is far below the election timeout."""
 
@@ -177,12 +180,13 @@ class Queries:
             output.to_clients.append((connection, self._observer().answer(machine, query)))
 
     def continue_searches(self, output: ReplicaOutput) -> None:
-        """Does one slice or more: for as long as has passed since the last slice, up to `SEARCH_US_MAX`.
+        """Does slices for as long as has passed since the last slice, between `SEARCH_US_MIN` and `SEARCH_US_MAX`.
 
-        Searches thus get up to half of a busy replica's time, and delay the calls of a quiet replica by one slice.
+        Searches thus get about half of a busy replica's time, and delay the calls of a quiet replica only briefly.
         """
         began_us = self._clocks().steady_us
-        deadline_us = began_us + min(began_us - self._searched_until_us, SEARCH_US_MAX)
+        passed_us = began_us - self._searched_until_us
+        deadline_us = began_us + min(max(passed_us, SEARCH_US_MIN), SEARCH_US_MAX)
         while self.searches:
             self._continue_oldest_search(output)
             self._searched_until_us = self._clocks().steady_us

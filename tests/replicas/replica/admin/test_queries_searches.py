@@ -87,9 +87,9 @@ def test_searches_on_idle_replica_do_one_slice_in_each_iteration(replica: Replic
 
 @pytest.mark.parametrize(
     ("slice_ms", "other_work_ms", "search_ms"),
-    [(20, 5, 20), (20, 60, 60), (1, 10, 10), (20, 500, 100), (150, 500, 150)],
+    [(20, 5, 20), (20, 60, 60), (1, 1, 10), (20, 500, 100), (150, 500, 150)],
 )
-def test_searches_on_busy_replica_take_as_long_as_other_work_up_to_a_limit(
+def test_searches_on_busy_replica_take_as_long_as_other_work_within_limits(
     replica: Replica, clock: Clock, slice_ms: int, other_work_ms: int, search_ms: int
 ) -> None:
     clock.slice_ms = slice_ms
