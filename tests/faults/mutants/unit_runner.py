@@ -29,9 +29,6 @@ TEST_S = 60
 """A test that takes longer than this is considered to hang because of the mutant."""
 
 
-IMPORTED_BEFORE = "ignore:Module already imported so cannot be rewritten:pytest.PytestAssertRewriteWarning"
-
-
 class FirstFailure:
     """Records the first failing test, the number of tests run, and whether the mutant itself is broken."""
 
@@ -57,7 +54,8 @@ class FirstFailure:
 def run(name: str, importer: MutantImporter, tests: Sequence[str]) -> Outcome:
     """Run the tests in this process, which must not be used for anything else."""
     seen = FirstFailure()
-    options = ["-x", "-q", "-p", "no:cacheprovider", f"--timeout={TEST_S}", "-W", IMPORTED_BEFORE]
+    # With rewritten assertions, pytest in CI computes the whole diff of two values, which can take minutes.
+    options = ["-x", "-q", "-p", "no:cacheprovider", f"--timeout={TEST_S}", "--assert=plain"]
     code = pytest.main([*options, *tests], plugins=[seen])
     if importer.unmutated:
         return Outcome(name, None, seen.ran, f"nobody has imported {sorted(importer.unmutated)}")
