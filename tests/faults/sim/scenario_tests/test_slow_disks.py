@@ -35,6 +35,11 @@ def test_slow_leader_hands_over_to_quickest_follower() -> None:
     run_group(700621, SLOW_DISKS)
 
 
+def test_election_ends_after_two_replicas_have_won_one_round() -> None:
+    """The successor's promise takes longer than another follower's timeout. Each winner then outbids the other once."""
+    run_group(464496830, SLOW_DISKS)
+
+
 @pytest.mark.parametrize("seed", [700297, 700337])
 def test_read_that_shares_a_slow_sync_with_a_later_write_is_not_late(seed: int) -> None:
     run_group(seed, SLOW_DISKS)
