@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from dthreading._client.settings.config import LEASE_S
+from replicas.paxos.messages import Accept
 from replicas.replica.core import Replica
 from replicas.replica.output import FinishSnapshot, KeepSnapshotPart, ServeSnapshot, SnapshotWork
 from tests.faults.sim.checkers import MonitoredClient, MonitoredProgram
@@ -47,7 +48,8 @@ HANG_SYNCS: Final = 10
 """The further syncs that it may take to tell a hanging disk from a slow one."""
 BALLOTS_MAX: Final = 2
 """The rounds of ballots that it may take to replace a leader. The second is needed if two replicas stand at once, since
-neither hears of the other before its own promise is synced.
+neither hears of the other before its own promise is synced. A third is allowed only if both win their round: each is
+then a leader that is refused, and raises its ballot.
 """
 COPIES_MAX: Final = 2
 """How often a follower may begin to copy a snapshot. It may change its source while that loses little."""
@@ -102,6 +104,7 @@ class _Program(MonitoredProgram):
         super().__init__(*arguments, **named)
         self.copies = 0
         """How often it has begun to copy a peer's snapshot."""
+        self.rounds_won: set[int] = set()
         self.zeroes_segments = False
         self._served = 0
         self._jobs: deque[tuple[SnapshotWork, Callable[[], None]]] = deque()
@@ -109,6 +112,11 @@ class _Program(MonitoredProgram):
     def boot(self, now_ms: int) -> Any:
         self._jobs.clear()
         return super().boot(now_ms)
+
+    def sent(self, message: Any) -> None:
+        super().sent(message)
+        if type(message) is Accept:
+            self.rounds_won.add(message.ballot.round)
 
     def heal(self) -> None:
         super().heal()
@@ -222,7 +230,9 @@ class SlowDisksSimulation(Simulation):
         def check() -> None:
             others = [host for host in self.hosts.values() if host is not leader]
             assert any(map(leads, others)), f"the leader has no successor after {within_us / 1e6:.1f} s"
-            assert self._round() - before <= ballots_max, f"a successor has cost {self._round() - before} ballots"
+            winners = sum(before + 1 in host.program.rounds_won for host in others)
+            allowed = ballots_max + 1 if winners > 1 else ballots_max
+            assert self._round() - before <= allowed, f"a successor has cost {self._round() - before} ballots"
 
         self.later(within_us, check)
         self.later(_lasts_us(self.plan.seed, kind), check)
