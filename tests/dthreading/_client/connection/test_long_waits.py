@@ -15,7 +15,7 @@ from client_fake import Fake
 from dthreading._client.calls.client import Client
 from dthreading._client.connection import holder_log, long_waits, session_events
 from dthreading._client.discovery import admin_client
-from dthreading._client.session.calls import ACQUIRE, READ, RELEASE
+from dthreading._client.session.calls import ACQUIRE, READ, RELEASE, PendingCall
 from dthreading._client.settings.config import Settings
 from dthreading.errors import NotAllowed
 from tests.call_helpers import Caller, target, until
@@ -82,7 +82,18 @@ class Group:
 
 
 @pytest.fixture
-def group() -> Iterator[Group]:
+def group(monkeypatch: pytest.MonkeyPatch) -> Iterator[Group]:
+    """A group that is asked for a lock's holders only once it has applied the acquire.
+
+    Before that nothing is logged, and a slow disk can take longer than the shortened `LONG_S`.
+    """
+    ask = holder_log._ask_for_holders
+
+    def ask_when_applied(call: PendingCall, settings: Settings) -> str:
+        until(lambda: call.completed or ask(call, settings))
+        return ask(call, settings)
+
+    monkeypatch.setattr(holder_log, "_ask_for_holders", ask_when_applied)
     with Cluster(1) as cluster:
         group = Group(cluster)
         yield group
