@@ -167,20 +167,21 @@ def test_long_wait_log_lines_are_capped(group: Group, logged: Any) -> None:
     assert len(logged(logging.INFO)) == holder_log.LOGGED_MAX
 
 
-def test_log_handler_waiting_for_lock_does_not_recurse(group: Group) -> None:
+def test_log_handler_waiting_for_lock_does_not_recurse(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     """The handler's own wait must not be logged to the same handler."""
     client = group.client()
-    lock = target()
-    client.call(lock, "acquire", (True, 1), ACQUIRE)
+    lock, handlers_lock = target(), target("log file")
+    for one in (lock, handlers_lock):
+        client.call(one, "acquire", (True, 1), ACQUIRE)
+    claim = Mock(wraps=holder_log._claim_log_line)
+    monkeypatch.setattr(holder_log, "_claim_log_line", claim)
     handled: list[str] = []
-    done: list[str] = []
 
     class Locking(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
+            client.call(handlers_lock, "acquire", (True, 2), ACQUIRE)
+            client.call(handlers_lock, "release", (None,), RELEASE)
             handled.append(record.getMessage())
-            client.call(lock, "acquire", (True, 2), ACQUIRE)
-            client.call(lock, "release", (None,), RELEASE)
-            done.append(record.getMessage())
 
     handler = Locking()
     logger = logging.getLogger("dthreading")
@@ -190,14 +191,15 @@ def test_log_handler_waiting_for_lock_does_not_recurse(group: Group) -> None:
     try:
         waiting = Caller(client, lock, "acquire", (True, 3), ACQUIRE)
         until(lambda: len(calls := client._service.session.pending) == 2 and all(call.is_long for call in calls))
-        client.call(lock, "release", (None,), RELEASE)
+        for one in (lock, handlers_lock):
+            client.call(one, "release", (None,), RELEASE)
         waiting.result()
-        client.call(lock, "release", (None,), RELEASE)
-        until(lambda: done)
+        until(lambda: handled)
     finally:
         logger.removeHandler(handler)
         logger.setLevel(former)
     assert len(handled) == 1
+    claim.assert_called_once()
 
 
 def test_client_that_may_not_list_locks_is_referred_to_an_operator(monkeypatch: pytest.MonkeyPatch) -> None:
