@@ -48,8 +48,8 @@ HANG_SYNCS: Final = 10
 """The further syncs that it may take to tell a hanging disk from a slow one."""
 BALLOTS_MAX: Final = 2
 """The rounds of ballots that it may take to replace a leader. The second is needed if two replicas stand at once, since
-neither hears of the other before its own promise is synced. A third is allowed only if both win their round: each is
-then a leader that is refused, and raises its ballot.
+neither hears of the other before its own promise is synced. One more is allowed if both win their round: each is then
+a leader that is refused, and raises its ballot. A hand-over to a recovered disk also adds one, so the most is four.
 """
 COPIES_MAX: Final = 2
 """How often a follower may begin to copy a snapshot. It may change its source while that loses little."""
