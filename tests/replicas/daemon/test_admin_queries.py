@@ -25,18 +25,30 @@ def test_status_is_answered_before_group_exists(forming: Running) -> None:
     assert forming.operator().query("status")["role"] == "forming"
 
 
-def test_status_names_largest_of_many_objects_while_other_queries_are_answered(
-    start_daemon: Callable[..., Running], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("object_s", "order"), [(0.0, ["status", "locks"]), (0.2, ["locks", "status"])])
+def test_status_near_quota_lets_other_queries_pass_only_if_its_search_is_slow(
+    start_daemon: Callable[..., Running], monkeypatch: pytest.MonkeyPatch, object_s: float, order: list[str]
 ) -> None:
+    """Each pause costs the status a whole iteration, which is long on a busy replica."""
     monkeypatch.setattr(quota_report, "COMPARED_AT_ONCE", 1)
     running = start_daemon("--total-mb-max=1")
     client = running.client()
     for name, size in {"a": 200, "b": 100, "c": 300, "d": 900_000}.items():
         client.call(client.attach("SimpleQueue", name), "put", True, bytes(size))
+    measure = quota_report._data_footprint
+
+    def measure_slowly(obj: Any) -> int:
+        running.loop.now_s += object_s
+        return measure(obj)
+
+    monkeypatch.setattr(quota_report, "_data_footprint", measure_slowly)
     operator = running.operator()
-    operator.write(Query(100, "status", ()))
-    assert operator.query("locks", "absent") == ()
-    (quota,) = operator.take(QueryAnswer).value["quotas"]
+    names = {1: "status", 2: "locks"}
+    for number, name in names.items():
+        operator.write(Query(number, name, ()))
+    answers = [operator.take(QueryAnswer) for _ in names]
+    assert [names[answer.number] for answer in answers] == order
+    (quota,) = answers[order.index("status")].value["quotas"]
     assert quota["largest"] == ("d", "c", "a")
 
 

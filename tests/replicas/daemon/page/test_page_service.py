@@ -5,13 +5,15 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
+from dthreading.wire.messages import MoveOn, Query, QueryAnswer
 from replicas.daemon.page.page_service import PATTERNS_BYTES_MAX
 from replicas.daemon.settings.address import BadOptions
+from replicas.replica.admin import queries
 from tests.replicas.daemon.harness import Running
 
 
@@ -41,6 +43,34 @@ def test_overview_query_filters_by_name(running: Running) -> None:
     client.acquire("stock")
     document = json.loads(running.operator().query("overview", "sto"))
     assert [entry["name"] for entry in document["objects"]] == ["stock"]
+
+
+def test_overview_waits_for_slow_search_and_keeps_command_from_timing_out(
+    running: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running.client().acquire("orders")
+    search = queries.search_objects
+    ends_s = running.loop.time() + 8
+
+    def search_slowly(*arguments: Any) -> Iterator[Any]:
+        while running.loop.time() < ends_s:
+            yield None
+        yield from search(*arguments)
+
+    monkeypatch.setattr(queries, "search_objects", search_slowly)
+    for name in ("SEARCHED_AT_ONCE", "SEARCH_US_MAX", "SILENCE_US_MAX"):
+        monkeypatch.setattr(queries, name, 0)
+    operator = running.operator()
+    operator.write(Query(1, "overview", ("",)))
+    running.loop.until(lambda: running.daemon.core._queries.searches or operator.closed)
+    for _ in range(2):
+        running.loop.advance(3.5)
+        operator.take(MoveOn)
+    running.loop.advance(1)
+    document = json.loads(operator.take(QueryAnswer).value)
+    assert [entry["name"] for entry in document["objects"]] == ["orders"]
+    running.loop.advance(3.5)
+    assert not operator.received
 
 
 @pytest.mark.parametrize("query", [("page", 1), ("overview",), ("overview", 1)])
