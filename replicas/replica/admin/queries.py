@@ -26,7 +26,7 @@ from replicas.replica.members import class_requests
 from replicas.replica.members.membership import Membership
 from replicas.replica.output import ReplicaOutput
 
-__all__ = ["Queries", "needs_leader", "role_of", "status"]
+__all__ = ["SEARCH_US_MAX", "SILENCE_US_MAX", "Queries", "needs_leader", "role_of", "status"]
 
 SEARCH_US_MIN: Final = 10_000
 """An iteration searches for at least this long, or the pauses between iterations would take longer than the search."""
@@ -36,7 +36,7 @@ SEARCH_US_MAX: Final = 100_000
 
 SILENCE_US_MAX: Final = 3_000_000
 """How long a client waits for its search without a message. A command gives up after 5 s of silence. The live page
-accepts no message but the answer, and has given up after 3 s.
+of another replica accepts no message but the answer, and has given up after 3 s.
 """
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
