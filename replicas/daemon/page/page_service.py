@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -14,17 +15,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.overview import PageAddress
 from dthreading.wire.auth.certificates import NEEDED
-from dthreading.wire.messages import Query, QueryAnswer
+from dthreading.wire.messages import MoveOn, Query, QueryAnswer
 from replicas.daemon.page.overview import Overview, PageQuery
 from replicas.daemon.page.page_keys import PageKeys
 from replicas.daemon.page.page_server import PageServer
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.bound_sockets import bind_service
+from replicas.replica.admin.queries import SILENCE_US_MAX
 
 if TYPE_CHECKING:
-    import asyncio
-
     from dthreading.wire.auth.keys import Certificates
     from dthreading.wire.auth.rights import Rights
     from replicas.daemon.health_check import HealthCheck
@@ -147,11 +147,20 @@ class PageService:
         return {"url": self._page.url, "key": key, "ticket": ticket, "fingerprint": fingerprint}
 
     async def _send_overview(self, connection: int, number: int, view: PageQuery) -> None:
+        keepalive = self._loop.spawn(self._keep_alive(connection), "keep an operator's connection alive")
         try:
             self._daemon.clients.send(connection, QueryAnswer(number, await self._overview.document(view)))
         except Exception:  # noqa: BLE001 - it must not end the replica
             log.exception("the overview cannot be made")
             self._daemon.clients.disconnect(connection, reason="")
+        finally:
+            keepalive.cancel()
+
+    async def _keep_alive(self, connection: int) -> None:
+        """Sends `MoveOn` until it is cancelled, as a slow search does, so that the command does not time out."""
+        while True:
+            await asyncio.sleep(SILENCE_US_MAX / 1e6)
+            self._daemon.clients.send(connection, MoveOn("the overview is still being made"))
 
 
 def _load_certificate(address: Address, issued: Certificates | None) -> Certificate:

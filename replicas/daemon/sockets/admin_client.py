@@ -14,7 +14,7 @@ from dthreading.wire import limits
 from dthreading.wire.auth.handshake import NONCE_BYTES, Connector, Relayed, refusal
 from dthreading.wire.auth.keys import Identity
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import ConnectorRole, Message, Query, QueryAnswer, Rejected, Welcome
+from dthreading.wire.messages import ConnectorRole, Message, MoveOn, Query, QueryAnswer, Rejected, Welcome
 from dthreading.wire.sockets.unix_sockets import private_pair
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
@@ -27,6 +27,9 @@ __all__ = ["AdminConnection", "MemberClient"]
 
 ANSWER_S: Final = 3.0
 """How long a member may take to answer. For some queries the member itself waits a second for a client."""
+
+OWN_ANSWER_S: Final = 10.0
+"""How long this replica may take to answer itself. It cannot be unreachable, but a search gets only half its time."""
 
 
 class AdminConnection(Connection):
@@ -89,16 +92,19 @@ class AdminConnection(Connection):
                 answer.set_exception(self.error)
 
     def _received(self, body: bytes) -> None:
-        match decode(body):
+        self._on_message(decode(body))
+
+    def _on_message(self, message: Message) -> None:
+        match message:
             case Rejected() as rejected:
                 self._fail(refusal(rejected, self._server))
-            case message if self._welcome is None:
+            case _ if self._welcome is None:
                 self._continue_handshake(message)
             case QueryAnswer(number=number, value=value) if number in self._answers:
                 answer = self._answers.pop(number)
                 if not answer.done():  # its caller may have been cancelled
                     answer.set_result(value)
-            case message:
+            case _:
                 raise ProtocolError(f"it sent an unexpected {type(message).__name__}")
 
     def _continue_handshake(self, message: Message) -> None:
@@ -108,6 +114,16 @@ class AdminConnection(Connection):
             self._fail(error)
         if self._welcome is not None:
             self._handshake_over.set()
+
+
+class _OwnConnection(AdminConnection):
+    """A replica's connection to itself. It skips the `MoveOn` that a slow search sends."""
+
+    __slots__ = ()
+
+    def _on_message(self, message: Message) -> None:
+        if not isinstance(message, MoveOn):
+            super()._on_message(message)
 
 
 class MemberClient:
@@ -131,11 +147,13 @@ class MemberClient:
         connection = self._connections.get(server)
         if connection is not None and isinstance(connection.error, Relayed):
             self._relayed.add(server)
+        is_own = server == self._own_address
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(OWN_ANSWER_S if is_own else ANSWER_S):
                 if connection is None or connection.closed:
                     identity = self._next_identity(server)
-                    connection = AdminConnection(self._clients.outgoing, identity, server)
+                    connection_class = _OwnConnection if is_own else AdminConnection
+                    connection = connection_class(self._clients.outgoing, identity, server)
                     self._connections[server] = connection  # before dialing, so that concurrent queries share it
                     await self._dial(server, connection, identity)
                 return await connection.ask(query_name, *arguments)
