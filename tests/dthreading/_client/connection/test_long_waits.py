@@ -90,7 +90,7 @@ def group(monkeypatch: pytest.MonkeyPatch) -> Iterator[Group]:
     ask = holder_log._ask_for_holders
 
     def ask_when_applied(call: PendingCall, settings: Settings) -> str:
-        until(lambda: call.completed or ask(call, settings))
+        until(lambda: call.completed or call.abandoned or ask(call, settings))
         return ask(call, settings)
 
     monkeypatch.setattr(holder_log, "_ask_for_holders", ask_when_applied)

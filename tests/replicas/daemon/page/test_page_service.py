@@ -45,14 +45,15 @@ def test_overview_query_filters_by_name(running: Running) -> None:
     assert [entry["name"] for entry in document["objects"]] == ["stock"]
 
 
-def test_overview_waits_for_slow_search_and_keeps_command_from_timing_out(
+def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
     running: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """A filter needs two searches, which together outlast the time after which the cache counts as idle."""
     running.client().acquire("orders")
     search = queries.search_objects
-    ends_s = running.loop.time() + 8
 
     def search_slowly(*arguments: Any) -> Iterator[Any]:
+        ends_s = running.loop.time() + 7
         while running.loop.time() < ends_s:
             yield None
         yield from search(*arguments)
@@ -61,12 +62,11 @@ def test_overview_waits_for_slow_search_and_keeps_command_from_timing_out(
     for name in ("SEARCHED_AT_ONCE", "SEARCH_US_MAX", "SILENCE_US_MAX"):
         monkeypatch.setattr(queries, name, 0)
     operator = running.operator()
-    operator.write(Query(1, "overview", ("",)))
-    running.loop.until(lambda: running.daemon.core._queries.searches or operator.closed)
-    for _ in range(2):
+    operator.write(Query(1, "overview", ("ord",)))
+    for _ in range(4):
+        running.loop.until(lambda: running.daemon.core._queries.searches or operator.closed)
         running.loop.advance(3.5)
         operator.take(MoveOn)
-    running.loop.advance(1)
     document = json.loads(operator.take(QueryAnswer).value)
     assert [entry["name"] for entry in document["objects"]] == ["orders"]
     running.loop.advance(3.5)
