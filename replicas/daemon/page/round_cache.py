@@ -20,7 +20,7 @@ WORK_PER_S: Final = 20
 """The budget of work, in queries per second. It amounts to less than a hundredth of a core."""
 
 IDLE_S: Final = 10.0
-"""How long after the last round the cache counts as idle."""
+"""How long after the last round the cache counts as idle, unless a task is still running."""
 
 PATIENCE_S: Final = 0.3
 """How long `latest_results` waits for programs and other members. Later answers are used in the next round."""
@@ -61,7 +61,13 @@ class RoundCache:
         self._ends_s = self._loop.time() + length_s
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        self._idle_timer = self._loop.call_later(length_s + IDLE_S, self._on_idle)
+        self._idle_timer = self._loop.call_later(length_s + IDLE_S, self._check_idle)
+
+    def _check_idle(self) -> None:
+        if all(task.done() for task in self._tasks.values()):
+            self._on_idle()
+        else:
+            self._idle_timer = self._loop.call_later(IDLE_S, self._check_idle)
 
     def clear(self) -> None:
         """Forgets all tasks, without cancelling them."""
