@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from dthreading._client.discovery import admin_client
 from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
 from replicas.daemon import admin_queries
 from replicas.daemon.admin_queries import address_error
@@ -62,6 +63,24 @@ def test_status_pauses_by_time_and_not_after_each_slice(
     monkeypatch.setattr(nearly_full.daemon.admin, "_run_in_slices", step)
     nearly_full.operator().query("status")
     assert step.call_count == steps
+
+
+def test_status_is_sent_without_names_before_its_command_times_out(
+    nearly_full: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def search(*_: object) -> Iterator[None]:
+        for _slice in range(100):
+            nearly_full.loop.now_s += 0.125
+            yield
+
+    monkeypatch.setattr(admin_queries, "name_largest_objects", search)
+    operators = [nearly_full.operator() for _ in range(2)]  # the second also waits for the search of the first
+    asked_s = nearly_full.loop.now_s
+    for operator in operators:
+        operator.write(Query(1, "status", ()))
+    statuses = [operator.take(QueryAnswer).value for operator in operators]
+    assert nearly_full.loop.now_s - asked_s < admin_client.TIMEOUT_S
+    assert [status["quotas"][0]["largest"] for status in statuses] == [(), ()]
 
 
 def test_statuses_asked_during_a_search_share_the_next(nearly_full: Running, monkeypatch: pytest.MonkeyPatch) -> None:
