@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Answers the query `status`, which names the largest objects of each quota that is nearly used up.
+
+In a large state, the names are searched for in slices. Most commands begin with a status, so that search does not wait
+its turn among the replica's other searches (`replicas/replica/admin/queries.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from dthreading.wire.admin.status import ReplicaStatus
+from dthreading.wire.messages import Query, QueryAnswer
+from replicas.daemon.health_check import HealthCheck
+from replicas.daemon.server import Daemon
+from replicas.replica.admin.queries import SEARCH_US_MAX
+from replicas.replica.admin.quota_report import name_largest_objects
+
+__all__ = ["StatusService"]
+
+WAIT_S_MAX: Final = 3.0
+"""After this long, a status is sent without the names that are missing. Commands and joining replicas wait for 5 s."""
+
+
+class _WaitingQuery(NamedTuple):
+    connection: int
+    number: int
+    deadline_s: float
+
+
+class StatusService:
+    """Runs one search at a time. The queries that arrive during a search share the next."""
+
+    def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
+        self._daemon = daemon
+        self._loop = daemon.loop
+        self._health = health
+        self._waiting: list[_WaitingQuery] = []
+        """The unanswered queries, oldest first. `_answer_all` runs while there are any."""
+
+    def on_query(self, connection: int, query: Query) -> None:
+        """Answers at once, unless a quota is nearly used up in a state with many objects."""
+        self._waiting.append(_WaitingQuery(connection, query.number, self._loop.time() + WAIT_S_MAX))
+        if len(self._waiting) == 1:
+            # Only one slice is done now, so that the other queries of this iteration can share a search.
+            self._run_in_slices(self._answer_all(), for_s=0)
+
+    def _run_in_slices(self, work: Iterator[None], for_s: float) -> None:
+        """Does slices for `for_s` now, and for `SEARCH_US_MAX` in each further iteration of the loop."""
+        ends_s = self._loop.time() + for_s
+        for _ in work:
+            if self._loop.time() >= ends_s:
+                self._loop.call_soon(self._run_in_slices, work, SEARCH_US_MAX / 1e6)
+                return
+
+    def _answer_all(self) -> Iterator[None]:
+        try:
+            while queries := list(self._waiting):
+                status = self._health.status()
+                yield from self._add_names(status, queries[0].deadline_s)
+                for query in queries:
+                    self._daemon.clients.send(query.connection, QueryAnswer(query.number, status))
+                del self._waiting[: len(queries)]
+        finally:
+            self._waiting.clear()  # after an error, the next query has to start this again
+
+    def _add_names(self, status: ReplicaStatus, deadline_s: float) -> Iterator[None]:
+        core = self._daemon.core
+        if core is None:
+            return
+        for quota in status["quotas"]:
+            quota["largest"] = []
+        for quota in status["quotas"]:
+            for _ in name_largest_objects(core.machine, quota):
+                if self._loop.time() >= deadline_s:
+                    return
+                yield
