@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from dthreading._client.discovery import admin_client
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon import status_service
+from replicas.daemon.page.round_cache import ROUND_S
 from replicas.replica.admin import quota_report
 from tests.replicas.daemon.harness import Running
 
@@ -52,7 +52,7 @@ def test_status_pauses_by_time_and_not_after_each_slice(
     assert step.call_count == steps
 
 
-def test_status_is_sent_without_names_before_its_command_times_out(
+def test_status_is_sent_without_names_before_the_page_gives_up(
     nearly_full: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def search(*_: object) -> Iterator[None]:
@@ -66,7 +66,7 @@ def test_status_is_sent_without_names_before_its_command_times_out(
     for operator in operators:
         operator.write(Query(1, "status", ()))
     statuses = [operator.take(QueryAnswer).value for operator in operators]
-    assert nearly_full.loop.now_s - asked_s < admin_client.TIMEOUT_S
+    assert nearly_full.loop.now_s - asked_s < ROUND_S
     assert [status["quotas"][0]["largest"] for status in statuses] == [(), ()]
 
 
