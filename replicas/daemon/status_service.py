@@ -19,8 +19,10 @@ from replicas.replica.admin.quota_report import name_largest_objects
 
 __all__ = ["StatusService"]
 
-WAIT_S_MAX: Final = 3.0
-"""After this long, a status is sent without the names that are missing. Commands and joining replicas wait for 5 s."""
+WAIT_S_MAX: Final = 1.5
+"""After this long, a status is sent without the names that are missing. The live page shows "no answer" for a member
+whose status takes longer than a round of 2 s, and commands give up after 5 s.
+"""
 
 
 class _WaitingQuery(NamedTuple):
