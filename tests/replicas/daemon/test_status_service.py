@@ -80,3 +80,11 @@ def test_statuses_asked_during_a_search_share_the_next(nearly_full: Running, mon
         answer = operator.take(QueryAnswer)
         assert (answer.number, answer.value["quotas"][0]["largest"]) == (number, ("d", "c", "a"))
     assert search.call_count == 2
+
+
+def test_status_is_answered_after_a_search_has_failed(nearly_full: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(status_service, "name_largest_objects", Mock(side_effect=MemoryError))
+        with pytest.raises(MemoryError):
+            nearly_full.daemon.admin.on_query(0, Query(1, "status", ()), b"")
+    assert nearly_full.operator().query("status")["quotas"][0]["largest"] == ("d", "c", "a")

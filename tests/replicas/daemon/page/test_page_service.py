@@ -12,6 +12,7 @@ import pytest
 
 from dthreading.wire.messages import MoveOn, Query, QueryAnswer
 from replicas.daemon.page.page_service import PATTERNS_BYTES_MAX
+from replicas.daemon.page.round_cache import IDLE_S
 from replicas.daemon.settings.address import BadOptions
 from replicas.replica.admin import queries
 from tests.replicas.daemon.harness import Running
@@ -71,6 +72,8 @@ def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
     assert [entry["name"] for entry in document["objects"]] == ["orders"]
     running.loop.advance(3.5)
     assert not operator.received
+    running.loop.advance(IDLE_S)
+    assert len(running.daemon.clients) == 2, "only the client and the operator are still connected"
 
 
 @pytest.mark.parametrize("query", [("page", 1), ("overview",), ("overview", 1)])
