@@ -12,10 +12,8 @@ import pytest
 
 from dthreading import asyncio, queue
 from dthreading._client.naming import names
-from dthreading._client.process import logger
-from dthreading._client.queues import advice
+from dthreading._client.process import printed_warnings
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
-from tests.system.programs import until
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -46,15 +44,15 @@ class Command(enum.Enum):
 
 
 @pytest.fixture
-def warnings(caplog, monkeypatch):
-    """Returns the messages logged so far."""
-    monkeypatch.setattr(advice, "_logged", {})
+def warnings(capsys, caplog, monkeypatch):
+    """Returns the lines printed since the last call, and checks that no log handler has received one."""
+    monkeypatch.setattr(printed_warnings, "_printed", {})
 
-    def messages():
-        until(lambda: not logger._worker.is_busy)
-        return caplog.messages
+    def lines():
+        assert not caplog.messages
+        return capsys.readouterr().err.splitlines()
 
-    return messages
+    return lines
 
 
 @pytest.mark.parametrize("cls", [Jobs, SimpleJobs])

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Warnings that go to standard error once, and cannot make a program fail."""
+
+import io
+import logging
+import os
+import subprocess
+import sys
+
+import pytest
+
+from dthreading._client.process import printed_warnings
+from dthreading._client.process.printed_warnings import warn_once
+
+PROGRAM = "from dthreading._client.process.printed_warnings import warn_once; warn_once('careful')"
+
+
+@pytest.fixture(autouse=True)
+def _nothing_printed(monkeypatch):
+    monkeypatch.setattr(printed_warnings, "_printed", {})
+
+
+def test_each_message_is_printed_once_and_not_logged(capsys, caplog):
+    for message in ("100%s", "other", "100%s"):
+        warn_once(message)
+    assert capsys.readouterr().err == "dthreading: 100%s\ndthreading: other\n"
+    assert not caplog.records
+
+
+def test_number_of_warnings_is_limited(capsys):
+    for number in range(printed_warnings.WARNINGS_MAX + 1):
+        warn_once(str(number))
+    assert len(capsys.readouterr().err.splitlines()) == printed_warnings.WARNINGS_MAX
+
+
+@pytest.mark.parametrize("name", ["dthreading", None])
+def test_level_of_logger_hides_warning(capsys, caplog, name):
+    caplog.set_level(logging.ERROR, name)
+    warn_once("careful")
+    assert not capsys.readouterr().err
+
+
+def test_disabled_logging_hides_warning(capsys):
+    logging.disable(logging.WARNING)
+    try:
+        warn_once("careful")
+    finally:
+        logging.disable(logging.NOTSET)
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("base", [object, io.StringIO])
+def test_stderr_that_writes_to_a_logger_is_bypassed(capfd, caplog, monkeypatch, base):
+    class ToLogger(base):
+        def write(self, text):
+            logging.getLogger("shop").error(text)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stderr", ToLogger())
+        warn_once("careful")
+    assert capfd.readouterr().err == "dthreading: careful\n"
+    assert not caplog.records
+
+
+def test_missing_or_closed_stderr_is_no_error(capfd, monkeypatch):
+    closed = io.StringIO()
+    closed.close()
+    for stream in (None, closed):
+        with monkeypatch.context() as patch:
+            patch.setattr(sys, "stderr", stream)
+            warn_once(repr(stream))
+    assert not capfd.readouterr().err
+
+
+def test_broken_pipe_as_stderr_does_not_change_the_exit_status():
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "wb") as broken:
+        program = subprocess.run([sys.executable, "-W", "error", "-c", PROGRAM], stderr=broken, check=False)
+    assert program.returncode == 0
