@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Prints a warning once to standard error, without running any of the program's code.
+
+It is for advice that a correct program may get too, which must not make it fail. `warnings.warn` raises under
+`-W error`. A log handler may need a lock that the caller holds, or use the object that the warning is about.
+"""
+
+import contextlib
+import io
+import os
+import sys
+from typing import Final
+
+from dthreading._client.process.logger import WARNING, logger
+
+__all__ = ["warn_once"]
+
+WARNINGS_MAX: Final = 1000
+"""The most warnings that a process prints and remembers, since a program may make objects and classes without end."""
+
+_printed: Final[dict[str, object]] = {}
+"""The warnings so far. It is a dict because `setdefault` tests and adds in one step."""
+
+
+def warn_once(message: str) -> None:
+    """Prints the message, unless it is a repetition or the level of the logger `dthreading` hides warnings."""
+    claim = object()
+    is_new = len(_printed) < WARNINGS_MAX and _printed.setdefault(message, claim) is claim
+    if is_new and logger.is_enabled(WARNING):
+        with contextlib.suppress(Exception):  # standard error may be closed or broken
+            _write(f"dthreading: {message}\n")
+
+
+def _write(line: str) -> None:
+    """Writes to `sys.stderr` if that is an ordinary stream. Any other object may pass its text on to a logger."""
+    stream, original = sys.stderr, sys.__stderr__
+    if stream is None:
+        return
+    if stream is not original and type(stream).write in (io.TextIOWrapper.write, io.StringIO.write):
+        stream.write(line)
+        stream.flush()
+    elif original is not None:
+        # If the write fails, text that is left in the stream's buffer would change the exit status to 120.
+        os.write(original.fileno(), line.encode(original.encoding, "backslashreplace"))
