@@ -4,13 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import dthreading
-from replicas.daemon.disk import takeover
 from tests.system.programs import Programs, temporary_home, unconfigured_environment
 from tests.system.released import revisions
 
@@ -66,17 +64,3 @@ def test_new_program_replaces_replica_under_an_old_program(programs: Programs, p
 
 def test_program_that_cannot_start_a_replica_uses_the_old_one(programs: Programs, previous_release: Path) -> None:
     assert version_after_upgrade(programs, previous_release, "frozen") != dthreading.__version__
-
-
-def test_replaced_replica_leaves_a_snapshot(
-    programs: Programs, home: Path, previous_release: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its log could take longer to apply than the leases of its programs last."""
-    monkeypatch.setattr(takeover, "SNAPSHOT_S", 60)
-    old = programs(OLD, **revisions.environment(previous_release))
-    old.hears("holds")
-    old.kill()  # so that it starts no replica
-    (data,) = home.glob(".local/state/dthreading/*/replica")
-    with closing(takeover.take_over(data)) as storage:
-        assert storage.snapshot is not None
-        assert b"before" in b"".join(storage.whole_snapshot())

@@ -12,7 +12,6 @@ from dthreading._client.settings import config
 from dthreading.commands.failures import CommandFailed
 from dthreading.commands.manage.orders import record_request, send_order, signature
 from dthreading.errors import NotAllowed
-from dthreading.wire.versions import REQUEST_LOG_SINCE
 from tests.dthreading.commands.harness import LEADER
 
 
@@ -31,12 +30,7 @@ def test_signature_of_user_without_name_has_user_id():
         assert signature() == f"user {os.getuid()} on {socket.gethostname()}"
 
 
-def test_record_request_is_not_sent_to_older_replica(fake_group):
-    record_request(config.current(), {"asked": LEADER, "machine_version": REQUEST_LOG_SINCE - 1}, "backup")
-    assert fake_group.queries == []
-
-
 def test_record_request_only_warns_if_unanswered(fake_group, capsys):
     fake_group.answer("record", TimeoutError("timed out"))
-    record_request(config.current(), {"asked": LEADER, "machine_version": REQUEST_LOG_SINCE}, "backup")
+    record_request(config.current(), {"asked": LEADER}, "backup")
     assert "may not have logged this command" in capsys.readouterr().err

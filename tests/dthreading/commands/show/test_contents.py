@@ -73,10 +73,9 @@ def test_containers_are_listed(command, shop):
         (["lock"], "neither a queue nor a container"),
         (["jobs", "key"], "has no keys"),
         (["jobs", "--limit", 1001], "between 1 and 1000"),
-        (["jobs"], "needs dthreading 0.4.0"),
     ],
 )
-def test_wrong_object_argument_or_release_is_refused(command, fake_group, words, message):
+def test_wrong_object_or_argument_is_refused(command, fake_group, words, message):
     fake_group.objects = [entry("lock"), entry("jobs", "Queue", size=1, unfinished=1)]
     result = command("show", *words)
     assert result.code == 2
