@@ -23,6 +23,21 @@ tests:
         expr: count by (alertname, job) (ALERTS{alertstate="firing", severity="critical"})
         exp_samples:
           - {labels: '{alertname="DthreadingGroupAway", job="locks"}', value: 1}
+  - name: two pods return at new addresses, and only one of them starts
+    interval: 1m
+    input_series:
+      - {series: 'up{job="locks", instance="old a"}', values: 1x2 stale}
+      - {series: 'dthreading_info{job="locks", instance="old a"}', values: 1x2 stale}
+      - {series: 'up{job="locks", instance="old b"}', values: 1x2 stale}
+      - {series: 'dthreading_info{job="locks", instance="old b"}', values: 1x2 stale}
+      - {series: 'up{job="locks", instance="new a"}', values: _x3 0x10}
+      - {series: 'up{job="locks", instance="new b"}', values: _x3 1x10}
+      - {series: 'dthreading_info{job="locks", instance="new b"}', values: _x3 1x10}
+    promql_expr_test:
+      - eval_time: 8m
+        expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="DthreadingReplicaAway", instance="new a"}', value: 1}
   - name: no replica has ever answered
     interval: 1m
     input_series:

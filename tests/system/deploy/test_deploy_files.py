@@ -123,6 +123,20 @@ def test_status_service_reaches_pods_that_are_not_ready() -> None:
     assert f"--servers {service['metadata']['name']}:7450" in (ROOT / "docs" / "postgres.md").read_text()
 
 
+def test_services_of_deployment_have_cluster_ips() -> None:
+    """DNS caches the addresses of a headless Service, which then lead to pods that have been replaced."""
+    documents = yaml.safe_load_all((ROOT / "deploy" / "deployment.yaml").read_text())
+    assert [each["spec"].get("clusterIP") for each in documents if each["kind"] == "Service"] == [None, None]
+
+
+@pytest.mark.parametrize(("manifest", "policy"), [("deployment.yaml", "AlwaysAllow"), ("statefulset.yaml", None)])
+def test_only_pods_without_volumes_may_always_be_evicted_while_not_ready(manifest: str, policy: str | None) -> None:
+    """A replica of the StatefulSet that is not ready may still be needed for the majority."""
+    documents = yaml.safe_load_all((ROOT / "deploy" / manifest).read_text())
+    (budget,) = [document for document in documents if document["kind"] == "PodDisruptionBudget"]
+    assert budget["spec"].get("unhealthyPodEvictionPolicy") == policy
+
+
 @pytest.mark.parametrize("manifest", ["statefulset.yaml", "deployment.yaml"])
 def test_default_quota_fits_memory_limit_and_volume(manifest: str) -> None:
     def megabytes(quantity: str) -> int:

@@ -3,9 +3,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import http.client
+import re
 import signal
 import subprocess
 import sys
+from http import HTTPStatus
 
 import pytest
 
@@ -111,6 +115,29 @@ def test_database_outage_longer_than_lease(postgres: Postgres, group: Servers, p
     late.wait_ready()
     assert holder.does("lock.acquire()") is True
     assert holder.does("drain()") == holder.items
+
+
+def probe(log: str, path: str) -> int:
+    """Returns the HTTP status of a path at the address that the log names last."""
+    address = re.findall(r"metrics at http://(\S+)/metrics", log)[-1]
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=60)) as connection:
+        connection.request("GET", path)
+        return connection.getresponse().status
+
+
+def test_server_that_waits_for_its_database_is_healthy_but_not_ready(postgres: Postgres) -> None:
+    with Servers(postgres.url, 1, options=("--metrics", "127.0.0.1:0")) as group:
+        group.kill()
+        postgres.primary.stop()
+        (server,) = group.nodes
+        server.start(wait=False)
+        group.until(lambda: "waiting for the database" in server.log())
+        assert probe(server.log(), "/healthz") == HTTPStatus.OK
+        assert probe(server.log(), "/readyz") == probe(server.log(), "/metrics") == HTTPStatus.SERVICE_UNAVAILABLE
+        postgres.primary.start()
+        server.wait_ready()
+        assert probe(server.log(), "/healthz") == probe(server.log(), "/metrics") == HTTPStatus.OK
+        group.until(lambda: probe(server.log(), "/readyz") == HTTPStatus.OK)
 
 
 def test_synchronous_failover_with_leader_crash(postgres: Postgres, short_timeouts: Servers, program: Start) -> None:

@@ -153,6 +153,17 @@ def test_failover_behind_poolers_is_followed_only_after_the_promotion(postgres: 
 
 
 @pytest.mark.deep
+def test_timeouts_of_the_role_are_turned_off(postgres: Postgres) -> None:
+    """`transaction_timeout` exists only from PostgreSQL 17 on."""
+    timeouts = "FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout')"
+    names = postgres.primary.ask(f"SELECT array_agg(name) {timeouts}")
+    for name in names:
+        postgres.primary.ask(f"ALTER ROLE postgres SET {name} = '1h'")
+    with DatabaseDialer(postgres.url).connect() as connection:
+        assert dict(connection.execute(f"SELECT name, setting {timeouts}")) == dict.fromkeys(names, "0")
+
+
+@pytest.mark.deep
 def test_read_only_primary_is_not_used(postgres: Postgres) -> None:
     with pytest.raises(psycopg.OperationalError, match="read-only"):
         host_reached(DatabaseDialer(f"{postgres.url} options=-cdefault_transaction_read_only=on"))
