@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from dthreading._system.file_errors import why_inaccessible
 from dthreading._system.platforms import IS_LINUX
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.certificates import NEEDED
@@ -100,7 +101,7 @@ def _read_keys(options: Options, path: Path) -> Keys:
         if must_exist and isinstance(error, FileNotFoundError):
             advice = _missing_secret_advice(options)
             raise BadOptions(f"there is no secret file {path}: {advice} (--secret-file names another place)") from None
-        raise BadOptions(f"cannot use the secret file {path}: {error.strerror}") from None
+        raise BadOptions(f"cannot use the secret file {path}: {why_inaccessible(error)}") from None
     return refuse_grants(keys, path)
 
 
