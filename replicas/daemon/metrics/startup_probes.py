@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Answers at the port of `--metrics` while a starting server waits for its database, and loads its state from there.
+
+The replica's loop does not run until then, so a thread answers. A supervisor would otherwise restart a healthy server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+from http import HTTPStatus
+from typing import Final
+
+from dthreading._system.signal_masks import block_signals
+from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Response
+
+__all__ = ["StartupProbes"]
+
+STARTING: Final = "it is waiting for its database, or loading the group's state"
+
+
+class StartupProbes:
+    """Reports the server as healthy but not ready, between `start` and `stop`."""
+
+    def __init__(self) -> None:
+        self._running: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+        self._stopping = asyncio.Event()
+
+    def start(self, listening: socket.socket) -> None:
+        """Begins to answer on a duplicate of the socket, so that the port stays open after `stop`."""
+        loop = asyncio.new_event_loop()
+        thread = threading.Thread(target=self._run, args=(loop, listening.dup()), name="dthreading-probes", daemon=True)
+        thread.start()
+        self._running = loop, thread
+
+    def stop(self) -> None:
+        """Ends the thread, if it runs."""
+        if self._running is None:
+            return
+        loop, thread = self._running
+        self._running = None
+        loop.call_soon_threadsafe(self._stopping.set)
+        thread.join()
+
+    def _run(self, loop: asyncio.AbstractEventLoop, listening: socket.socket) -> None:
+        block_signals()  # a stop signal must interrupt the main thread's wait
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(self._serve(listening))
+
+    async def _serve(self, listening: socket.socket) -> None:
+        server = HttpServer({"/metrics": _unavailable, "/healthz": _healthy, "/readyz": _unavailable})
+        await server.open(listening)
+        await self._stopping.wait()
+        server.close()
+
+
+async def _healthy(_: HttpRequest) -> Response:
+    return Response.text(HTTPStatus.OK, "ok")
+
+
+async def _unavailable(_: HttpRequest) -> Response:
+    return Response.text(HTTPStatus.SERVICE_UNAVAILABLE, STARTING)
