@@ -17,7 +17,6 @@ kind: Service
 metadata:
   name: locks-status
 spec:
-  clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: locks}
   ports:
@@ -29,6 +28,8 @@ metadata:
   name: locks
 spec:
   maxUnavailable: 1
+  # No pod is ready while the database is away, which must not block a node's drain. The pods hold no data.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app: locks}
 ---
@@ -74,7 +75,7 @@ spec:
           ports:
             - {name: dthreading, containerPort: 7450}
             - {name: metrics, containerPort: 9450}
-          # It waits for the database and reads its state before it answers anybody.
+          # It answers /healthz even while it waits for the database.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2
