@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Explains why a file of credentials cannot be opened."""
 
-# ruff: noqa: PTH - saves importing pathlib
+# ruff: noqa: PTH116, PTH120 - saves importing pathlib
 
 import errno
 import os
