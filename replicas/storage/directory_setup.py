@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from replicas.storage.files import Disk, StorageRefused
+from replicas.storage.end_mark import END_MARK_NAME
+from replicas.storage.files import Disk, StorageDamaged, StorageRefused
 from replicas.storage.identity_file import IDENTITY_ASIDE
 from replicas.storage.segments import (
     FIRST_INDEX,
@@ -23,22 +24,23 @@ from replicas.storage.snapshot_file import SNAPSHOT_ASIDE, SNAPSHOT_NAME, SNAPSH
 __all__ = ["check_empty", "create_first_segment", "remove_temporary_files"]
 
 _TEMPORARY_FILES: Final = (IDENTITY_ASIDE, SEGMENT_ASIDE, SNAPSHOT_ASIDE, SNAPSHOT_RECEIVED)
-_IGNORED_FILES: Final = frozenset({"lock", "lost+found"})
+_IGNORED_FILES: Final = frozenset({"lock", "lost+found", END_MARK_NAME})
 
 
 def check_empty(disk: Disk, names: list[str]) -> None:
     """Raises `StorageRefused` unless the directory is empty, or holds only what an interrupted `format` left."""
     expected = {*_TEMPORARY_FILES, *_IGNORED_FILES, *map(segment_name, segment_indexes(names))}
     foreign = [name for name in names if name not in expected and not name.startswith(".")]
+    damaged = f"The data in {disk.name} is damaged:"
     if SNAPSHOT_NAME in foreign:
-        raise StorageRefused(f"{disk.name} holds a replica's snapshot and log, but its identity file is missing.")
+        raise StorageDamaged(f"{damaged} it holds a replica's snapshot and log, but its identity file is missing.")
+    for index in segment_indexes(names):
+        if load_segment(disk, index).strip(b"\0"):
+            raise StorageDamaged(f"{damaged} it holds a replica's log, but its identity file is missing.")
     if foreign:
         raise StorageRefused(
             f"{disk.name} is not a dthreading directory and is not empty (it holds {foreign[0]}): name a new one."
         )
-    for index in segment_indexes(names):
-        if load_segment(disk, index).strip(b"\0"):
-            raise StorageRefused(f"{disk.name} holds a replica's log, but its identity file is missing.")
 
 
 def remove_temporary_files(disk: Disk, names: list[str]) -> None:

@@ -63,6 +63,8 @@ class LogState:
     """The last whole batch, whose sync may never have completed."""
     doubtful_batch: DoubtfulBatch | None = None
     """The doubtful batch at the end of the log, if there is one."""
+    doubtful_segment: int = 0
+    """The index of the segment with the latest doubtful batch, even if that batch has been replaced."""
     rot: str | None = None
     """What is damaged, as the end of a sentence."""
 
@@ -94,6 +96,7 @@ class LogState:
                 case Doubtful(first=first, last=last):
                     slots = range(first, last + 1)
                     covered.update(slots)
+                    self.doubtful_segment = batch.header.segment - 1  # a replacement begins the next segment
                     self.doubtful.update(slot for slot in slots if slot > self.floor)
         return covered
 
@@ -102,6 +105,7 @@ class LogState:
         # A slot occurs at most once in a batch, so an intact record is that slot's latest, whatever follows it.
         covered = self.apply(batch)
         header = batch.header
+        self.doubtful_segment = header.segment
         slots = range(header.first, header.last + 1) if header.last else range(0)  # 0: the batch wrote no slot
         self.doubtful.update(slot for slot in slots if slot not in covered and slot > self.floor)
         saved = [self.entries[slot] for slot in sorted(covered - self.doubtful) if slot > self.floor]
@@ -121,7 +125,7 @@ def read_log(disk: Disk, indexes: list[int], floor: int) -> LogState:
 
 def _check_contiguous(indexes: list[int]) -> None:
     if not indexes:
-        raise RotError("its log is gone")
+        raise RotError("its log is gone: no file is named log-*")
     for index, following in itertools.pairwise(indexes):
         if following != index + 1:
             raise RotError(f"the file {segment_name(index + 1)} is missing")

@@ -17,6 +17,7 @@ import pytest
 from replicas.storage import Storage, StorageFailed, StorageLocked, StorageRefused, direct
 from replicas.storage import disk as real
 from replicas.storage.disk import Directory
+from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.replicas.storage.harness import INCARNATION, Run, accepted, header, take_snapshot, view_of
@@ -62,8 +63,8 @@ def test_snapshots_do_not_leak_file_descriptors(tmp_path: Path) -> None:
     assert used[-1] <= used[0]
 
 
-OPEN_MAX = 6
-"""The directory, its lock, the log's last file (twice) and the next one, and the snapshot."""
+OPEN_MAX = 7
+"""The directory, its lock, the log's last file (twice) and the next one, the end mark, and the snapshot."""
 
 
 def test_random_workload_on_real_directory_recovers_and_leaks_no_files(tmp_path: Path) -> None:
@@ -210,7 +211,7 @@ def test_durable_write_is_followed_by_explicit_file_sync(tmp_path: Path, monkeyp
     monkeypatch.setattr(os, "pwritev", lambda descriptor, data, at, _: written(descriptor, b"".join(data), at))
     monkeypatch.setattr(real, "_sync_file", synced)
     storage.sync([accepted(1)])
-    assert not unsynced
+    assert unsynced == {(tmp_path / END_MARK_NAME).stat().st_ino}
     storage.close()
 
 

@@ -8,7 +8,7 @@ import inspect
 import pytest
 
 from replicas.paxos.values import Durable
-from replicas.storage import Identity, MemoryStorage, SnapshotFileWriter, Storage
+from replicas.storage import Identity, MemoryStorage, Recovered, SnapshotFileWriter, Storage
 from replicas.storage.memory import MemorySnapshotWriter
 from tests.replicas.storage.harness import accepted
 
@@ -26,7 +26,7 @@ def test_memory_storage_has_same_interface_as_storage(real: type, memory: type) 
 
 def test_memory_storage_keeps_identity_but_no_log() -> None:
     storage = MemoryStorage()
-    assert storage.recovered == (Durable(), None)
+    assert storage.recovered == Recovered(Durable(), rot=None)
     storage.format(b"i" * 16)
     storage.form(b"formation")
     assert storage.identity == Identity(b"i" * 16, b"formation")

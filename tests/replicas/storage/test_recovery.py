@@ -11,6 +11,7 @@ import pytest
 
 from replicas.paxos.values import Ballot, Promised
 from replicas.storage import Storage, StorageFailed
+from replicas.storage.end_mark import END_MARK_NAME
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.replicas.storage.harness import (
     SEGMENT_BYTES,
@@ -176,6 +177,7 @@ def test_torn_tail_is_zeroed_again_after_failed_zeroing(seed: int) -> None:
     storage.sync([accepted(1, b"torn" * 700)])
     disk.kill()
     disk.open("log-0000000001").write_durable(0, bytes(512))  # as if its first sector had never been written
+    disk.remove(END_MARK_NAME)
     disk.fail_after = 7  # the directory is synced, six sectors are zeroed; their sync fails
     with pytest.raises(StorageFailed):
         open_storage(disk)

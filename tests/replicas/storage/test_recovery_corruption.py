@@ -9,6 +9,7 @@ import pytest
 
 from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Entry, EntryKind, Promised
 from replicas.storage import Storage, StorageError, StorageFailed, StorageRefused, batches
+from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.replicas.storage.harness import accepted, formatted, header, open_storage, reopen, take_snapshot
@@ -87,9 +88,10 @@ def test_corrupt_identity_or_snapshot_byte_is_detected_on_open() -> None:
 
 
 @pytest.mark.parametrize("sectors", range(1, 4))
-def test_zeroed_sector_in_last_batch_is_torn_tail(sectors: int) -> None:
+def test_zeroed_sector_in_unmarked_last_batch_is_torn_tail(sectors: int) -> None:
     """A power cut leaves zeros, so the batch was never acknowledged and is discarded."""
     disk, entries = small_log()
+    disk.remove(END_MARK_NAME)
     start, end = last_batch(disk)
     for first in range(start, end, SECTOR):
         simulation = simulation_of(disk)
@@ -123,15 +125,18 @@ def test_corrupt_or_missing_older_segment_is_detected() -> None:
         assert "is missing" in rot or "damaged at its beginning" in rot or "is not" in rot
 
 
-def test_zeroed_sector_before_last_batch_is_corruption() -> None:
-    """Only in the last batch does a zeroed sector look like one that was never written."""
+@pytest.mark.parametrize("is_marked", [True, False])
+def test_zeroed_sector_of_durable_batch_is_corruption(is_marked: bool) -> None:
+    """In the last batch, only the end mark tells a zeroed sector from one that was never written."""
     disk, _ = small_log()
+    if not is_marked:
+        disk.remove(END_MARK_NAME)
     start, end = last_batch(disk)
     for at in range(0, end, SECTOR):
         simulation = simulation_of(disk)
         simulation.open(FIRST).write(at, bytes(SECTOR))
         rot = open_storage(simulation).recovered.rot
-        assert (rot is not None) == (at < start)
+        assert (rot is not None) == (is_marked or at < start)
 
 
 def test_segment_from_another_log_is_detected() -> None:
@@ -178,8 +183,7 @@ def test_corrupt_storage_reports_corruption_and_refuses_writes() -> None:
     assert storage.identity is not None
     assert storage.recovered.rot == (
         "The data in the simulated disk is damaged: "
-        "batch 1 of its log was durable and cannot be read in log-0000000001. "
-        "This replica takes no part until it is replaced."
+        "batch 1 of its log was durable and cannot be read in log-0000000001."
     )
     for attempt in (
         lambda: storage.sync([accepted(6)]),
@@ -362,6 +366,7 @@ def test_value_containing_log_bytes_is_not_parsed_as_batch() -> None:
         assert reopen(simulation).recovered.rot is None
         simulation.kill()
         simulation.open(FIRST).write(0, bytes(SECTOR))  # torn: its first sector was never written
+        simulation.remove(END_MARK_NAME)
         recovered = Storage.open(simulation, segment_bytes=64 * SECTOR).recovered
         assert recovered.rot is None
         assert recovered.durable.entries == ()

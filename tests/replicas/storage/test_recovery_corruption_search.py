@@ -47,6 +47,8 @@ def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: i
 @pytest.mark.parametrize("number", range(4 * DIRECTORIES))
 def test_sector_and_file_corruption_is_detected_in_more_directories(number: int) -> None:
     workload, files = corruption.synced_directory(load("small"), 77 * number)
+    if number % 2:
+        files = corruption.unmarked(files)
     search = corruption.RotSearch(load("small"), files)
     search.all(corruption.sectors(workload, files, random.Random(number), misdirected=20))
     search.all(corruption.wholes(files))
@@ -152,7 +154,7 @@ def test_rolled_back_directory_opens_as_its_earlier_state() -> None:
 
 def test_single_rolled_back_file_is_detected_if_others_contradict_it() -> None:
     """An older segment does not match its successors, and an older snapshot lacks the dropped entries. A rollback of
-    only the identity or the newest segment is undetectable, since no other file refers to them.
+    only the identity is undetectable, since no other file refers to it.
     """
     told = [_roll_back_each_file(*corruption.synced_directory(load("small"), 50 * number)) for number in range(6)]
     assert sum(told) > 10
@@ -161,7 +163,6 @@ def test_single_rolled_back_file_is_detected_if_others_contradict_it() -> None:
 def _roll_back_each_file(workload: Workload, files: Files) -> int:
     """Rolls back each file to earlier points of the last process. Returns how often that was detected."""
     package, life, told = load("small"), workload.lives[-1], 0
-    newest = corruption.RotSearch(package, files).newest[0]
     _, now, _ = opened(package, files)
     assert isinstance(now, Outcome)
     for prefix in range(0, len(life.ops), 3):
@@ -173,7 +174,7 @@ def _roll_back_each_file(workload: Workload, files: Files) -> int:
             _, outcome, _ = opened(package, files | {name: earlier[name]})
             assert isinstance(outcome, Outcome), outcome
             told += outcome.told is not None
-            if outcome.told is None and name.startswith("log-") and name != newest:
+            if outcome.told is None and name.startswith("log-"):
                 assert outcome.view == now.view, f"{name} of operation {prefix} was rolled back"
             if outcome.told is None and name == "identity":
                 assert outcome.view[1:] == now.view[1:]

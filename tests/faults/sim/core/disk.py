@@ -8,6 +8,9 @@ be short again. All randomness comes from the rng passed in, so a seed reproduce
 Faults on demand: `cut_power_after` (power fails during that operation, which may be partly done), `fail_after`
 (that write or sync raises EIO, and the system then treats the data as written, as Linux does), `capacity` (ENOSPC
 beyond it), and `flip` for bit rot.
+
+A power cut may revert or empty the end mark too. But writing it is no operation at which a fault is scheduled, and it
+draws nothing from the rng, so that a recorded seed has the same faults with and without the mark.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR, StorageLocked
 
 __all__ = ["PowerCut", "SimulatedDisk", "SimulatedFile"]
@@ -192,6 +196,14 @@ class SimulatedFile:
         assert self._life == self._disk.life, "a file that was opened before the end of its process is used after it"
 
 
+class SimulatedEndMark(SimulatedFile):
+    """The end mark's file, whose writes take no room and never fail."""
+
+    def write(self, offset: int, data: bytes) -> None:
+        self._check()
+        self._inode.write(offset, data)
+
+
 class SimulatedDisk:
     """Implements `replicas.storage.Disk`, with extra members for injecting faults."""
 
@@ -217,6 +229,7 @@ class SimulatedDisk:
         self._names: dict[str, Inode] = {}
         self._durable_names: dict[str, Inode] = {}
         self._changes: list[NameChange] = []
+        self._end_mark: Inode | None = None
 
     # --- replicas.storage.Disk ------------------------------------------------------------------------------------
 
@@ -230,13 +243,16 @@ class SimulatedDisk:
         self._locked = True
 
     def names(self) -> list[str]:
-        return sorted(self._names)
+        return sorted(self._names if self._end_mark is None else [*self._names, END_MARK_NAME])
 
     def open(self, name: str) -> SimulatedFile:
         return SimulatedFile(self, self._find(name))
 
     def create(self, name: str) -> SimulatedFile:
         inode = Inode()
+        if name == END_MARK_NAME:
+            self._end_mark = inode
+            return SimulatedEndMark(self, inode)
         self._change(NameChange(name, inode))
         return SimulatedFile(self, inode)
 
@@ -247,7 +263,10 @@ class SimulatedDisk:
 
     def remove(self, name: str) -> None:
         self._find(name)
-        self._change(NameChange(name, None))
+        if name == END_MARK_NAME:
+            self._end_mark = None
+        else:
+            self._change(NameChange(name, None))
 
     def sync(self) -> None:
         power_goes = self.begin_operation()
@@ -280,6 +299,8 @@ class SimulatedDisk:
         for name in sorted(names):
             names[name].settle(self.rng)
         self._names, self._durable_names, self._changes = names, dict(names), []
+        if self._end_mark is not None:
+            self._end_mark.settle(random.Random(self.operations))
 
     def clone(self, rng: random.Random) -> SimulatedDisk:
         """Return an independent copy of the disk with its own rng."""
@@ -296,6 +317,7 @@ class SimulatedDisk:
         for change in self._changes:
             inode = counterpart(change.inode) if change.inode is not None else None
             other._changes.append(NameChange(change.name, inode, change.freed))
+        other._end_mark = self._end_mark and self._end_mark.copy()
         return other
 
     def contents(self, name: str) -> bytes:
@@ -348,6 +370,8 @@ class SimulatedDisk:
             raise OSError(errno.ENOSPC, "No space left on device")
 
     def _find(self, name: str) -> Inode:
+        if name == END_MARK_NAME and self._end_mark is not None:
+            return self._end_mark
         if name not in self._names:
             raise FileNotFoundError(errno.ENOENT, "No such file or directory", name)
         return self._names[name]

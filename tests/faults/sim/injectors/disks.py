@@ -11,6 +11,7 @@ import random
 from typing import TYPE_CHECKING
 
 from replicas.replica.core import Replica
+from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
 from tests.faults.sim.core.host import SYNC_US
 from tests.faults.sim.injectors.common import Injector, a_while_us, any_host, crash, down_us
@@ -75,6 +76,7 @@ def _rot(simulation: Simulation, rng: random.Random) -> None:
     written = [
         (name, at)
         for name in disk.names()
+        if name != END_MARK_NAME  # a damaged mark is ignored
         for at in range(0, len(disk.contents(name)), SECTOR)
         if disk.contents(name)[at : at + SECTOR].strip(b"\0")
     ]

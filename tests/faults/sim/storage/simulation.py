@@ -187,7 +187,7 @@ class Directory:
         if self.disk.last_durable is None:
             return None
         inode, offset, length = self.disk.last_durable
-        names = [name for name in self.disk.names() if self.disk._names[name] is inode]
+        names = [name for name, named in sorted(self.disk._names.items()) if named is inode]
         return (names[0], offset, length) if names else None
 
     def _damage(self, name: str, offset: int, length: int) -> None:

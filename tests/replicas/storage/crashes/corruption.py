@@ -2,11 +2,11 @@
 """Corruption at rest: damages every byte, sector and file of a fully synced directory in the common ways.
 
 Each corruption must be reported (as corruption or a refusal, in a message naming the file), or make slots
-doubtful if it is in the newest batch, or change nothing if it is in unused bytes. Exactly three cases cannot be
-detected from one disk: a zeroed sector in the newest batch looks like an unfinished write; a newest segment that
-is missing or truncated after a batch looks as if the rest was never written; and a rollback of all files looks
-like that earlier state. An unacknowledged batch lost in a power cut may reappear in its place, as if it had
-survived. A missing snapshot is reported whenever the log does not hold everything from the first slot on.
+doubtful if it is in the newest batch, or change nothing if it is in unused bytes. A rollback of all files cannot be
+detected from one disk. Without the end mark, neither can two more cases: a zeroed sector in the newest batch looks
+like an unfinished write, and a newest segment that is missing or truncated after a batch looks as if the rest was
+never written. An unacknowledged batch lost in a power cut may reappear in its place, as if it had survived. A
+missing snapshot is reported whenever the log does not hold everything from the first slot on.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from types import ModuleType
 from typing import Final, NamedTuple
 
 from replicas.paxos.values import Ballot, Entry, Promised
+from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
 from tests.replicas.storage.crashes.oracle import Outcome, brief
 from tests.replicas.storage.crashes.package_copy import SEGMENT_BYTES
@@ -27,7 +28,7 @@ from tests.replicas.storage.crashes.recorder import Files, RecordingDisk
 from tests.replicas.storage.crashes.search import opened
 from tests.replicas.storage.crashes.workload import Workload
 
-__all__ = ["Damaged", "RotSearch", "bare", "synced_directory"]
+__all__ = ["Damaged", "RotSearch", "bare", "synced_directory", "unmarked"]
 
 ONE_BIT: Final = "one bit"
 ALL_BITS: Final = "all bits"
@@ -75,6 +76,11 @@ def bare(package: ModuleType, seed: int) -> Files:
             if not package.store.read_log(disk, package.store.segment_indexes(disk.names()), 0).entries:
                 return files
         seed += 1
+
+
+def unmarked(files: Files) -> Files:
+    """The files without the end mark, which would hide a fault in the other checks of the log's end."""
+    return {name: data for name, data in files.items() if name != END_MARK_NAME}
 
 
 def _left_by(package: ModuleType, seed: int) -> tuple[Workload, Files, int]:
@@ -174,6 +180,8 @@ class RotSearch:
 
     def _as_if_never_written(self, damage: Damaged) -> list[Outcome]:
         """The outcomes allowed if a corruption makes the newest batch look wholly or partly unwritten."""
+        if END_MARK_NAME in self.files:
+            return []
         if damage.what in ("gone", "cut short"):
             return self.earlier
         return self.earlier[:1] if damage.what == "stale" or _is_zeroed(damage) else []

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
 from tests.replicas.storage.crashes.recorder import CHANGES, Files, Op
 
@@ -56,9 +57,12 @@ class Unsynced:
         self.names = {name: number for number, name in enumerate(sorted(base), 1)}
         self.contents = {number: base[name] for name, number in self.names.items()}
         self.atoms: list[Atom] = []
+        self._end_mark: Files = {}
 
     def apply(self, index: int, op: Op) -> None:
         """Adds the next operation. All but the last one have completed."""
+        if op.end_mark:
+            self._end_mark = {END_MARK_NAME: op.end_mark}
         if op.kind in CHANGES:
             pieces = _pieces(op.offset, len(op.data)) if op.kind == "write" else ((0, 0),)
             self.atoms.append(Atom(index, op, pieces))
@@ -75,7 +79,7 @@ class Unsynced:
     def after(self, masks: tuple[int, ...], damage: Damage | None = None) -> Files:
         """The directory after a crash that exactly these unsynced pieces survive."""
         names, contents = self._fold(self.atoms, masks, damage)
-        return {name: contents.get(number, b"") for name, number in names.items()}
+        return {name: contents.get(number, b"") for name, number in names.items()} | self._end_mark
 
     def _fold(
         self, atoms: list[Atom], masks: tuple[int, ...] | list[int], damage: Damage | None

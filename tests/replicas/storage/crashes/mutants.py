@@ -8,8 +8,10 @@ fails, and reports how many states that took.
 from __future__ import annotations
 
 import random
+from types import ModuleType
 from typing import Final, NamedTuple
 
+from replicas.storage.end_mark import END_MARK_NAME
 from tests.replicas.storage.crashes import corruption, disk_errors
 from tests.replicas.storage.crashes.package_copy import Edit, load
 from tests.replicas.storage.crashes.search import Search
@@ -205,6 +207,26 @@ MUTANTS: Final = (
     _mutant("a snapshot's contents are not checked", "rot", ("Snapshots.load", "false", "digest")),
     _mutant("a snapshot's header is not checked", "rot", ("read_header", "false", "crc32")),
     _mutant("the identity is not checked", "rot", ("read_identity", "false", "crc32")),
+    _mutant("the end mark is not written", "lost end", ("WriteAheadLog.write", "skips", "advance")),
+    _mutant("the end mark is not read", "lost end", ("End.is_beyond", "returns", "False")),
+    _mutant(
+        "the end mark lags by a batch",
+        "lost end",
+        ("WriteAheadLog.write", "replaces", "advance: self.end_mark.advance(self._number - 1, self._last, segment)"),
+    ),
+    _mutant("a member's lost end is taken for a copy", "lost end", ("End.may_be_of_a_copy", "false", "has_peers")),
+    _mutant(
+        "the end mark is written before its batch",
+        "crashes",
+        (
+            "WriteAheadLog.write",
+            "replaces",
+            (
+                "write_durable: self.end_mark.advance(self._number + 1, self._last, segment); "
+                "self._file.write_durable(self._position, batch)"
+            ),
+        ),
+    ),
     _mutant("after a failed sync it goes on", "failing", ("Fuse.blow", "skips", "self reason")),
     _mutant(
         "a failed sync is tried again",
@@ -230,14 +252,26 @@ def hunt(mutant: Mutant) -> Caught | None:
             if found is not None:
                 return Caught(mutant.name, mutant.by, tried, found.violation.splitlines()[0])
         return None
+    if mutant.by == "lost end":
+        return _hunt_lost_end(mutant, package)
     if mutant.by == "rot":
         return _hunt_rot(mutant, package)
     problems, tried = disk_errors.every_failure(package, SEED)
     return Caught(mutant.name, mutant.by, tried, problems[0].splitlines()[-1]) if problems else None
 
 
+def _hunt_lost_end(mutant: Mutant, package: ModuleType) -> Caught | None:
+    workload, files = corruption.synced_directory(package, SEED)
+    files.setdefault(END_MARK_NAME, b"")  # so that the search allows no loss, even if the mutant has written no mark
+    search = corruption.RotSearch(package, files)
+    search.all(corruption.sectors(workload, files, random.Random(SEED), misdirected=0))
+    if not search.problems:
+        return None
+    return Caught(mutant.name, mutant.by, search.count, search.problems[0].splitlines()[-1].strip())
+
+
 def _hunt_rot(mutant: Mutant, package: object) -> Caught | None:
-    search = corruption.RotSearch(package, corruption.bare(load("small"), BARE_SEED))  # type: ignore[arg-type]
+    search = corruption.RotSearch(package, corruption.unmarked(corruption.bare(load("small"), BARE_SEED)))  # type: ignore[arg-type]
     search.all(corruption.wholes(search.files))
     tried = search.count
     if search.problems:
@@ -247,6 +281,7 @@ def _hunt_rot(mutant: Mutant, package: object) -> Caught | None:
         workload, files = corruption.synced_directory(
             load("small"), seed
         )  # the directory is written by the unmodified package, and read by the mutant
+        files = corruption.unmarked(files)
         search = corruption.RotSearch(package, files)  # type: ignore[arg-type]
         few = corruption.flips(files, (corruption.ONE_BIT,), every=37)
         for damages in (corruption.sectors(workload, files, random.Random(seed), 4), corruption.wholes(files), few):

@@ -4,6 +4,9 @@
 It loses nothing itself; crash_model.py defines what a power cut may leave. A durable write is recorded as a write
 and a sync of that range, so that a crash can fall between them. `during` lets a workload simulate another
 thread's action in the middle of an operation, without a thread.
+
+A write of the end mark is no operation, but is noted on the one before it. So every crash state has the newest mark,
+which is the one most likely to cause a false refusal.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import StorageLocked
 
 __all__ = ["CHANGES", "Files", "Inode", "Killed", "Op", "RecordedFile", "RecordingDisk"]
@@ -38,6 +42,8 @@ class Op(NamedTuple):
     data: bytes = b""
     new: str = ""
     failed: bool = False
+    end_mark: bytes = b""
+    """What was written to the end mark between this operation and the next."""
 
     def __str__(self) -> str:
         end = "  FAILED" if self.failed else ""
@@ -88,7 +94,10 @@ class RecordedFile:
 
     def write(self, offset: int, data: bytes) -> None:
         data = bytes(data)
-        self._record("write", offset, data)
+        if self._inode.name == END_MARK_NAME:
+            self._disk.ops[-1] = self._disk.ops[-1]._replace(end_mark=data)
+        else:
+            self._record("write", offset, data)
         self._inode.put(offset, data)
 
     def write_durable(self, offset: int, data: bytes) -> None:
@@ -154,7 +163,9 @@ class RecordingDisk:
 
     def create(self, name: str) -> RecordedFile:
         inode = self.inodes.get(name)
-        if inode is None:
+        if name == END_MARK_NAME:
+            inode = self.inodes[name] = Inode(0, name)
+        elif inode is None:
             inode = self._inode(name)
             self.record(Op("create", inode.number, name))
             self.inodes[name] = inode
