@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator
 from heapq import nsmallest
 from typing import Any, Final, NamedTuple
 
-from dthreading.errors import ProtocolError
 from dthreading.wire.admin.answers import RunningMethod, ShownAge, ShownHolder, ShownObject, ShownParty, ShownSession
 from dthreading.wire.admin.listing import key_of
 from dthreading.wire.auth.rights import Rights
@@ -67,7 +66,7 @@ class Observer(NamedTuple):
     """Returns (object, method name, seconds so far) for each method of a user's class that is running for long."""
 
     def answer(self, machine: Machine, query: Query) -> QueryAnswer:
-        """Answers a query about the replicated state. Raises ProtocolError if its name or arguments are wrong."""
+        """Answers a query about the replicated state. It must have passed `check_report_query`."""
         report = self._run_query(machine, query)
         if query.name == OBJECTS_QUERY:
             self.complete_objects(machine, report)
@@ -77,15 +76,9 @@ class Observer(NamedTuple):
 
     def _run_query(self, machine: Machine, query: Query) -> Any:
         """Returns the report without any times. Its type depends on the query."""
-        try:
-            if query.name == _JEOPARDY_QUERY:
-                return self.sessions_in_jeopardy(machine, *query.arguments)
-            return machine.describe(query.name, query.arguments)
-        except (KeyError, TypeError):
-            # The query is the client's, unchecked. An unknown name raises KeyError, and a wrong argument raises
-            # TypeError wherever the report first uses it. Reports only read, so nothing is left half done.
-            count = len(query.arguments)
-            raise ProtocolError(f"no question {query.name!r} with {count} arguments is known") from None
+        if query.name == _JEOPARDY_QUERY:
+            return self.sessions_in_jeopardy(machine, *query.arguments)
+        return machine.describe(query.name, query.arguments)
 
     def complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
         """Adds the ages of holders, waiters and backlogs, and any slow method that is running."""
@@ -132,9 +125,9 @@ class Observer(NamedTuple):
             for start in range(0, len(sessions), COUNTED_AT_ONCE):
                 yield self.leadership.count_in_jeopardy(sessions[start : start + COUNTED_AT_ONCE], self.now_ms)
 
-    def sessions_in_jeopardy(self, machine: Machine, most: int, namespaces: Iterable[object]) -> list[ShownSession]:
+    def sessions_in_jeopardy(self, machine: Machine, most: int, namespaces: Iterable[str]) -> list[ShownSession]:
         """Returns up to `most` sessions in jeopardy, from these namespaces."""
-        rights = Rights(namespaces=tuple(map(str, namespaces)))
+        rights = Rights(namespaces=tuple(namespaces))
         in_jeopardy = [
             session
             for session in machine.sessions.values()

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-from dthreading.errors import ProtocolError
 from dthreading.wire.admin.answers import ShownObject
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import MoveOn, Query, QueryAnswer
@@ -20,6 +19,7 @@ from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.consensus import Consensus, Role
 from replicas.replica.admin import operator_commands
 from replicas.replica.admin.observer import OBJECTS_QUERY, Observer
+from replicas.replica.admin.report_errors import check_report_query, containing_bugs
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.early_releases import EarlyReleases
 from replicas.replica.members import class_requests
@@ -149,7 +149,7 @@ class Queries:
     ) -> None:
         """Answers a query, now or later. `releases` is None unless this replica leads.
 
-        Raises ProtocolError if the query is unknown.
+        Raises ProtocolError if the query is unknown, or its arguments are wrong.
         """
         if self._members.is_query(query.name):
             self._members.asked(connection, query, now_ms, output)
@@ -159,12 +159,14 @@ class Queries:
             self._record(connection, query, machine, output)
         elif query.name == "status":
             output.to_clients.append((connection, QueryAnswer(query.number, self._read_status())))
-        elif releases is not None and releases.last in self._clients.pending:
-            # A release has been answered early, and the state does not show it yet.
-            releases.flush()
-            self.delayed.append(_DelayedQuery(releases.last, connection, query))
         else:
-            self._inspect(connection, query, machine, output)
+            check_report_query(query)
+            if releases is not None and releases.last in self._clients.pending:
+                # A release has been answered early, and the state does not show it yet.
+                releases.flush()
+                self.delayed.append(_DelayedQuery(releases.last, connection, query))
+            else:
+                self._inspect(connection, query, machine, output)
 
     def gone(self, connection: int) -> None:
         """Forgets the commands and searches of a connection that has ended."""
@@ -177,7 +179,8 @@ class Queries:
             slices = search_objects(machine, *query.arguments)
             self.searches.append(_Search(connection, query, machine, slices, self._clocks().steady_us))
         else:
-            output.to_clients.append((connection, self._observer().answer(machine, query)))
+            with containing_bugs(connection, query, output):
+                output.to_clients.append((connection, self._observer().answer(machine, query)))
 
     def continue_searches(self, output: ReplicaOutput) -> None:
         """Does slices for as long as has passed since the last slice, between `SEARCH_US_MIN` and `SEARCH_US_MAX`.
@@ -196,17 +199,14 @@ class Queries:
 
     def _continue_oldest_search(self, output: ReplicaOutput) -> None:
         """Does one slice, or answers the query after the last."""
-        search = self.searches[0]
-        try:
+        search = self.searches.pop(0)
+        with containing_bugs(search.connection, search.query, output):
             listed = next(search.slices)
-        except TypeError:
-            del self.searches[0]
-            self._refuse_arguments(search.connection, search.query, output)
-            return
-        if listed is not None:
-            del self.searches[0]
-            self._observer().complete_objects(search.machine, listed)
-            output.to_clients.append((search.connection, QueryAnswer(search.query.number, listed)))
+            if listed is None:
+                self.searches.insert(0, search)
+            else:
+                self._observer().complete_objects(search.machine, listed)
+                output.to_clients.append((search.connection, QueryAnswer(search.query.number, listed)))
 
     def _restart_timeouts(self, now_us: int, output: ReplicaOutput) -> None:
         """Sends `MoveOn` to the clients of slow searches. It is the only message that every release's commands skip."""
@@ -233,11 +233,4 @@ class Queries:
             if leads and release in self._clients.pending:
                 return
             del self.delayed[0]
-            try:
-                self._inspect(connection, query, machine, output)
-            except (TypeError, ProtocolError):
-                self._refuse_arguments(connection, query, output)
-
-    def _refuse_arguments(self, connection: int, query: Query, output: ReplicaOutput) -> None:
-        output.disconnect.append((connection, f"{query.name!r} was asked with arguments that it does not take"))
-        self._clients.remove_connection(connection)
+            self._inspect(connection, query, machine, output)

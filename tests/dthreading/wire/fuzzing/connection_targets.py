@@ -12,7 +12,6 @@ import logging
 import random
 from typing import Any, Final
 
-from dthreading.errors import ProtocolError
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.auth.handshake import Binding, Connector
@@ -102,10 +101,7 @@ class _Daemon:
         self.replica.client_gone(connection)
 
     def on_query(self, connection: int, query: wire.Query, body: bytes) -> None:
-        try:
-            self.on_client_message(connection, query, body)
-        except TypeError:
-            raise ProtocolError("arguments that it does not take") from None
+        self.on_client_message(connection, query, body)
 
     def on_replica_connected(self, connection: Any) -> None:
         def introduced(body: bytes) -> None:

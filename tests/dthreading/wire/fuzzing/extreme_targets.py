@@ -211,7 +211,7 @@ class _ExtremeScenario(_Scenario):
             assert isinstance(heard, wire.Query)
             if len(body) <= limits.COMMAND_BYTES_MAX and not address_error(heard):
                 self.group.replicas[home].on_client_message(connection, heard, body)
-        except (ProtocolError, TypeError):  # the daemon says ProtocolError for a query with too many arguments
+        except ProtocolError:
             pass
         self.group.deliver_all()
         self.group.replicas[home].client_gone(connection)

@@ -222,7 +222,7 @@ def operators(rng: random.Random) -> int:
             heard = codec.decode(body)
             assert isinstance(heard, wire.Query)
             group.replicas[home].on_client_message(100 + number, heard, body)
-        except (ProtocolError, TypeError):  # the daemon says ProtocolError for a query with too many arguments
+        except ProtocolError:
             group.replicas[home].client_gone(100 + number)
         else:
             asked[100 + number] = home

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The query of `dthreading show`: its answers are bounded, and no argument harms the replica."""
 
-from contextlib import suppress
 from itertools import product
 
 from dthreading.wire.admin.listing import CONTENTS_MAX
@@ -19,16 +18,15 @@ def test_answer_is_bounded(served_version: int) -> None:
     assert sum(len(value) for _, value, _, _ in rows) <= ANSWER_BYTES
 
 
-def test_bad_arguments_raise_only_what_the_replica_refuses(served_version: int) -> None:
+def test_contents_accepts_any_limit_and_places(served_version: int) -> None:
     client = client_of(served_version)
     client.attach("Queue", "jobs", 0, False).put(True, b"item")
     client.attach("Dict", "prices").store(b"sa", b"m1", None)
     client.attach("List", "empty").size()
     machine = client.bench.machine
-    odd = (None, -1, 2**63, 1.5, "a", b"+", {}, {1: 2}, (None, 0, -(2**63), b"", b"+\xff", "a"))
-    for name, most, places in product(("jobs", "prices", "empty", "none", {}), (9, *odd), odd):
-        with suppress(KeyError, TypeError):
-            assert len(machine.describe("contents", ("n", name, most, places))["rows"]) <= 1
+    odd = (None, 0, -(2**63), b"", b"+\xff", "a")
+    for name, most, places in product(("jobs", "prices", "empty", "none"), (9, -1, 2**63), ((), odd)):
+        assert len(machine.describe("contents", ("n", name, most, places))["rows"]) <= 1
     assert machine.describe("contents", ("n", "prices", 9, (b"sa",)))["rows"] == [(b"sa", b"m1", 2, None)]
 
 
@@ -45,8 +43,4 @@ def test_taken_items_are_shown_for_their_session_only(served_version: int) -> No
         {"session": session, "title": "Queue jobs", "grant": 1, "queue": ("n", "jobs")}
     ]
     assert describe("contents", ("n", "jobs", 9, (), session))["rows"] == [(b"", b"first", 5, None)]
-    for odd in -1, 1.5, "a", {1: 2}:
-        with suppress(TypeError):
-            assert describe("holds", (odd,)) == []
-        with suppress(TypeError):
-            assert describe("contents", ("n", "jobs", 9, (), odd))["rows"] == []
+    assert describe("holds", (-1,)) == describe("contents", ("n", "jobs", 9, (), -1))["rows"] == []

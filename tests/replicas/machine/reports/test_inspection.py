@@ -61,18 +61,3 @@ def test_describe_truncates_oversized_labels(bench: Bench) -> None:
         client.attach("Lock", f"l{number}").acquire(True, 1)
     for query in ("locks", "sessions"):
         assert len(encode(QueryAnswer(1, bench.machine.describe(query)))) < 100_000
-
-
-def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> None:
-    """The filter may be as long as a frame, and there may be a hundred thousand objects."""
-    written: list[int] = []
-
-    class Part:
-        def __str__(self) -> str:
-            written.append(1)
-            return "l1"
-
-    for number in range(20):
-        ann.attach("Lock", f"l{number}").acquire(True, 1)
-    assert len(bench.machine.describe("locks", (Part(),))) == 11
-    assert len(written) == 1

@@ -31,6 +31,7 @@ OPERATOR = 7
 class Clock:
     now_ms: int = 0
     slice_ms: int = 20
+    fails_once: bool = False
 
     def read(self, life: int) -> HostClocks:
         return HostClocks(boot=life, steady_us=self.now_ms * 1000, host=0, wall_us=0)
@@ -38,6 +39,9 @@ class Clock:
     def search_objects(self, *arguments: Any) -> Iterator[object]:
         for result in inspection.search_objects(*arguments):
             self.now_ms += self.slice_ms
+            if self.fails_once:
+                self.fails_once = False
+                raise KeyError
             yield result
 
 
@@ -177,8 +181,11 @@ def test_search_ends_with_its_connection(replica: Replica) -> None:
     assert list(filter(None, answers(replica))) == [{2: []}]
 
 
-@pytest.mark.parametrize("arguments", [("", "many"), ("", 5, 5)])
-def test_search_with_wrong_arguments_ends_its_connection(replica: Replica, arguments: tuple[object, ...]) -> None:
-    ask(replica, *arguments)
-    assert replica.take().disconnect == [(OPERATOR, "'locks' was asked with arguments that it does not take")]
-    assert not replica.wants_iteration
+def test_search_that_fails_is_logged_and_leaves_other_searches_alone(replica: Replica, clock: Clock) -> None:
+    ask(replica)
+    ask(replica, "absent", connection=2)
+    clock.fails_once = True
+    output = replica.take()
+    assert [connection for connection, _ in output.disconnect] == [OPERATOR]
+    assert [type(fault.__cause__) for fault in output.faults] == [KeyError]
+    assert list(filter(None, answers(replica))) == [{2: []}]
