@@ -2,7 +2,7 @@
 """Answers the query `status`, which names the largest objects of each quota that is nearly used up.
 
 In a large state, the names are searched for in slices. Most commands begin with a status, so that search does not wait
-its turn among the replica's other searches (`replicas/replica/admin/queries.py`).
+its turn among the replica's other searches (`replicas/replica/admin/searches.py`).
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.server import Daemon
-from replicas.replica.admin.queries import SEARCH_US_MAX
 from replicas.replica.admin.quota_report import name_largest_objects
+from replicas.replica.admin.searches import SEARCH_US_MAX
 
 __all__ = ["StatusService"]
 

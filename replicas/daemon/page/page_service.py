@@ -22,7 +22,7 @@ from replicas.daemon.page.page_server import PageServer
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.bound_sockets import bind_service
-from replicas.replica.admin.queries import SILENCE_US_MAX
+from replicas.replica.admin.searches import SILENCE_US_MAX
 
 if TYPE_CHECKING:
     from dthreading.wire.auth.keys import Certificates

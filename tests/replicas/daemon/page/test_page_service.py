@@ -14,7 +14,7 @@ from dthreading.wire.messages import MoveOn, Query, QueryAnswer
 from replicas.daemon.page.page_service import PATTERNS_BYTES_MAX
 from replicas.daemon.page.round_cache import IDLE_S
 from replicas.daemon.settings.address import BadOptions
-from replicas.replica.admin import queries
+from replicas.replica.admin import searches
 from tests.replicas.daemon.harness import Running
 
 
@@ -51,7 +51,7 @@ def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
 ) -> None:
     """A filter needs two searches, which together outlast the time after which the cache counts as idle."""
     running.client().acquire("orders")
-    search = queries.search_objects
+    search = searches.search_objects
 
     def search_slowly(*arguments: Any) -> Iterator[Any]:
         ends_s = running.loop.time() + 7
@@ -59,13 +59,13 @@ def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
             yield None
         yield from search(*arguments)
 
-    monkeypatch.setattr(queries, "search_objects", search_slowly)
+    monkeypatch.setattr(searches, "search_objects", search_slowly)
     for name in ("SEARCHED_AT_ONCE", "SEARCH_US_MAX", "SILENCE_US_MAX"):
-        monkeypatch.setattr(queries, name, 0)
+        monkeypatch.setattr(searches, name, 0)
     operator = running.operator()
     operator.write(Query(1, "overview", ("ord",)))
     for _ in range(4):
-        running.loop.until(lambda: running.daemon.core._queries.searches or operator.closed)
+        running.loop.until(lambda: running.daemon.core._queries.searches.unfinished or operator.closed)
         running.loop.advance(3.5)
         operator.take(MoveOn)
     document = json.loads(operator.take(QueryAnswer).value)

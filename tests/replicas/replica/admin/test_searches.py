@@ -17,7 +17,7 @@ from replicas.daemon.sockets.admin_client import ANSWER_S
 from replicas.machine import log_commands
 from replicas.machine.reports import inspection
 from replicas.objects.clock import HostClocks
-from replicas.replica.admin import queries
+from replicas.replica.admin import searches
 from replicas.replica.core import Replica
 from tests.replicas.machine.harness import Bench
 from tests.replicas.replica.harness import Group
@@ -50,14 +50,14 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """The replica's clock, which each slice advances."""
     clock = Clock()
     monkeypatch.setattr(Replica, "_clocks_from_ticks", clock.read)
-    monkeypatch.setattr(queries, "search_objects", clock.search_objects)
+    monkeypatch.setattr(searches, "search_objects", clock.search_objects)
     return clock
 
 
 @pytest.fixture
 def replica(bench: Bench, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Replica:
     """A replica with the state of `bench`. Its fullest queues are in different slices."""
-    for module in (inspection, queries):
+    for module in (inspection, searches):
         monkeypatch.setattr(module, "SEARCHED_AT_ONCE", SLICE)
     client = bench.open()
     for number in range(QUEUES):
