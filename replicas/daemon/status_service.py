@@ -13,15 +13,16 @@ from typing import Final, NamedTuple
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon.health_check import HealthCheck
+from replicas.daemon.page.round_cache import ROUND_S
 from replicas.daemon.server import Daemon
 from replicas.replica.admin.quota_report import name_largest_objects
 from replicas.replica.admin.searches import SEARCH_US_MAX
 
 __all__ = ["StatusService"]
 
-WAIT_S_MAX: Final = 1.5
+WAIT_S_MAX: Final = 0.75 * ROUND_S
 """After this long, a status is sent without the names that are missing. The live page shows "no answer" for a member
-whose status takes longer than a round of 2 s, and commands give up after 5 s.
+whose status takes longer than a round.
 """
 
 

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.overview import PageAddress
+from dthreading.wire.admin.timeouts import KEEPALIVE_INTERVAL_S, query_keepalive
 from dthreading.wire.auth.certificates import NEEDED
-from dthreading.wire.messages import MoveOn, Query, QueryAnswer
+from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon.page.overview import Overview, PageQuery
 from replicas.daemon.page.page_keys import PageKeys
 from replicas.daemon.page.page_server import PageServer
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.bound_sockets import bind_service
-from replicas.replica.admin.searches import SILENCE_US_MAX
 
 if TYPE_CHECKING:
     from dthreading.wire.auth.keys import Certificates
@@ -147,7 +147,7 @@ class PageService:
         return {"url": self._page.url, "key": key, "ticket": ticket, "fingerprint": fingerprint}
 
     async def _send_overview(self, connection: int, number: int, view: PageQuery) -> None:
-        keepalive = self._loop.spawn(self._keep_alive(connection), "keep an operator's connection alive")
+        keepalive = self._loop.spawn(self._send_keepalives(connection), "keep an operator's connection alive")
         try:
             self._daemon.clients.send(connection, QueryAnswer(number, await self._overview.document(view)))
         except Exception:  # noqa: BLE001 - it must not end the replica
@@ -156,11 +156,11 @@ class PageService:
         finally:
             keepalive.cancel()
 
-    async def _keep_alive(self, connection: int) -> None:
-        """Sends `MoveOn` until it is cancelled, as a slow search does, so that the command does not time out."""
+    async def _send_keepalives(self, connection: int) -> None:
+        """Runs until it is cancelled, so that the command does not time out."""
         while True:
-            await asyncio.sleep(SILENCE_US_MAX / 1e6)
-            self._daemon.clients.send(connection, MoveOn("the overview is still being made"))
+            await asyncio.sleep(KEEPALIVE_INTERVAL_S)
+            self._daemon.clients.send(connection, query_keepalive("the overview is still being made"))
 
 
 def _load_certificate(address: Address, issued: Certificates | None) -> Certificate:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import limits
+from dthreading.wire.admin.timeouts import MEMBER_TIMEOUT_S
 from dthreading.wire.auth.handshake import NONCE_BYTES, Connector, Relayed, refusal
 from dthreading.wire.auth.keys import Identity
 from dthreading.wire.codec import decode, encode
@@ -24,9 +25,6 @@ from replicas.daemon.sockets.streams import Stream
 from replicas.daemon.sockets.tls_streams import binding, dial
 
 __all__ = ["AdminConnection", "MemberClient"]
-
-ANSWER_S: Final = 3.0
-"""How long a member may take to answer. For some queries the member itself waits a second for a client."""
 
 OWN_ANSWER_S: Final = 10.0
 """How long this replica may take to answer itself. It cannot be unreachable, but a search gets only half its time."""
@@ -117,7 +115,7 @@ class AdminConnection(Connection):
 
 
 class _OwnConnection(AdminConnection):
-    """A replica's connection to itself. It skips the `MoveOn` that a slow search sends."""
+    """A replica's connection to itself. It skips the `query_keepalive` of a slow search."""
 
     __slots__ = ()
 
@@ -149,7 +147,7 @@ class MemberClient:
             self._relayed.add(server)
         is_own = server == self._own_address
         try:
-            async with asyncio.timeout(OWN_ANSWER_S if is_own else ANSWER_S):
+            async with asyncio.timeout(OWN_ANSWER_S if is_own else MEMBER_TIMEOUT_S):
                 if connection is None or connection.closed:
                     identity = self._next_identity(server)
                     connection_class = _OwnConnection if is_own else AdminConnection

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from dthreading.wire.admin.answers import ShownObject
-from dthreading.wire.messages import MoveOn, Query, QueryAnswer
+from dthreading.wire.admin.timeouts import KEEPALIVE_INTERVAL_S, query_keepalive
+from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.core import Machine
 from replicas.machine.reports.inspection import SEARCHED_AT_ONCE, search_objects
 from replicas.objects.clock import HostClocks
@@ -19,18 +20,13 @@ from replicas.replica.admin.observer import OBJECTS_QUERY, Observer
 from replicas.replica.admin.report_errors import containing_bugs
 from replicas.replica.output import ReplicaOutput
 
-__all__ = ["SEARCH_US_MAX", "SILENCE_US_MAX", "Searches", "needs_slices"]
+__all__ = ["SEARCH_US_MAX", "Searches", "needs_slices"]
 
 SEARCH_US_MIN: Final = 10_000
 """An iteration searches for at least this long, or the pauses between iterations would take longer than the search."""
 
 SEARCH_US_MAX: Final = 100_000
 """After searching for this long, an iteration begins no further slice. It is far below the election timeout."""
-
-SILENCE_US_MAX: Final = 3_000_000
-"""How long a client waits for its search without a message. A command gives up after 5 s of silence. The live page
-of another replica accepts no message but the answer, and has given up after 3 s.
-"""
 
 
 def needs_slices(query: Query, machine: Machine) -> bool:
@@ -80,7 +76,7 @@ class Searches:
             self._searched_until_us = self._clocks().steady_us
             if self._searched_until_us >= deadline_us:
                 break
-        self._restart_timeouts(self._searched_until_us, output)
+        self._send_keepalives(self._searched_until_us, output)
 
     def _advance_oldest(self, output: ReplicaOutput) -> None:
         """Does one slice, or answers the query after the last."""
@@ -93,9 +89,8 @@ class Searches:
                 self._observer().complete_objects(search.machine, listed)
                 output.to_clients.append((search.connection, QueryAnswer(search.query.number, listed)))
 
-    def _restart_timeouts(self, now_us: int, output: ReplicaOutput) -> None:
-        """Sends `MoveOn` to the clients of slow searches. It is the only message that every release's commands skip."""
+    def _send_keepalives(self, now_us: int, output: ReplicaOutput) -> None:
         for search in self.unfinished:
-            if now_us - search.silent_since_us >= SILENCE_US_MAX:
+            if now_us - search.silent_since_us >= KEEPALIVE_INTERVAL_S * 1e6:
                 search.silent_since_us = now_us
-                output.to_clients.append((search.connection, MoveOn("the search is still running")))
+                output.to_clients.append((search.connection, query_keepalive("the search is still running")))

@@ -60,7 +60,7 @@ def test_overview_waits_for_slow_searches_and_keeps_command_from_timing_out(
         yield from search(*arguments)
 
     monkeypatch.setattr(searches, "search_objects", search_slowly)
-    for name in ("SEARCHED_AT_ONCE", "SEARCH_US_MAX", "SILENCE_US_MAX"):
+    for name in ("SEARCHED_AT_ONCE", "SEARCH_US_MAX", "KEEPALIVE_INTERVAL_S"):
         monkeypatch.setattr(searches, name, 0)
     operator = running.operator()
     operator.write(Query(1, "overview", ("ord",)))

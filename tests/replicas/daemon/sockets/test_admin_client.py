@@ -12,12 +12,13 @@ from typing import Any
 
 import pytest
 
+from dthreading.wire.admin.timeouts import MEMBER_TIMEOUT_S
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Rejected, Welcome
 from dthreading.wire.sockets.unix_sockets import bindable_path
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX
-from replicas.daemon.sockets.admin_client import ANSWER_S, MemberClient
+from replicas.daemon.sockets.admin_client import MemberClient
 from replicas.daemon.sockets.clients import QUERIES_MAX
 from replicas.daemon.sockets.streams import Server
 from tests.replicas.daemon.harness import ManualLoop, Running
@@ -102,7 +103,7 @@ def test_silent_member_gives_none_after_timeout(loop: ManualLoop, members: Membe
     task = loop.create_task(members.ask(other, "status"))
     loop.run_ready()
     assert not task.done()
-    loop.advance(ANSWER_S)
+    loop.advance(MEMBER_TIMEOUT_S)
     assert task.result() is None
 
 

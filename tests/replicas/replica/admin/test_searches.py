@@ -11,9 +11,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from dthreading._client.discovery.admin_client import TIMEOUT_S
+from dthreading.wire.admin.timeouts import COMMAND_TIMEOUT_S, MEMBER_TIMEOUT_S
 from dthreading.wire.messages import MoveOn, Query, QueryAnswer
-from replicas.daemon.sockets.admin_client import ANSWER_S
 from replicas.machine import log_commands
 from replicas.machine.reports import inspection
 from replicas.objects.clock import HostClocks
@@ -115,8 +114,8 @@ def test_slow_searches_keep_their_clients_from_timing_out(replica: Replica, cloc
         for connection, message in replica.take().to_clients:
             arrivals[connection][clock.now_ms / 1000] = type(message)
     for messages in arrivals.values():
-        assert max(later - earlier for earlier, later in pairwise([0, *messages])) < TIMEOUT_S
-        assert min(messages) >= ANSWER_S  # until then, the live page may be waiting, and refuses a `MoveOn`
+        assert max(later - earlier for earlier, later in pairwise([0, *messages])) < COMMAND_TIMEOUT_S
+        assert min(messages) >= MEMBER_TIMEOUT_S  # until then, the live page may be waiting, and refuses a `MoveOn`
         assert list(messages.values()) == [MoveOn] * (len(messages) - 1) + [QueryAnswer]
 
 
