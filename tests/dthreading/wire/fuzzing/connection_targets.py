@@ -57,8 +57,8 @@ class _Transport:
     def get_write_buffer_size(self) -> int:
         return 0
 
-    def get_extra_info(self, name: str) -> Any:
-        return {"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 7450)}.get(name)
+    def get_extra_info(self, name: str, default: object = None) -> Any:
+        return {"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 7450)}.get(name, default)
 
 
 class _Daemon:
