@@ -4,11 +4,13 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
 from replicas.daemon.admin_queries import address_error
+from replicas.machine.reports import inspection
 from tests.replicas.daemon.harness import Running
 
 
@@ -39,6 +41,19 @@ def test_query_with_too_many_arguments_disconnects_only_its_sender(running: Runn
     other = running.operator()
     with pytest.raises(ConnectionError):
         running.operator().query("locks", *range(10))
+    assert other.query("locks", "") == ()
+
+
+def test_bug_in_report_is_logged_and_disconnects_only_its_sender(
+    running: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    bug = KeyError("label")
+    monkeypatch.setitem(inspection.QUERIES, "sessions", Mock(side_effect=bug))
+    other = running.operator()
+    with pytest.raises(ConnectionError):
+        running.operator().query("sessions")
+    logged = [(record.getMessage(), record.exc_info[1]) for record in caplog.records if record.exc_info]
+    assert logged == [("the query 'sessions' has failed after an internal error", bug)]
     assert other.query("locks", "") == ()
 
 
