@@ -1,9 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes the classes of local objects pass for the public classes that they stand in for.
 
-A private object has a *local class* until it is shared (see `local`), and programs must not notice. So `type(lock)()`
-makes another lock, `isinstance(lock, type(other))` holds whichever of the two has been shared, and a dict that is keyed
-by class has one entry for both classes.
+A private object has a *local class*, whose methods work within the process. When the object is shared, its `__class__`
+becomes the public class, such as `Lock` (see `local`). A program that keeps `type(lock)` thus gets one class or the
+other, depending on when it asks, whereas with `threading` it always gets the same. So the metaclass `LocalClass` makes
+each use of a local class act on its public class:
+
+- `type(lock)()` calls the public class, whose constructor decides whether the new object is private.
+- `class Own(type(jobs))` derives from the public class. Otherwise `Own` would inherit the local methods, which never
+  reach the group.
+- `isinstance` and `issubclass` ask the public class. Otherwise a shared lock would be no instance of `type(private)`.
+- The two classes are equal and have one hash. Otherwise a dict that is keyed by class would lose sight of an object
+  when that is shared.
+- A local class is pickled as the public class. It has that class's name, so pickle would otherwise refuse it as "not
+  the same object".
+
+Only `is` tells the two classes apart. Code that needs the difference must use that, and not `==`, `in` or `isinstance`.
 """
 
 from __future__ import annotations
@@ -28,8 +40,9 @@ class LocalClass(type):
         return super().__new__(cls, name, bases, body, **keywords)
 
     if not TYPE_CHECKING:
-        # Calling a local class calls its public class. A method would add a stack frame, and an object is named after
-        # the frame that calls its constructor. This property returns the public class without adding one.
+        # To call a class, Python gets `__call__` from its metaclass and calls the result, which here is the public
+        # class. A method would add a stack frame. An unnamed object is named after the frame that calls its
+        # constructor, so it would then be named after this file. Type checkers would take the property for an error.
         __call__ = property(operator.attrgetter("_local_shared"))
 
     def __instancecheck__(cls, instance: object) -> bool:

@@ -5,6 +5,10 @@ Nothing here recurses, since a value may be nested more deeply than Python's cal
 
 The *content* of a part is a plain, shallow copy of it. A *node* is a subclass of dict, list or set that writes its
 changes to a container (see `nodes`). This module calls the methods of the built-in classes, so it causes no writes.
+
+The program's other threads read parts without a lock, while this module may be copying or filling them. So a part is
+walked through its shallow copy, which one call of `copy` makes: a loop over the part itself could fail with "changed
+size during iteration". For the same reason, `fill` changes a part without running Python code between the steps.
 """
 
 from __future__ import annotations
@@ -69,7 +73,11 @@ def shallow_copy(part: Part) -> Part:
 
 
 def fill(part: Part, content: Part) -> None:
-    """Gives a part that content, without calling its own methods."""
+    """Gives a part that content, without calling its own methods.
+
+    The part is changed in place, because the program refers to it. `clear()` followed by `update()` would be simpler,
+    but a thread that ran between the two would find the part empty, and miss an entry that was never removed.
+    """
     if content is part:
         return
     base = BASE_OF[type(part)]
@@ -85,14 +93,22 @@ def fill(part: Part, content: Part) -> None:
 
 
 def _refill_dict(part: dict[object, object], content: dict[object, object]) -> None:
-    """Fills a dict that loses keys or changes their order. Another thread may be reading it."""
+    """Fills a dict that loses keys or changes their order. Another thread may be reading it.
+
+    No single method of a dict does that. So the calls are prepared first, and then made by `map`. CPython switches
+    threads and runs signal handlers only in Python code, and `map`, `operator.call` and `partial` are written in C. A
+    `for` loop, a comprehension or a lambda in their place would let another thread see the dict half filled, or let
+    Ctrl-C leave it so.
+
+    A key with a `__hash__` or `__eq__` in Python, or a build without the GIL, still lets other threads run in between.
+    That is why the dict is cleared only if the order of its keys requires it.
+    """
     former = dict.copy(part)  # also keeps the values alive, so that no finalizer runs between the calls
     kept = [key for key in former if key in content]
     if kept == list(content)[: len(kept)]:  # the remaining keys come first, in their former order
         calls = [partial(dict.__delitem__, part, key) for key in former if key not in content]
     else:
         calls = [partial(dict.clear, part)]
-    # Unlike a loop, `map` keeps the GIL from the first call to the last.
     list(map(operator.call, [*calls, partial(dict.update, part, content)]))
 
 
