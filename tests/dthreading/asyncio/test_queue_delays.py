@@ -112,6 +112,23 @@ async def test_retry_delay_doubles(placement, advance_clocks, kind):
     assert drain_nowait(jobs) == [1]
 
 
+@pytest.mark.parametrize(
+    ("kind", "retry_delay", "order"),
+    [("PriorityQueue", HOUR, [1, 2]), ("PriorityQueue", 0, [2, 1]), ("LifoQueue", HOUR, [2, 1])],
+)
+async def test_item_that_keeps_failing_keeps_its_priority_with_a_retry_delay(
+    placement, advance_clocks, kind, retry_delay, order
+):
+    jobs = getattr(asyncio, kind)(**placement, retry_delay=retry_delay, retry_delay_max=HOUR)
+    await jobs.put(1)
+    for _ in range(5):
+        advance_clocks(2 * HOUR)
+        await fail_awaited(jobs)
+    await jobs.put(2)
+    advance_clocks(2 * HOUR)
+    assert drain_nowait(jobs) == order
+
+
 async def test_each_copy_of_one_object_has_its_own_retry_delay(placement, advance_clocks):
     jobs = asyncio.Queue(**placement, retry_delay=HOUR, retry_delay_max=math.inf)
     await jobs.put_many(["refresh"] * 3)

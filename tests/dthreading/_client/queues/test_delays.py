@@ -77,6 +77,23 @@ def test_retry_delay_doubles_up_to_its_maximum(placement, advance_clocks, kind, 
     assert drain(jobs) == [1]
 
 
+@pytest.mark.parametrize(
+    ("kind", "retry_delay", "keeps_place"),
+    [("PriorityQueue", HOUR, True), ("PriorityQueue", 0, False), ("Queue", HOUR, False), ("LifoQueue", HOUR, False)],
+)
+def test_item_that_keeps_failing_keeps_its_priority_with_a_retry_delay(
+    placement, advance_clocks, kind, retry_delay, keeps_place
+):
+    jobs = getattr(queue, kind)(**placement, retry_delay=retry_delay, retry_delay_max=HOUR)
+    jobs.put(1)
+    for _ in range(5):
+        advance_clocks(2 * HOUR)
+        fail(jobs.task(block=False))
+    jobs.put(2)
+    advance_clocks(2 * HOUR)
+    assert drain(jobs) == ([1, 2] if keeps_place else [2, 1])
+
+
 @KINDS
 def test_each_copy_of_one_object_has_its_own_retry_delay(placement, advance_clocks, kind):
     jobs = getattr(queue, kind)(**placement, retry_delay=HOUR, retry_delay_max=math.inf)
