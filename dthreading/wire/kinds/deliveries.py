@@ -20,7 +20,8 @@ __all__ = [
 RETURNS_TO_TAIL: Final = 3
 """After this many returns an item goes to the tail of its queue, so that it cannot block the other items.
 
-Until then it goes to the head, since one or two failures may not be the item's fault.
+Until then it goes to the head, since one or two failures may not be the item's fault. A PriorityQueue with a
+`retry_delay` is exempt: the delay lets the others pass, and in a queue that never empties the tail is never reached.
 """
 
 FAILED_SUFFIX: Final = ".failed"

@@ -9,7 +9,15 @@ from dthreading.wire.handles import EDITS, left_out
 from dthreading.wire.limits import DELAY_US_MAX
 from dthreading.wire.versions import BATCHES_SINCE, CLOCK_SINCE
 
-__all__ = ["ALL_LEFT_OUT", "MAX_DELIVERIES", "REDELIVER", "RETRY_OPTIONS", "QueueOptions", "has_retry_options"]
+__all__ = [
+    "ALL_LEFT_OUT",
+    "MAX_DELIVERIES",
+    "REDELIVER",
+    "RETRY_OPTIONS",
+    "QueueOptions",
+    "has_retry_delay",
+    "has_retry_options",
+]
 
 
 class QueueOptions(NamedTuple):
@@ -51,6 +59,14 @@ def has_retry_options(arguments: tuple[object, ...], machine_version: int) -> bo
         case (_maxsize, _redeliver, max_deliveries, *delays) if len(delays) in {1, 2}:
             are_valid = _is_optional_count(max_deliveries) and all(map(_is_optional_delay, delays))
             return are_valid and machine_version >= CLOCK_SINCE
+    return False
+
+
+def has_retry_delay(arguments: tuple[object, ...]) -> bool:
+    """Whether `arguments`, which need not be valid, include a `retry_delay`."""
+    match arguments:
+        case (_maxsize, _redeliver, _max_deliveries, float(retry_delay), *_):
+            return retry_delay > 0
     return False
 
 

@@ -48,6 +48,7 @@ SIMULATIONS: Final = {
     "database": ("database",),
     "changed_limits": ("limits",),
     "retry_options": ("retry-options",),
+    "priorities": ("priorities",),
     "rate_limits": ("rate-limits",),
     "many_keys": ("many-keys",),
     "lifetimes": ("runs",),

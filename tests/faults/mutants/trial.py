@@ -193,6 +193,12 @@ def _limits() -> Callable[[int], Any]:
     return lambda seed: scenario.LimitsSimulation(scenario.plan_of(seed)).run()
 
 
+def _priorities() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which urgent jobs keep failing while their group is upgraded."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.priorities")
+    return lambda seed: scenario.PrioritiesSimulation(scenario.plan_of(seed)).run()
+
+
 def _retry_options() -> Callable[[int], Any]:
     """Return a runner for the simulations in which the retry options of queues are changed and restored."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.retry_options")
@@ -261,6 +267,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "deadlocks": _deadlocks,
     "keeping": _keeping,
     "limits": _limits,
+    "priorities": _priorities,
     "retry-options": _retry_options,
     "rate-limits": _rate_limits,
     "many-keys": _many_keys,

@@ -99,6 +99,7 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         contents = self.contents
         contents.options = QueueOptions(*self.arguments)
         contents.deliveries.mode = KEEP if contents.options.redeliver else COUNT
+        contents.schedule_promotion()
 
     def _set_limit(self, limit: int) -> None:
         self.contents.maxsize = limit

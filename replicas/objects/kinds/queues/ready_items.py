@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import chain, islice
 from typing import Final
 
@@ -82,3 +83,18 @@ class ReadyItems:
         for entry in entries:
             if entry.priority == UNKNOWN_PRIORITY or entry.serial in rejected:
                 self.postponed.append(entry)
+
+    def promote(self, most: int, is_eligible: Callable[[QueueEntry], bool]) -> bool:
+        """Moves the eligible ones among the first `most` entries of the tail to the store. Returns whether any moved.
+
+        An entry whose priority is unknown, or cannot be compared with those in the store, stays where it is.
+        """
+        assert isinstance(self.store, Sorted)
+        entries = list(self.postponed.peek(most))
+        eligible = [entry for entry in entries if is_eligible(entry) and entry.priority != UNKNOWN_PRIORITY]
+        rejected = self.store.reinsert(eligible)
+        moved = frozenset(entry.serial for entry in eligible).difference(entry.serial for entry in rejected)
+        if moved:
+            self.postponed.pop_many(len(entries))
+            self.postponed.put_back([entry for entry in entries if entry.serial not in moved])
+        return bool(moved)

@@ -170,8 +170,8 @@ class Redelivery:
     def restore(self, entries: list[QueueEntry]) -> None:
         """Gives returned items to waiting getters. The rest go to the head, or to the tail if they keep returning."""
         contents = self._contents
-        head = [entry for entry in entries if contents.history.returns_of(entry) < RETURNS_TO_TAIL]
-        tail = [entry for entry in entries if contents.history.returns_of(entry) >= RETURNS_TO_TAIL]
+        head = [entry for entry in entries if not self._goes_to_tail(entry)]
+        tail = [entry for entry in entries if self._goes_to_tail(entry)]
         head = self._getters.serve_in_order(head)  # first, since the store of a PriorityQueue would reorder them
         contents.ready.add_to_tail(tail)
         contents.ready.put_back(head, contents.machine.limits.machine_version)
@@ -180,3 +180,19 @@ class Redelivery:
                 contents.set_holder(entry.item, IN_QUEUE)
         self._getters.serve()
         self._getters.refuse_drained()
+
+    def _goes_to_tail(self, entry: QueueEntry) -> bool:
+        return self._keeps_returning(entry) and not self._contents.keeps_priorities
+
+    def _keeps_returning(self, entry: QueueEntry) -> bool:
+        return self._contents.history.returns_of(entry) >= RETURNS_TO_TAIL
+
+    def promote(self, work: int) -> bool:
+        """Gives items at the tail their priorities back, for `work` units of `WORK_AT_ONCE`. Returns whether any moved.
+
+        They went there before the queue had a `retry_delay`, or before its group was upgraded.
+        """
+        contents = self._contents
+        if not contents.keeps_priorities:
+            return False
+        return contents.ready.promote(contents.ready.items_for(work), self._keeps_returning)

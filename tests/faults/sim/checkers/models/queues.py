@@ -419,6 +419,11 @@ class SimpleQueue(Transactional):
         for replacement in self.former.values():
             if replacement.at_us is None:
                 replacement.at_us = now_us
+        if self._keeps_priorities() and self.tail:
+            self.reference.seen.append("priorities: an item has left the tail")
+            self.reference.touched.add(self.key)
+            self.place_back(self.tail)
+            self.tail = []
         for one in self.delayed:
             one.due_us = one.due_us or now_us + one.delay_us
         due = sorted((one for one in self.delayed if one.due_us <= now_us), key=lambda one: (one.due_us, one.item[1]))
@@ -524,6 +529,9 @@ class SimpleQueue(Transactional):
     def _make_ready(self, items: list[Any]) -> None:
         """Requeue items that have come back. A `max_deliveries` that was lowered during their delay fails none."""
         head = [item for item in items if self.returns.get(item[1], 0) < 3]
+        if head != items and self._keeps_priorities():
+            self.reference.seen.append("priorities: an item has kept its priority")
+            head = list(items)
         tail = [item for item in items if item not in head]
         while head and self.getters and self.getters[0].caller.operation == "get":
             self._give([head.pop(0)])
@@ -531,6 +539,9 @@ class SimpleQueue(Transactional):
         self.place_last(tail)
         self._serve()
         self._end_getters()
+
+    def _keeps_priorities(self) -> bool:
+        return self.kind == "PriorityQueue" and any(self.arguments[3:4]) and self.reference.machine_version >= 9
 
     def _count_returns(self, back: list[Handed]) -> None:
         if self.reference.machine_version >= 4:

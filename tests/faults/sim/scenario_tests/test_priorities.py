@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations in which urgent jobs keep failing while their group is upgraded."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.scenarios.priorities import PrioritiesSimulation, plan_of
+from tests.scale import SCALE
+
+
+def test_order_of_jobs_agrees_with_reference_model() -> None:
+    simulation = PrioritiesSimulation(plan_of(1))
+    simulation.run()
+    for goal in "an item has left the tail", "an item has kept its priority":
+        assert simulation.kernel.seen[f"priorities: {goal}"], goal
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", range(2, 5 * SCALE))
+def test_invariants_hold_for_further_seeds(seed: int) -> None:
+    PrioritiesSimulation(plan_of(seed)).run()

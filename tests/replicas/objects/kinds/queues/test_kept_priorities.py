@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""In a PriorityQueue with a `retry_delay`, an item keeps its priority, or gets it back if it is at the tail."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire.handles import EDITS, next_handle
+from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
+from dthreading.wire.messages import Attach
+from dthreading.wire.versions import KEPT_PRIORITIES_SINCE
+from replicas.objects.clock import WORK_AT_ONCE
+from replicas.objects.kinds.queues.ready_items import SORTED_WEIGHT
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import Configuration, EntryKind, encode_configuration
+from tests.replicas.machine.harness import Bench, Handle, bench_of
+from tests.replicas.objects.kinds.queues.test_delays import BLOCK, SECOND, THREAD, advance, take
+
+FORMER_VERSION = KEPT_PRIORITIES_SINCE - 1
+
+
+def queue_after_failures(bench: Bench, retry_delay: float | None, urgent: int = 1) -> Handle:
+    """A queue whose items "u" have failed three times. They are ready, and so is the later item "z"."""
+    jobs = bench.open().attach("PriorityQueue", "q", 0, False, None, retry_delay)
+    jobs.put_many(False, *joined([b"u"] * urgent), (0,) * urgent, THREAD)
+    for _ in range(RETURNS_TO_TAIL):
+        jobs.get_many(False, THREAD, urgent, BLOCK)
+        jobs.end_block(BLOCK, 0, False)
+        while bench.machine.clock.alarms.due:
+            advance(bench, 10 * SECOND)
+    jobs.put(False, b"z", 5)
+    return jobs
+
+
+def upgrade(bench: Bench) -> None:
+    settings = Limits(machine_version=KEPT_PRIORITIES_SINCE).to_settings()
+    bench.apply(encode_configuration(Configuration("c", 0, (), settings)), EntryKind.CONFIGURATION)
+
+
+def order(jobs: Handle) -> str:
+    return b"".join(item for item, _, _ in jobs.peek(0, 99)).decode()
+
+
+@pytest.mark.parametrize(
+    ("version", "retry_delay", "expected"),
+    [(KEPT_PRIORITIES_SINCE, 1.0, "uz"), (KEPT_PRIORITIES_SINCE, None, "zu"), (FORMER_VERSION, 1.0, "zu")],
+)
+def test_place_after_three_failures(version: int, retry_delay: float | None, expected: str) -> None:
+    bench = bench_of(version)
+    jobs = queue_after_failures(bench, retry_delay)
+    advance(bench)
+    assert order(jobs) == expected
+
+
+def test_upgrade_gives_items_at_the_tail_their_priorities() -> None:
+    bench = bench_of(FORMER_VERSION)
+    jobs = queue_after_failures(bench, 1.0)
+    upgrade(bench)
+    advance(bench)
+    assert take(jobs, BLOCK) == "uz"
+
+
+def test_upgrade_leaves_a_queue_without_retry_delay_alone() -> None:
+    bench = bench_of(FORMER_VERSION)
+    jobs = queue_after_failures(bench, None)
+    upgrade(bench)
+    assert not bench.machine.clock.alarms.due
+    assert order(jobs) == "zu"
+
+
+def test_new_retry_delay_gives_items_at_the_tail_their_priorities() -> None:
+    bench = bench_of(KEPT_PRIORITIES_SINCE)
+    jobs = queue_after_failures(bench, None)
+    bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "q", "PriorityQueue", (0, False, None, 1.0), 0, True))
+    advance(bench)
+    assert order(jobs) == "uz"
+
+
+def test_long_tail_is_promoted_in_parts() -> None:
+    part = WORK_AT_ONCE // SORTED_WEIGHT
+    bench = bench_of(FORMER_VERSION)
+    queue_after_failures(bench, 1.0, urgent=2 * part + 1)
+    upgrade(bench)
+    for left in part + 1, 1, 0, 0:
+        advance(bench)
+        assert bench.object("q").contents.ready.postponed.size == left
+    assert not bench.machine.clock.alarms.due
+
+
+def test_item_that_cannot_be_compared_stays_at_the_tail() -> None:
+    bench = bench_of(FORMER_VERSION)
+    jobs = queue_after_failures(bench, 1.0)
+    assert take(jobs) == "z"
+    jobs.put(False, b"t", "text")
+    upgrade(bench)
+    advance(bench)
+    assert order(jobs) == "tu"
+    assert not bench.machine.clock.alarms.due
