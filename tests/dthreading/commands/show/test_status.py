@@ -40,6 +40,19 @@ def test_status_reports_deleted_data_directory() -> None:
         assert f"{node.address} runs without its data directory, {node.data}" in done.stderr
 
 
+def test_status_reports_each_deleted_file_of_a_running_replica(tmp_path: Path) -> None:
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        assert ask(cluster, "backup", str(tmp_path / "backup")).returncode == 0  # which writes a snapshot
+        for name in ("identity", "snapshot", "log-0000000001"):
+            (node.data / name).rename(tmp_path / name)
+            done = ask(cluster, "status")
+            assert done.returncode == 1
+            assert f"{node.address} runs without its data directory's file {name}" in done.stderr
+            (tmp_path / name).rename(node.data / name)
+        assert ask(cluster, "status").returncode == 0
+
+
 def test_status_shows_revocations_and_reports_unusable_secret_file(tmp_path: Path) -> None:
     with Cluster(1) as cluster:
         (node,), file = cluster.nodes, cluster.terms.secret_file
