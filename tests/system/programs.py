@@ -285,11 +285,11 @@ def temporary_home() -> Iterator[Path]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def end_embedded(home: Path) -> None:
-    """Stop the embedded group of that home folder with SIGTERM, so that it removes its socket, and wait for it."""
+def end_embedded(home: Path, number: int = signal.SIGTERM) -> None:
+    """Stop the embedded group of that home folder, and wait for it. After SIGTERM it removes its socket."""
     for pid in processes_with("--embedded", str(home)):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGTERM)
+            os.kill(pid, number)
         until(lambda pid=pid: state_of(pid) in {"", "Z"})
 
 

@@ -320,7 +320,21 @@ def test_corrupt_data_directory_is_reported_to_client(home: Path, start: Program
     for path in folder.rglob("log-*"):
         path.write_bytes(b"\xff" * 4096 + path.read_bytes()[4096:])
     program = start("threading.Lock(name='x').acquire()", DTHREADING_LEASE="5")
-    program.ends(1, complains=f"Removing {folder} starts an empty group.")
+    program.ends(1, complains=f"The data in {folder / 'replica'} is damaged")
+
+
+def test_damage_reaches_a_waiting_program_and_a_new_one_despite_a_stale_socket(home: Path, start: Programs) -> None:
+    waiting = start("jobs = queue.Queue(name='jobs'); jobs.put(1); say(jobs.get()); jobs.get()", DTHREADING_LEASE="3")
+    waiting.hears("1")
+    (folder,) = (home / ".local" / "state" / "dthreading").iterdir()
+    (replica,) = replicas(home)
+    os.kill(replica, signal.SIGSTOP)  # so that it does not write the file again
+    (folder / "replica" / "identity").write_bytes(b"")
+    os.kill(replica, signal.SIGKILL)
+    damage = f"The identity file of {folder / 'replica'} is damaged"
+    waiting.ends(1, complains=damage)
+    start("threading.Lock(name='x').acquire()").ends(1, complains=damage)
+    assert (folder / "log").read_text().count(damage) == 2, "one start for each program"
 
 
 def test_replica_startup_failure_is_reported_to_client(home: Path, start: Programs, tmp_path: Path) -> None:
