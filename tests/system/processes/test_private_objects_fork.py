@@ -21,7 +21,9 @@ def start_lender(start: Programs, tmp_path: Path) -> Iterator[Start]:
     if sys.platform == "linux":
         yield start
         return
-    yield functools.partial(start, DTHREADING_SERVERS=None, XDG_STATE_HOME=str(tmp_path / "state"))
+    yield functools.partial(
+        start, DTHREADING_SERVERS=None, DTHREADING_SECRET_FILE=None, XDG_STATE_HOME=str(tmp_path / "state")
+    )
     end_embedded(tmp_path)
 
 
@@ -184,6 +186,24 @@ def test_forked_child_can_reinitialize_lock(group: Group, start: Programs) -> No
     program.ends(says=("7 True True True",))
 
 
+@pytest.mark.parametrize("kind", ["Lock", "RLock", "Condition"])
+def test_fork_hook_reinitializes_private_lock_that_is_held_across_the_fork(start: Programs, kind: str) -> None:
+    """The hook is bound while the lock is local, and runs after the fork has moved the lock."""
+    program = start(
+        f"""
+        lock = threading.{kind}(private=True)
+        os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)
+        for _ in range(2):
+            if not os.fork():
+                with lock:
+                    os._exit(7)
+            say(os.waitstatus_to_exitcode(os.wait()[1]))
+    """,
+        options=("-W", "ignore::DeprecationWarning"),
+    )
+    program.ends(says=("7", "7"))
+
+
 def test_child_that_closed_its_descriptors_shares_queue(start_lender: Start) -> None:
     program = start_lender(
         """
@@ -341,7 +361,9 @@ def test_wait_returns_child_whose_put_starts_embedded_group(start: Programs, tmp
     """
     state = str(tmp_path / "state")
     try:
-        program = start(main, DTHREADING_NAMING="auto", DTHREADING_SERVERS=None, XDG_STATE_HOME=state)
+        program = start(
+            main, DTHREADING_NAMING="auto", DTHREADING_SERVERS=None, DTHREADING_SECRET_FILE=None, XDG_STATE_HOME=state
+        )
         program.ends(says=("True 2 set()",))
     finally:
         end_embedded(tmp_path)

@@ -170,7 +170,27 @@ def test_private_name_warns_once_per_call_site(monkeypatch):
     assert len(caught) == 1
     assert caught[0].category is naming.PrivateNameWarning
     assert caught[0].lineno == 4
-    assert "Thing(name='app.locks.Worker.guard')" in str(caught[0].message)
+    assert "Thing(name=f'app.locks.Worker.guard[{key}]')" in str(caught[0].message)
+
+
+@pytest.mark.parametrize(
+    ("text", "has_gap"),
+    [
+        ("class A:\n def start(self): self.jobs = Thing()\nA().start()", True),
+        ("class A:\n def __init__(self, jobs=None): self.jobs = jobs or Thing()\nA()", True),
+        ("class A:\n def __init__(self): self.jobs = [Thing() for _ in range(2)]\nA()", True),
+        ("def f():\n class A:\n  def make(self): return Thing()\n A().make()\nf()", True),
+        ("def __init__(self): jobs = Thing()\n__init__(None)", True),  # as a dataclass has it
+        ("def equip(stage): stage.jobs = Thing()\nequip(equip)", True),
+        ("def f():\n def g(): jobs = Thing()\n g()\nf()", False),
+        ("def f(): pass\nf.jobs = Thing()", False),
+    ],
+)
+def test_suggested_name_has_a_gap_if_each_instance_makes_an_object(monkeypatch, text, has_gap):
+    monkeypatch.setenv("DTHREADING_NAMING", "strict")
+    with pytest.raises(AmbiguousName) as caught:
+        run_module(text)
+    assert ("[{key}]'), where key identifies the instance" in str(caught.value)) == has_gap
 
 
 @pytest.mark.parametrize(("mode", "configured"), [("auto", True), (None, False)])
