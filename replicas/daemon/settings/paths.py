@@ -8,8 +8,10 @@ its data there would found an empty group, or make a new secret.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from pathlib import Path
+from typing import Final
 
 from dthreading._system.spellings import expanded
 from replicas.daemon.process.log_output import say
@@ -17,6 +19,9 @@ from replicas.daemon.settings.address import BadOptions
 from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["resolve_path"]
+
+_VARIABLE: Final = re.compile(r"\$[{(]?[A-Za-z_]|%[A-Za-z_]\w+%")
+"""Matches `$HOME`, `${HOME}`, `$(HOME)` and `%USERPROFILE%`."""
 
 
 def resolve_path(where: str, written: str, folder: str = "") -> str:
@@ -40,6 +45,12 @@ def resolve_path(where: str, written: str, folder: str = "") -> str:
     if not path:
         return path
     path = os.path.join(folder, path)  # noqa: PTH118 - keeps the spelling of an absolute path
+    if _VARIABLE.search(written):  # expanding or refusing it would part a running replica from its data
+        say(
+            f"dthreading-server: {where} {written!r} is taken literally, since variables are not expanded: write the"
+            " full path, or ~ for the home folder, and move any data there",
+            sys.stderr,
+        )
     if path == written:
         return path
     # The present meaning, then the former one for each of two likely working folders: ours, and the TOML file's.
