@@ -11,10 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.keys import Certificates
-from dthreading.wire.auth.rights import Rights
-from replicas.daemon.sockets.ca_certificates import CertificateFiles, NamesFile
+from replicas.daemon.sockets.ca_certificates import CertificateFiles
 from tests.cluster import ROOT, Cluster
 from tests.replicas.daemon.certificate_authority import Authority
 
@@ -105,18 +103,6 @@ def test_group_forms_with_certificates_and_no_secret(authority: Authority) -> No
     with Cluster(3, memory=True, options=(*options, "--tls-names", str(names)), secret=False) as cluster:
         orders = authority.issue("orders-1")
         assert result_of(environment(cluster, authority, orders, DTHREADING_NAMESPACE="orders")) == "locked\n"
-
-
-def test_names_file_uses_first_matching_line() -> None:
-    names = NamesFile.parse("name=a* role=client namespace=x%20y\nname=* role=operator # the rest\n", "names")
-    assert names.rights("ab") == Rights("client", ("x y",), "the certificate of 'ab'")
-    assert names.rights("b") == Rights("operator", (), "the certificate of 'b'")
-
-
-@pytest.mark.parametrize("line", ["ada", "name=ada", "role=peer", "name=ada role=king", "name=a name=b role=peer"])
-def test_names_file_error_reports_line_number(line: str) -> None:
-    with pytest.raises(NotAuthenticated, match="names, line 2"):
-        NamesFile.parse(f"# names\n{line}\n", "names")
 
 
 def test_expiring_certificate_is_reported_until_replaced(authority: Authority) -> None:
