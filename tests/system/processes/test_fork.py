@@ -466,7 +466,7 @@ def test_parent_sees_items_of_exited_child(
     """With `Process(target=work, args=(results,))`, join and get, the parent first uses the queue after the child's
     exit.
     """
-    nothing = {"DTHREADING_SERVERS": None, "XDG_STATE_HOME": str(tmp_path / "state")}
+    nothing = {"DTHREADING_SERVERS": None, "DTHREADING_SECRET_FILE": None, "XDG_STATE_HOME": str(tmp_path / "state")}
     program = start(
         f"""
         import multiprocessing

@@ -13,7 +13,12 @@ import pytest
 from tests.system.programs import Group, Programs
 
 PLAYED = Path(__file__).with_name("fake_platform")
-NOTHING = {"DTHREADING_SERVERS": None, "DTHREADING_NAMESPACE": None, "WITHOUT_PSUTIL": "1"}
+NOTHING = {
+    "DTHREADING_SERVERS": None,
+    "DTHREADING_SECRET_FILE": None,
+    "DTHREADING_NAMESPACE": None,
+    "WITHOUT_PSUTIL": "1",
+}
 """No servers, and no embedded group either."""
 ADVICE = "set DTHREADING_SERVERS"
 

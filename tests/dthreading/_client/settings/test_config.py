@@ -190,3 +190,22 @@ def test_path_from_environment_is_fixed_by_first_use(monkeypatch: pytest.MonkeyP
     assert config.cached_path(default_secret_path).startswith("/first/")
     monkeypatch.setenv("XDG_CONFIG_HOME", "/later")
     assert config.cached_path(default_secret_path).startswith("/first/")
+
+
+def test_forbidding_embedded_group_after_its_use_raises() -> None:
+    config.bind()
+    config.configure(embedded=True)
+    with pytest.raises(WrongGroup, match="after the first use"):
+        config.configure(embedded=False)
+
+
+def test_forbidding_embedded_group_after_use_of_servers_is_accepted() -> None:
+    config.configure(servers="a:1")
+    config.bind()
+    config.configure(embedded=False)
+    assert not config.current().has_no_group
+
+
+def test_invalid_value_of_embedded_is_refused() -> None:
+    with pytest.raises(ValueError, match="embedded must be 0 or 1, not 'never'"):
+        config.configure(embedded="never")  # type: ignore[arg-type]

@@ -41,3 +41,17 @@ def test_config_guesses_whether_a_file_is_a_test_run(host, capsys, name, is_test
     assert main(["config", "--json", str(host.home / name)]) == 0
     shown = json.loads(capsys.readouterr().out)
     assert shown["test_run"] == ("(test run " in shown["namespace"]) == is_test
+
+
+def test_config_shows_that_there_is_no_group_while_other_commands_refuse(host, capsys):
+    write(host.user, "Embedded = false")
+    assert main(["config"]) == 0
+    shown = capsys.readouterr().out
+    assert ["embedded", "false", str(host.user)] in [line.split() for line in shown.splitlines()]
+    assert "Group: none, since no servers are set" in shown
+    assert main(["config", "--json"]) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert (shown["group"], shown["embedded"]) == (None, False)
+    for words in (["status"], ["lock", "report", "--", "true"], ["worker", "jobs"]):
+        assert main(words) == 2
+        assert "no servers are set" in capsys.readouterr().err
