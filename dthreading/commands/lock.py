@@ -160,10 +160,11 @@ def _configure(arguments: argparse.Namespace) -> None:
             raise ValueError("--local uses the embedded group, so it cannot be used with --servers")
         os.environ.pop(config.SERVERS_VARIABLE, None)
         os.environ[client_file.FILE_VARIABLE] = os.devnull  # ignore client.toml
+        config.configure(embedded=True)
     config.configure(namespace=arguments.namespace)
     settings = configure_client(arguments)
     if settings.by_project:
-        config.configure(namespace=projects.of_typed())
+        config.configure(namespace=projects.of_typed(), embedded=True)  # so the client adds no warning of its own
         if not arguments.local:
             print_error(
                 f"dthreading: no servers are configured, so the lock {arguments.name!r} holds on this host only: run"

@@ -57,7 +57,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 def _make_grant_line(arguments: argparse.Namespace) -> str:
     """Returns the grant's text, followed by the key that is derived from that text and the group's secret."""
-    key = read_key(configure_client(arguments).secret)
+    key = read_key(configure_client(arguments, needs_group=False).secret)
     if key.grant:
         raise CommandRefused("the secret file holds a grant itself: only the group's secret can make grants")
     # The grant's holder lacks the secret, and recognizes the replicas by the digest of their certificate.

@@ -42,13 +42,14 @@ def _run(arguments: argparse.Namespace) -> int:
     is_test_run = arguments.file is not None and command_lines.is_test_file(arguments.file)
     if is_test_run:
         runner_process.act_as_runner()
-    settings = configure_client(arguments)
+    settings = configure_client(arguments, needs_group=False)
     shown = _describe_settings(settings)
     named, unnamed = _namespaces(settings, arguments.file)
-    group = ",".join(settings.servers) or embedded.server_name()
+    group = None if settings.has_no_group else ",".join(settings.servers) or embedded.server_name()
     files = list(client_file.read_all(has_servers=not settings.embedded))
     if arguments.json:
-        where = {"group": group, "embedded": settings.embedded, "namespace": named, "unnamed_namespace": unnamed}
+        is_embedded = settings.embedded and not settings.has_no_group
+        where = {"group": group, "embedded": is_embedded, "namespace": named, "unnamed_namespace": unnamed}
         print_json({"settings": shown, "files": files, "test_run": is_test_run, **where})
         return 0
     rows = [(key, _format_value(setting["value"]), setting["source"]) for key, setting in shown.items()]
@@ -56,7 +57,9 @@ def _run(arguments: argparse.Namespace) -> int:
     say(f"\nFiles read: {escaped(', '.join(files)) or 'none'}")
     if is_test_run:
         say(f"{escaped(arguments.file)} counts as a file of tests, so it ignores the default client.toml files")
-    if settings.embedded:
+    if group is None:
+        group = "none, since no servers are set and `embedded` is false"
+    elif settings.embedded:
         group += " (embedded: for this user on this host only)"
     say(f"Group: {escaped(group)}")
     say(f"Namespace of named objects: {named!r}")
@@ -95,6 +98,7 @@ def _effective_values(settings: config.Settings) -> dict[str, object]:
         secret = ""
     return {
         "servers": ",".join(settings.servers),
+        "embedded": settings.allows_embedded is not False,
         "nameservers": ",".join(_format_address(host, port) for host, port in settings.nameservers),
         "namespace": settings.namespace,
         "lease": settings.lease,
