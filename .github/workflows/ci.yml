@@ -59,7 +59,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [unit, long, deep]
+        target: [test-lowest, unit, long, deep]
     # .ci/run installs Debian's packages as root, and tests make network namespaces and leave orphans to be reaped.
     container:
       image: python:3.11-bookworm
