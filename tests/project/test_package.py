@@ -107,7 +107,9 @@ def test_docs_command_prints_installed_pages(wheel: zipfile.ZipFile, tmp_path: P
 
     pages = {name: Path(path) for name, path in json.loads(docs("--json")).items()}
     outside = {"README", "benchmarks", "concoord", "development", "peers"}
+    outside |= {"architecture", "changelog", "contributing", "security-policy"}
     assert set(pages) == {*outside, *(page.stem for page in (ROOT / "docs").glob("*.md"))}
+    assert docs("changelog") == (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     for page in pages.values():
         assert page.is_relative_to(tmp_path.resolve())
         assert page.is_file()

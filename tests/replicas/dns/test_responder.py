@@ -7,6 +7,7 @@ import random
 import struct
 from typing import Any
 
+import dns.edns
 import dns.flags
 import dns.message
 import dns.name
@@ -185,6 +186,25 @@ def test_large_answer_is_truncated_over_udp_and_whole_over_tcp() -> None:
         whole = ask(large, SERVICE, "SRV", udp=False, **more)
         assert not whole.flags & dns.flags.TC
         assert len(whole.answer[0]) == len(members)
+
+
+def test_do_bit_is_copied_to_response() -> None:
+    at = responder()
+    for is_set in (True, False, True):
+        answer = ask(at, "locks.example.org", "A", use_edns=0, want_dnssec=is_set)
+        assert bool(answer.ednsflags & dns.flags.DO) == is_set
+
+
+def test_padding_of_one_query_is_in_no_response() -> None:
+    at = responder()
+    for options in ([dns.edns.GenericOption(dns.edns.PADDING, b"")], []):
+        assert not ask(at, "locks.example.org", "A", use_edns=0, options=options).options
+
+
+def test_srv_target_is_not_compressed() -> None:
+    packet = responder().answer(dns.message.make_query(SERVICE, "SRV").to_wire(), udp=True)
+    assert packet is not None
+    assert struct.pack("!H", 7450) + dns.name.from_text("replica-1", DOMAIN).to_wire() in packet
 
 
 def test_unsupported_edns_version_gets_badvers() -> None:

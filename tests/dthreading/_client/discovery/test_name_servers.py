@@ -6,14 +6,16 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
+import dns.message
 import dns.name
+import dns.rdatatype
 import dns.resolver
 import pytest
 
 from dthreading._client.discovery import name_servers, resolve
 from dthreading.errors import GroupUnreachable
 from tests.dthreading._client.discovery.lookups import names
-from tests.fake_name_server import name_server, records
+from tests.fake_name_server import Answering, name_server, records
 
 
 def test_srv_records_are_ordered_by_priority_and_weight(serve: Callable[..., None]) -> None:
@@ -125,3 +127,59 @@ def test_failed_name_server_is_skipped_for_later_queries(
         monkeypatch.setenv("DTHREADING_NAMESERVERS", f"{broken},{os.environ['DTHREADING_NAMESERVERS']}")
         assert len(names()) == 3
     assert len(asked) == 1
+
+
+THREE_SERVICES = [f"_dthreading._tcp 30 SRV {n} 0 7 h{n}" for n in (1, 2, 3)]
+THREE_IPV4 = [f"h{n} 60 A 192.0.2.{n}" for n in (1, 2, 3)]
+THREE_IPV6 = [f"h{n} 60 AAAA 2001:db8::{n}" for n in (1, 2, 3)]
+
+
+def failing_aaaa(lines: list[str], failed: list[bytes], count: int = 100) -> Answering:
+    """Fails the first `count` AAAA queries. A malformed reply counts as silence does, without the wait."""
+    answer = records("locks.example.org", *THREE_SERVICES, *lines)
+
+    def answer_or_fail(packet: bytes) -> bytes | None:
+        if dns.message.from_wire(packet).question[0].rdtype == dns.rdatatype.AAAA and len(failed) < count:
+            failed.append(packet)
+            return b"?"
+        return answer(packet)
+
+    return answer_or_fail
+
+
+@pytest.mark.usefixtures("etc")
+@pytest.mark.parametrize("server_count", [1, 3])
+def test_name_servers_that_drop_aaaa_queries_find_all_replicas(
+    server_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failed: list[bytes] = []
+    with name_server(failing_aaaa(THREE_IPV4, failed)) as address:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", ",".join([address] * server_count))
+        assert names() == ["192.0.2.1:7", "192.0.2.2:7", "192.0.2.3:7"]
+    assert len(failed) == name_servers.ATTEMPTS
+
+
+@pytest.mark.usefixtures("etc")
+def test_search_list_continues_if_aaaa_queries_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCALDOMAIN", "a.locks.example.org b.locks.example.org locks.example.org")
+    failed: list[bytes] = []
+    with name_server(failing_aaaa(THREE_IPV4, failed)) as address:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", address)
+        assert names("h1:7") == ["192.0.2.1:7"]
+    assert len(failed) == name_servers.ATTEMPTS
+
+
+@pytest.mark.usefixtures("etc")
+def test_one_lost_aaaa_query_loses_no_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    with name_server(failing_aaaa(THREE_IPV4 + THREE_IPV6, [], count=1)) as address:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", address)
+        assert len(names()) == 6
+
+
+@pytest.mark.usefixtures("etc")
+def test_hosts_without_ipv4_are_looked_up_at_every_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    failed: list[bytes] = []
+    with name_server(failing_aaaa([], failed)) as broken, name_server(failing_aaaa(THREE_IPV6, [], count=0)) as good:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", f"{broken},{broken},{good}")
+        assert names() == ["[2001:db8::1]:7", "[2001:db8::2]:7", "[2001:db8::3]:7"]
+    assert len(failed) == 2

@@ -7,7 +7,8 @@ from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth.certificates import make_certificate
 from dthreading.wire.auth.handshake import Binding
 from dthreading.wire.auth.keys import Certificates, Key
-from dthreading.wire.auth.tls_channel import RECORD_BYTES, Channel, dial, server_context
+from dthreading.wire.auth.tls_channel import RECORD_BYTES, Channel, certified_context, dial, server_context
+from tests.replicas.daemon.certificate_authority import Authority
 
 SECRET = b"s" * 32
 CERTIFICATE, PEM = make_certificate(SECRET, "g1")
@@ -98,3 +99,34 @@ def test_dial_names_unusable_file(pem, tmp_path):
             with pytest.raises(NotAuthenticated) as raised:
                 dial(files._replace(**{field: path}), "replica")
             assert path in str(raised.value)
+
+
+@pytest.fixture
+def authorities(tmp_path_factory):
+    """A root, and two authorities that it has signed."""
+    root = Authority(tmp_path_factory.mktemp("root"))
+    return {"root": root} | {name: Authority(tmp_path_factory.mktemp(name), parent=root) for name in ("ours", "other")}
+
+
+def certificates_from(issuer, name, trusted):
+    """The certificate comes with its issuer's, as a complete chain does."""
+    path = issuer.issue(name, "127.0.0.1")
+    path.write_bytes(path.read_bytes() + issuer.file.read_bytes())
+    return Certificates(str(path), "", str(trusted.file))
+
+
+def connect_certified(client_issuer, server_issuer, trusted):
+    client = dial(certificates_from(client_issuer, "ada", trusted), "127.0.0.1")
+    return connect(client, certified_context(certificates_from(server_issuer, "one", trusted), lambda _: None))
+
+
+@pytest.mark.parametrize("trusted", ["root", "ours"])
+def test_authority_may_be_root_or_issuer(authorities, trusted):
+    client, server = connect_certified(authorities["ours"], authorities["ours"], authorities[trusted])
+    assert (client.established, server.other) == (True, "ada")
+
+
+@pytest.mark.parametrize(("client", "server"), [("other", "ours"), ("ours", "other"), ("root", "ours")])
+def test_issuer_as_authority_admits_nobody_else_under_its_root(authorities, client, server):
+    with pytest.raises(ProtocolError, match="its certificate is not trusted"):
+        connect_certified(authorities[client], authorities[server], trusted=authorities["ours"])

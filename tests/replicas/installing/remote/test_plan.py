@@ -39,6 +39,15 @@ def test_top_level_settings_are_defaults_for_hosts(tmp_path: Path) -> None:
     assert (plan.replicas, plan.secret_file) == (1, tmp_path / "s")
 
 
+def test_keys_may_have_any_letter_case(tmp_path: Path) -> None:
+    text = 'Secret-File = "s"\nEnvironment = {Ab = "c"}\n[One]\nSSH = "me@one"\nZone = "A"\nENVIRONMENT = {De = "f"}'
+    plan = plan_of(text, tmp_path)
+    (host,) = plan.hosts
+    assert plan.secret_file == tmp_path / "s"
+    assert (host.name, host.ssh, host.options["zone"]) == ("One", ("me@one",), "A")
+    assert host.environment == {"Ab": "c", "De": "f"}
+
+
 def test_host_ports_include_metrics_and_page(tmp_path: Path) -> None:
     """A port that is taken is then refused before any host is changed."""
     (host,) = plan_of(f'{ONE}metrics = "10.0.0.1:9450"\npage = "10.0.0.1:8450"', tmp_path).hosts
@@ -64,6 +73,8 @@ def test_address_port_is_optional(written: str, meant: str, tmp_path: Path) -> N
         (f'ssh = "one"\n{ONE}', "ssh belongs in the table of a host"),
         (f"replicas = 3\n{ONE}", "from 1 to 1"),
         (f"replicas = true\n{ONE}", "must be a whole number"),
+        (f'{ONE}SSH = "two"', "has the key 'ssh' twice, in different spellings"),
+        (f'SSH = "one"\n{ONE}', "ssh belongs in the table of a host"),
         (f'{ONE}zoen = "a"', "unknown key 'zoen'"),
         (f'{ONE}data-dir = "/a"', "unknown key 'data-dir'"),
         (f'database = "postgresql://db/locks"\n{ONE}', "dthreading-server install --database URL"),
