@@ -11,6 +11,7 @@ A query may block for seconds, so the client's service thread must never make on
 from __future__ import annotations
 
 import io
+import math
 import os
 import socket
 from typing import Final, NamedTuple
@@ -86,7 +87,9 @@ class NameServers:
     def __init__(self, configured: tuple[tuple[str, int], ...]) -> None:
         self._system = _system_configuration()
         self._servers = list(configured or self._system.servers) * ATTEMPTS
-        """Each server once for each attempt that it has left. A failure to answer removes one occurrence."""
+        """Each server once for each attempt that it has left. A failure removes one, except for an AAAA query."""
+        self._aaaa_failures = 0
+        """How often an AAAA query has gone unanswered. Some name servers and firewalls drop just those (RFC 4074)."""
         self._try_s = CHOSEN_TRY_S if configured else SYSTEM_TRY_S
         self.last_error = ""
         """Why the last query failed to which no name server gave a definite answer."""
@@ -102,12 +105,12 @@ class NameServers:
     def addresses(self, host: str) -> list[str]:
         """All addresses of the host. (The additional records of an SRV answer may be incomplete.)"""
         for name in self._candidates(host):
-            addresses = []
-            for kind in ("A", "AAAA"):
-                if answer := self._ask(name, kind):
-                    addresses += [record.address for record in answer]
-            if addresses:
-                return addresses
+            ipv4 = self._ask(name, "A") or ()
+            # Each failure takes a timeout, so all attempts are worth making only for a host that has no other address.
+            failures_max = ATTEMPTS if ipv4 else len(self._servers)
+            ipv6 = self._ask(name, "AAAA", aaaa_failures_max=failures_max) or ()
+            if ipv4 or ipv6:
+                return [record.address for record in (*ipv4, *ipv6)]
         return []
 
     def _candidates(self, name: str) -> list[str]:
@@ -119,14 +122,19 @@ class NameServers:
             return [f"{name}.", *searched]
         return [*searched, f"{name}."]
 
-    def _ask(self, name: str, kind: str) -> dns.rrset.RRset | None:
-        """The records from the first name server that gives a definite answer; None if there are none."""
+    def _ask(self, name: str, kind: str, aaaa_failures_max: float = math.inf) -> dns.rrset.RRset | None:
+        """The records from the first name server that gives a definite answer; None if there are none.
+
+        It also gives up once `aaaa_failures_max` AAAA queries of this lookup have gone unanswered.
+        """
         try:
             query = dns.message.make_query(name, kind)
         except (dns.exception.DNSException, UnicodeError):  # an invalid name, which getaddrinfo reports later
             return None
         failure = self.last_error  # earlier queries may have used up all attempts
         for host, port in list(self._servers):  # a copy, since a failure removes an entry
+            if self._aaaa_failures >= aaaa_failures_max:
+                break
             try:
                 reply = self._exchange(query, host, port)
                 if reply.rcode() in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
@@ -135,6 +143,9 @@ class NameServers:
                 why = dns.rcode.to_text(reply.rcode())
             except (OSError, EOFError, dns.exception.DNSException) as error:
                 self._servers.remove((host, port))
+                if kind == "AAAA":
+                    self._servers.append((host, port))  # it may still answer other queries
+                    self._aaaa_failures += 1
                 why = getattr(error, "strerror", None) or str(error)
             failure = f"asking the name server {host} for {name} failed: {why}"
         self.last_error = failure
