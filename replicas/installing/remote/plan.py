@@ -4,11 +4,11 @@
 from __future__ import annotations
 
 import shlex
-import tomllib
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dthreading._system.text import family_of, text_of
+from dthreading._system.hosts_files import SSH_ADVICE, read_hosts_file
+from dthreading._system.text import family_of
 from dthreading.wire.auth.keys import default_secret_path
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_wildcard
@@ -68,9 +68,12 @@ def read_plan(file: str) -> Plan:
         BadOptions: with the one sentence that says what to change.
 
     """
-    document = _read_toml(file)
-    common = parse_top_level(document, f"{file}:")
-    hosts = [_read_host(name, table, common, file) for name, table in host_tables(document).items()]
+    try:
+        document = read_hosts_file(file)
+        common = parse_top_level(document, f"{file}:")
+        hosts = [_read_host(name, table, common, file) for name, table in host_tables(document).items()]
+    except ValueError as error:
+        raise BadOptions(str(error)) from None
     if not hosts:
         raise BadOptions(f"{file} names no host: each is a table, as [one]")
     _check_conflicts(hosts, file)
@@ -100,17 +103,6 @@ def _replica_count(asked: int | None, host_count: int, file: str) -> int:
     if not 1 <= asked <= most:
         raise BadOptions(f"{file}: replicas = {asked} is out of range: these hosts can have from 1 to {most}")
     return asked
-
-
-def _read_toml(file: str) -> dict[str, object]:
-    try:
-        return tomllib.loads(text_of(Path(file).read_bytes()))
-    except OSError as error:
-        raise BadOptions(f"{file} cannot be read: {error.strerror}") from None
-    except tomllib.TOMLDecodeError as error:
-        raise BadOptions(f"{file} is not a TOML file: {error}") from None
-    except ValueError as error:
-        raise BadOptions(f"{file} {error}") from None
 
 
 def _host_entry(name: str, settings: PlanSection) -> HostEntry:
@@ -150,9 +142,7 @@ def _ssh_host(words: list[str]) -> str:
     is_option = host.startswith("-") or host.isdecimal()  # or its value, as in "-p 2222"
     has_port = host.count(":") == 1  # an IPv6 address has more colons
     if words[0] == "ssh" or not host or is_option or has_port:
-        raise BadOptions(
-            'ssh takes the arguments without the command `ssh`, and ends with the host, as "-p 2222 me@one"'
-        )
+        raise BadOptions(SSH_ADVICE)
     return host
 
 

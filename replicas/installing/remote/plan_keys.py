@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """The keys of the hosts file, and the checks that each value has to pass by itself.
 
-`where` names the file or the host's table, and begins each error message. All errors are BadOptions.
+`where` names the file or the host's table, and begins each error message. Errors are BadOptions, or the
+ValueError of `hosts_files`.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
+from dthreading._system.hosts_files import check_not_table, with_lower_keys
 from dthreading._system.spellings import NOT_A_PATH, is_secret
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.option_table import OPTIONS, OptionType
@@ -43,7 +45,8 @@ class PlanSection(NamedTuple):
 
 def host_tables(document: dict[str, object]) -> dict[str, dict[str, object]]:
     """The table of each host, by name."""
-    return {name: value for name, value in document.items() if isinstance(value, dict) and name != "environment"}
+    tables = {name: value for name, value in document.items() if isinstance(value, dict)}
+    return {name: table for name, table in tables.items() if name.lower() != "environment"}
 
 
 def parse_top_level(document: dict[str, object], where: str) -> PlanSection:
@@ -59,13 +62,14 @@ def parse_host_table(table: dict[str, object], where: str) -> PlanSection:
 
 
 def _parse_section(table: dict[str, object], types: dict[str, OptionType], where: str) -> PlanSection:
+    table = with_lower_keys(table, where)
     environment = _parse_environment(table.get("environment", {}), where)
     values = {}
     for spelling, value in table.items():
         if spelling == "environment":
             continue
         key = spelling.replace("-", "_")
-        _check_not_table(spelling, value, where)
+        check_not_table(spelling, value, where)
         _check_key(key, spelling, types, where)
         # This check precedes those that quote the value, so that no message shows a secret.
         if key == "secret_file" and is_secret(str(value)):
@@ -78,21 +82,13 @@ def _parse_section(table: dict[str, object], types: dict[str, OptionType], where
     return PlanSection(values, environment)
 
 
-def _check_not_table(spelling: str, value: object, where: str) -> None:
-    """Refuses a nested table, which usually means that a host's header is misspelt."""
-    if isinstance(value, dict):
-        raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
-    if isinstance(value, list) and any(isinstance(item, dict) for item in value):
-        raise BadOptions(f"{where} has a list [[{spelling}]]: each host is a table of its own name, as [one]")
-
-
 def _is_clean_text(text: str) -> bool:
     """Whether the text is printable and not empty, and has no blanks around it."""
     return bool(text) and text.isprintable() and text == text.strip()
 
 
 def _check_key(key: str, spelling: str, types: dict[str, OptionType], where: str) -> None:
-    """Refuses a key that is not in `types`, with advice. `spelling` is the key as the file has it."""
+    """Refuses a key that is not in `types`, with advice. `spelling` has the file's "-" or "_"."""
     if key == "database":
         raise BadOptions(
             f"{where} has a database, but `up` sets up replicas with disks only: run"

@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the hosts files of `dthreading up` and of `pytest --machines` have in common: their syntax and its mistakes.
+
+`where` names the file or a host's table, and begins each error message. All errors are ValueError.
+"""
+
+# ruff: noqa: TRY004 - the wrong type is in the user's file
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+from typing import Final
+
+from dthreading._system.text import text_of
+
+__all__ = ["SSH_ADVICE", "check_not_table", "read_hosts_file", "with_lower_keys"]
+
+SSH_ADVICE: Final = 'ssh takes the arguments without the command `ssh`, and ends with the host, as "-p 2222 me@one"'
+
+
+def read_hosts_file(file: str | Path) -> dict[str, object]:
+    """Parses the file as TOML."""
+    try:
+        return tomllib.loads(text_of(Path(file).read_bytes()))
+    except OSError as error:
+        raise ValueError(f"{file} cannot be read: {error.strerror}") from None
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(f"{file} is not a TOML file: {error}") from None
+    except ValueError as error:  # from `text_of`
+        raise ValueError(f"{file} {error}") from None
+
+
+def with_lower_keys(table: dict[str, object], where: str) -> dict[str, object]:
+    """Returns the table with its keys in lower case."""
+    lowered = {}
+    for spelling, value in table.items():
+        key = spelling.lower()
+        if key in lowered:
+            raise ValueError(f"{where} has the key {key!r} twice, in different spellings")
+        lowered[key] = value
+    return lowered
+
+
+def check_not_table(key: str, value: object, where: str) -> None:
+    """Refuses a table in the place of a setting, which usually means that a host's header is misspelt."""
+    if isinstance(value, dict):
+        raise ValueError(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
+    if isinstance(value, list) and any(isinstance(item, dict) for item in value):
+        raise ValueError(f"{where} has a list [[{key}]]: each host is a table of its own name, as [one]")
