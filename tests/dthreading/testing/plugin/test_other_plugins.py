@@ -14,6 +14,7 @@ from tests.pytest_runs import require_machines, run
 pytest_plugins = ["pytester"]
 
 PLUGINS = Path(sys.prefix) / "pytest-plugins"
+OLD_XDIST = Path(sys.prefix) / "old-xdist"
 IN_ORDER = "-pno:randomly"
 TWO_MACHINES = ("--dthreading=1", "--machines=2", IN_ORDER)
 
@@ -311,6 +312,55 @@ def test_does_not_sleep(sleep, number):
 def test_green_worker_waits_for_tests_without_calling_mocked_sleep(pytester: pytest.Pytester, library: str) -> None:
     pytester.makeconftest(PATCHES[library] + SLOW_SCHEDULER)
     run(pytester, FORBIDS_SLEEP, "--dthreading=1", "-n1", passed=8)
+
+
+@pytest.fixture
+def old_xdist(monkeypatch: pytest.MonkeyPatch) -> None:
+    if not OLD_XDIST.exists():
+        pytest.skip(f"`make` installs pytest-xdist 3.6 into {OLD_XDIST}")
+    monkeypatch.setenv("PYTHONPATH", str(OLD_XDIST), prepend=os.pathsep)
+
+
+SENDS_TESTS_AFTER_WAIT = """
+import os, time, {library} as library
+
+if "PYTEST_XDIST_WORKER" in os.environ:
+    library.sleep = lambda _: open("waiting", "w").close()
+
+def pytest_xdist_node_collection_finished():
+    while not os.path.exists("waiting"):
+        time.sleep(0.05)
+"""
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("old_xdist")
+@pytest.mark.parametrize("library", PATCHES)
+def test_old_xdist_is_named_if_green_worker_cannot_wait(pytester: pytest.Pytester, library: str) -> None:
+    pytester.makeconftest(PATCHES[library] + SENDS_TESTS_AFTER_WAIT.format(library=library))
+    options = ("--dthreading=1", "-n1", "-pno:rerunfailures")
+    said = run(pytester, "def test_it(): pass", *options, status=pytest.ExitCode.INTERRUPTED)
+    assert f"under {library}, the workers need pytest-xdist 3.7 or later: pip install 'pytest-xdist>=3.7'" in said
+    assert "INTERNALERROR" not in said
+
+
+KEEPS_LOOP_BUSY = """
+import gevent
+
+def tick():
+    while True:
+        gevent.sleep(0.05)
+
+gevent.spawn(tick)
+"""
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("old_xdist")
+@pytest.mark.parametrize("conftest", ["", PATCHES["gevent"] + KEEPS_LOOP_BUSY], ids=["threads", "greenlet"])
+def test_old_xdist_runs_tests_if_worker_can_wait(pytester: pytest.Pytester, conftest: str) -> None:
+    pytester.makeconftest(conftest)
+    run(pytester, "def test_it(): pass", "--dthreading=1", "-n1", "-pno:rerunfailures", passed=1)
 
 
 UNDER_ASYNC_TIMEOUT = """
