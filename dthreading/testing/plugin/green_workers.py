@@ -2,7 +2,8 @@
 """Lets a worker of pytest-xdist receive its tests after gevent or eventlet has patched the standard library.
 
 A native thread receives them, and sets an event for which the main thread waits. If that event is green, the wait
-raises `LoopExit` under gevent, and never ends under eventlet.
+raises `LoopExit` under gevent, and never ends under eventlet. Before pytest-xdist 3.7, the event cannot be replaced, so
+the run ends with a message instead.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import functools
 import math
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import pytest
@@ -57,9 +59,33 @@ def replace_green_events(config: pytest.Config) -> None:
     plugin: Any
     for plugin in config.pluginmanager.get_plugins():
         # The classes cannot be imported, since a worker gets their source from the starting process.
-        queue: Any = getattr(plugin, "torun", None) if type(plugin).__name__ == "WorkerInteractor" else None
-        if type(queue).__name__ == "TestQueue":
-            model = plugin.channel.gateway.execmodel  # it also makes the event for which the worker waits at its exit
-            model.Event = functools.partial(_PolledEvent, sleep)
+        if type(plugin).__name__ != "WorkerInteractor":
+            continue
+        model = plugin.channel.gateway.execmodel  # it also makes the event for which the worker waits at its exit
+        model.Event = functools.partial(_PolledEvent, sleep)
+        queue_class: Any = type(getattr(plugin, "torun", None))
+        if queue_class.__name__ == "TestQueue":
             model.RLock = _thread.RLock  # neither library patches it
-            plugin.torun = type(queue)(model)
+            plugin.torun = queue_class(model)
+        elif hasattr(plugin, "_get_next_item_index"):
+            _explain_failed_wait(plugin, library, sleep)
+
+
+def _explain_failed_wait(worker: Any, library: str, sleep: Callable[[float], object]) -> None:
+    """Makes a worker of an old pytest-xdist end the run with a message, where it would otherwise crash or hang."""
+    next_test = worker._get_next_item_index  # noqa: SLF001 - it has no hook for this wait
+
+    def next_test_or_fail() -> object:
+        if library == "gevent":
+            with suppress(sys.modules["gevent.exceptions"].LoopExit):  # the wait works while other greenlets run
+                return next_test()
+        elif worker.torun.queue:
+            return next_test()
+        while not worker.torun.queue:  # the starting process would crash if it sent tests to a worker that has ended
+            sleep(POLL_S)
+        worker.session.shouldfail = (
+            f"under {library}, the workers need pytest-xdist 3.7 or later: pip install 'pytest-xdist>=3.7'"
+        )
+        raise worker.session.Failed(worker.session.shouldfail)
+
+    worker._get_next_item_index = next_test_or_fail  # noqa: SLF001
