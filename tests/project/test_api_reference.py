@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The API reference lists every public name, and the docstrings that it shows mention every parameter."""
+"""The API reference lists every public name, links to its source, and mentions every parameter."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ import importlib
 import inspect
 import pkgutil
 import re
+import runpy
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import pytest
@@ -116,6 +118,22 @@ def test_reference_entries_mention_every_parameter() -> None:
     missing = {entry.name: unmentioned(entry.value) for entry in shown() if entry.shows_parameters}
     assert {"dthreading.Lock.acquire", "dthreading.testing.local.LocalGroup.client"} <= missing.keys()
     assert {name: parameters for name, parameters in missing.items() if parameters} == {}
+
+
+def test_source_links_lead_to_definitions(tmp_path: Path) -> None:
+    configuration = runpy.run_path(str(DOCS / "conf.py"))
+    configuration["_write_source"](SimpleNamespace(outdir=tmp_path), None)
+    (tmp_path / "docs").mkdir()
+    for entry in [
+        *listed(),
+        Entry("dthreading.queue.Queue.put", importlib.import_module("dthreading.queue").Queue.put),
+    ]:
+        package, _, name = entry.name.partition(".")
+        link = configuration["linkcode_resolve"]("py", {"module": package, "fullname": name})
+        assert link is not None, entry.name
+        path, _, marker = link.partition("#:~:text=")
+        _, rest = re.split(rf"(?m)^{marker} ", (tmp_path / "docs" / path).read_text(encoding="utf-8-sig"))
+        assert re.findall(r"(?:class|def) (\w+)", rest)[0] == name.rpartition(".")[2]
 
 
 def test_unmentioned_does_not_count_plain_words() -> None:
