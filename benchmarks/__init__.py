@@ -6,7 +6,7 @@
 
 Linux only: they read /proc and pin processes to CPUs.
 
-latency/   duration of calls, failover and membership changes
+latency/   duration of calls and of a failover
 load/      throughput, scale and behaviour under load
 cost/      CPU, memory, disk and network use
 peers/     comparison with other lock services

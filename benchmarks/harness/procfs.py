@@ -36,11 +36,6 @@ def stat_cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
 
-def kernel_s(pid: int) -> float:
-    """Return the system time part of `stat_cpu_s`."""
-    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[12]) / TICKS_PER_S
-
-
 def rss_bytes(pid: int) -> int:
     """Return the resident memory."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE_BYTES

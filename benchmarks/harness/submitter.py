@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib
-import os
 import statistics
 import subprocess
 import sys
@@ -19,11 +18,9 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from benchmarks.harness import procfs
 from dthreading.futures import Executor
 
 WORKERS = 2
-BUFFER = 10_000
 POOL_NAME = "benchmark"
 MODULE = "benchmarks.harness.submitter"
 ROOT = Path(__file__).resolve().parents[2]
@@ -52,18 +49,14 @@ def started(kind: str, environment: Mapping[str, str], workers: int = WORKERS) -
 
 
 @contextlib.contextmanager
-def running(count: int, arguments: list[str], environment: Mapping[str, str]) -> Iterator[None]:
-    """Run so many interpreters with these arguments until the block ends."""
+def worker_commands(count: int, environment: Mapping[str, str]) -> Iterator[None]:
+    """Run so many `dthreading worker` commands until the block ends."""
     with contextlib.ExitStack() as stack:
         for _ in range(count):
-            process = subprocess.Popen([sys.executable, *arguments], env=environment, cwd=ROOT)
-            stack.enter_context(process)
+            command = [sys.executable, "-m", "dthreading", "worker", POOL_NAME]
+            process = stack.enter_context(subprocess.Popen(command, env=environment, cwd=ROOT))
             stack.callback(process.terminate)
         yield
-
-
-def worker_commands(count: int, environment: Mapping[str, str]) -> contextlib.AbstractContextManager[None]:
-    return running(count, ["-m", "dthreading", "worker", POOL_NAME], environment)
 
 
 def spin(seconds: float) -> float:
@@ -112,11 +105,6 @@ class Measurements:
     def large_partial_ms(self, calls: int) -> float:
         """Return the time of a map of a `partial` with 300 KB."""
         return 1000 * self._time_map(functools.partial(with_table, bytes(300_000)), list(range(calls)))
-
-    def peak_mb(self, calls: int) -> float:
-        """Return this process's peak memory after a map with a buffer."""
-        assert sum(self._pool.map(abs, range(calls), buffersize=BUFFER)) == sum(range(calls))
-        return procfs.peak_rss_bytes(os.getpid()) / 1e6
 
     def _time_map(self, function: Callable[[float], float], items: list[float], chunksize: int = 1) -> float:
         began = time.perf_counter()

@@ -65,7 +65,7 @@ class Output:
     """
 
     def __init__(self) -> None:
-        # Written out for benchmarks/cost/cpu_per_call.py: default factories cost three times as much.
+        # Written out because default factories cost three times as much.
         self.persist = []
         self.batch = 0
         self.send_now = []
