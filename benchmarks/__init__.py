@@ -16,6 +16,6 @@ harness/   core.py (options, groups, tables), procfs.py (process statistics), wo
            session_pool.py (thousands of sessions in one process), baselines.py (the machine's own latencies),
            cpu_placement.py (CPU pinning), targets.py (performance targets), compare_revision.py, svg.py (plots),
            submitter.py (a process with an executor or another pool), manager_workloads.py (those of one_machine),
-           durable_redis.py (a Redis that syncs each write), heavy_clients.py (those of pressure),
+           durable_redis.py and slow_sync.c (a Redis that syncs each write), heavy_clients.py (those of pressure),
            common_operations.py (the client of wide_area)
 """

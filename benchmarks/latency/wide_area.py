@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Wide-area replicas: the round trips and syncs of common operations, a busy request, and the outage of a failover.
+"""Replicas on a network: the round trips and syncs of operations, one Redis beside them, a busy request, a failover.
 
-Each replica and client has its own host, with 10 ms of delay in each direction. Needs root on Linux.
+Each server and client has its own host, with 10 ms of delay in each direction unless a result names another round
+trip. Needs root on Linux. `python -m benchmarks.latency.wide_area` runs only the comparison with Redis.
 
 A round trip is measured by an echo between two hosts: 20 ms plus the kernels, wake-ups and the switch (a Python
 process). Echoes are interleaved with the lock pairs. The lower quartile of both is used, because other load on
@@ -12,13 +13,16 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shutil
 import statistics
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Self
 
+from benchmarks.harness import durable_redis
 from benchmarks.harness.core import Options, Section, Table, percentile
+from benchmarks.peers.harness import turns
 from dthreading.testing import NotHere, slow_disk
 from dthreading.testing.machines import Machine, Machines
 from dthreading.testing.machines.hosts import Network
@@ -33,7 +37,7 @@ SYNC_S = 0.020
 MEMORY_FOLDER = "/dev/shm"
 """Holds the replicas' data, so that a sync takes only its delay."""
 
-BUSY_TRIP_S, BUSY_SYNC_S = 0.001, 0.002
+REGION_TRIP_S, REGION_SYNC_S = 0.001, 0.002
 """The network and the disks of a typical cloud region."""
 PAUSE_S = 0.050
 PROCESSES, THREADS = 4, 8
@@ -64,8 +68,8 @@ for line in sys.stdin:
 """
 
 
-def run(options: Options) -> Section:
-    section = Section(f"Wide area: a round trip of {2000 * ONE_WAY_S:.0f} ms between all hosts")
+def run(options: Options, *, only_redis: bool = False) -> Section:
+    section = Section(f"Hosts with a round trip of {2000 * ONE_WAY_S:.0f} ms, unless another is stated")
     with tempfile.TemporaryDirectory(dir=MEMORY_FOLDER) as folder, Machines() as machines:
         try:
             network = machines.network
@@ -75,6 +79,9 @@ def run(options: Options) -> Section:
         group = _SlowDiskGroup(machines, Path(folder))
         away = group.client()
         group.start()
+        _compare_with_redis(section, group, away, machines, options)
+        if only_redis:
+            return section
         network.delay(ONE_WAY_S)
         _measure_pairs(section, group, away, options)
         _measure_operations(section, group, away, network, options)
@@ -86,7 +93,7 @@ def run(options: Options) -> Section:
 
 def _measure_pairs(section: Section, group: OperatedGroup, away: Machine, options: Options) -> None:
     leader = group.leader()
-    turns, count = options.pick(10, 3), 10
+    rounds, count = options.pick(10, 3), 10
     with _Echo(away, leader) as echo:
         for what, machine, most in (
             ("on the leader's host", leader, BESIDE_MAX),
@@ -96,7 +103,7 @@ def _measure_pairs(section: Section, group: OperatedGroup, away: Machine, option
             trips: list[float] = []
             with _Worker(machine, group.servers) as worker:
                 worker.ask("locks", "one")
-                for _ in range(turns):
+                for _ in range(rounds):
                     pairs += worker.ask("latencies", count)
                     trips += echo.times(count)
             pair_s, trip_s = percentile(pairs, 0.25), percentile(trips, 0.25)
@@ -130,6 +137,49 @@ def _measure_operations(
     section.tables.append(Table(["operation", "round trips", "syncs"], rows, title))
 
 
+def _compare_with_redis(
+    section: Section, group: _SlowDiskGroup, away: Machine, machines: Machines, options: Options
+) -> None:
+    """Time one client's calls on the group and on one Redis, in turns. The times are real, so CPU time counts too."""
+    if not durable_redis.is_installed() or shutil.which("cc") is None:
+        section.notes.append(f"{durable_redis.LEFT_OUT} Its delayed syncs also need a C compiler.")
+        return
+    count = options.pick(100, 10)
+    redis_host = machines("redis")
+    machines.network.delay(REGION_TRIP_S / 2)
+    with (
+        tempfile.TemporaryDirectory(dir=MEMORY_FOLDER) as folder,
+        durable_redis.server_on(redis_host, Path(folder), REGION_SYNC_S),
+        group.syncs_delayed(REGION_SYNC_S),
+        _Worker(away, group.leader_first()) as worker,
+        _Echo(away, redis_host) as echo,
+    ):
+
+        def medians_us(command: str, *arguments: object) -> turns.Figures:
+            durations = worker.ask(command, count, *arguments)
+            return {f"{title}_us": 1e6 * statistics.median(seconds) for title, seconds in durations.items()}
+
+        measures = {
+            "dthreading": lambda: medians_us("compared"),
+            "Redis": lambda: medians_us("compared_on_redis", redis_host.address, durable_redis.PORT),
+            "echo": lambda: {"trip_us": 1e6 * statistics.median(echo.times(count))},
+        }
+        measured = turns.alternate(measures, options.pick(8, 2))
+
+    def cell(side: str, key: str) -> str:
+        return turns.measurement(measured[side][key], [turn[key] for turn in measured[side]["turns"]], key)
+
+    rows = []
+    for key in measured["dthreading"]["turns"][0]:
+        speed = turns.advantage(measured["dthreading"], measured["Redis"], key, more_is_better=False)
+        rows.append([key.removesuffix("_us"), cell("dthreading", key), cell("Redis", key), speed])
+    title = (
+        f"One client at a round trip of {REGION_TRIP_S * 1000:g} ms and a sync of {REGION_SYNC_S * 1000:g} ms;"
+        f" an echo took {cell('echo', 'trip_us')}"
+    )
+    section.tables.append(Table(["operation", "dthreading", "one Redis", "dthreading's speed / Redis's"], rows, title))
+
+
 def _measure_requests(
     section: Section, group: _SlowDiskGroup, away: Machine, network: Network, options: Options
 ) -> None:
@@ -139,18 +189,18 @@ def _measure_requests(
         f" average between two. Round trips, syncs and pauses take {STRETCH} times as long as stated, and the result is"
         f" divided by {STRETCH}. So it shows the waiting, and hardly any CPU time."
     )
-    network.delay(STRETCH * BUSY_TRIP_S / 2)
+    network.delay(STRETCH * REGION_TRIP_S / 2)
     with contextlib.ExitStack() as stack:
         servers = group.leader_first()
         workers = [stack.enter_context(_Worker(away, servers)) for _ in range(PROCESSES)]
         for worker in workers:
             worker.ask("locks", "one")
-        stack.enter_context(group.syncs_delayed(STRETCH * BUSY_SYNC_S))
+        stack.enter_context(group.syncs_delayed(STRETCH * REGION_SYNC_S))
         for clients, threads in ((workers[:1], 1), (workers, THREADS)):
             for worker in clients:
                 worker.start("requests", threads, STRETCH * PAUSE_S, options.span_s(12, 4))
             durations = [seconds * 1000 / STRETCH for worker in clients for seconds in worker.answer()]
-            what = f"a request at a round trip of {BUSY_TRIP_S * 1000:g} ms and a sync of {BUSY_SYNC_S * 1000:g} ms"
+            what = f"a request at a round trip of {REGION_TRIP_S * 1000:g} ms and a sync of {REGION_SYNC_S * 1000:g} ms"
             note = f"the mean of {len(durations)}; clients: {len(clients) * threads}"
             section.add(what, statistics.mean(durations), "ms", note=note)
 
@@ -235,3 +285,7 @@ class _Worker:
     def ask(self, what: str, *arguments: Any) -> Any:
         self.start(what, *arguments)
         return self.answer()
+
+
+if __name__ == "__main__":
+    print(run(Options(quick=False, commands=0), only_redis=True).markdown())
