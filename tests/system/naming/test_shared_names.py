@@ -99,7 +99,7 @@ def test_instance_attribute_objects_are_private(group: Group, start: Programs) -
     assert not group.rows("workers:"), "they must stay in their process"
     for program in programs:
         program.tell()
-        program.ends(complains="Lock(name='workers.Worker.lock')")
+        program.ends(complains="Lock(name=f'workers.Worker.lock[{key}]')")
         assert program.complaints().count("PrivateNameWarning") == 1
     group.until(lambda: not group.rows())
 
