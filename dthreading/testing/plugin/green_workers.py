@@ -13,7 +13,6 @@ import functools
 import math
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 import pytest
@@ -76,10 +75,12 @@ def _explain_failed_wait(worker: Any, library: str, sleep: Callable[[float], obj
     next_test = worker._get_next_item_index  # noqa: SLF001 - it has no hook for this wait
 
     def next_test_or_fail() -> object:
-        if library == "gevent":
-            with suppress(sys.modules["gevent.exceptions"].LoopExit):  # the wait works while other greenlets run
-                return next_test()
-        elif worker.torun.queue:
+        # Under gevent, the worker's own wait works while other greenlets keep the event loop running.
+        while library == "gevent" and not worker.torun.queue:
+            is_loop_idle = sys.modules["gevent"].wait(timeout=POLL_S)
+            if is_loop_idle:
+                break
+        if worker.torun.queue:
             return next_test()
         while not worker.torun.queue:  # the starting process would crash if it sent tests to a worker that has ended
             sleep(POLL_S)
