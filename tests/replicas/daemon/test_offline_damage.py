@@ -1,0 +1,322 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`--check` and `--recover-unsafe` on a damaged directory. tests/system/damage has the table of faults."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import io
+import os
+import shutil
+import socket
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from dthreading.wire.messages import Attach, Call, Lifetime, Open
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas import cli
+from replicas.daemon.disk.directory_contents import read_directory
+from replicas.daemon.disk.new_group import SLOT_LEAP
+from replicas.machine import log_commands
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryKind, Member, encode_configuration
+from replicas.replica.members.admission import Admission
+from replicas.storage import JournalMark, Storage, disk
+from replicas.storage.disk import Directory
+from replicas.storage.files import SECTOR
+from tests.replicas.machine.random_log import Chaos, check
+from tests.replicas.storage.harness import INCARNATION
+
+ITEMS = 10
+LOG = "log-0000000001"
+ALONE = Configuration("group", 1, (Member(1, "unix:/nowhere/1", INCARNATION),), Limits().to_settings())
+
+
+class Result(NamedTuple):
+    code: int
+    output: str
+
+
+def queue_log(first_slot: int = 1) -> list[Entry]:
+    """A session's `Open` and `Attach`, and then a put of each item."""
+    session = first_slot
+    commands: list[Any] = [
+        Open(b"n" * 16, 10_000, "test", "writer"),
+        Attach(session, 1, "test", "jobs", "Queue", (0, False), Lifetime.NAMED, True),
+        *(Call(session, 0, n + 1, 1, "put", (True, b"item-%d" % n, None), False) for n in range(ITEMS)),
+    ]
+    values = map(log_commands.codec.encode, commands)
+    return [Entry(slot, Ballot(1, 1), EntryKind.COMMAND, value) for slot, value in enumerate(values, first_slot)]
+
+
+def write(path: Path, entries: list[Entry], genesis: Configuration = ALONE) -> None:
+    """Appends the entries to the log of replica 1. Each is a batch, which takes one sector unless it is large."""
+    with closing(Storage.open(Directory(path), segment_bytes=256 * SECTOR)) as storage:
+        if storage.identity is None:
+            storage.format(INCARNATION)
+            storage.form(Admission(1, genesis, seeds=()).encode())
+        for entry in entries:
+            storage.sync([entry, ChosenTo(entry.slot)])
+
+
+def zero_batch(path: Path, index: int) -> None:
+    with (path / LOG).open("r+b") as file:
+        file.seek(index * SECTOR)
+        file.write(bytes(SECTOR))
+
+
+def flip(path: Path, marker: bytes) -> None:
+    path.write_bytes(path.read_bytes().replace(marker, marker.upper(), 1))
+
+
+def state(path: Path) -> Machine:
+    return read_directory(path, include_unchosen=False).machine
+
+
+def items(path: Path) -> int:
+    queue: Any = state(path).registry.find("test", "jobs")
+    return int(queue.operations["qsize"].function(queue, None))
+
+
+def files(path: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in path.iterdir()}
+
+
+class Commands:
+    """Runs the commands on the directory `old`, and verifies that they leave it as it is."""
+
+    def __init__(self, base: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.old = base / "old"
+        self.new = base / "new"
+        self._capsys = capsys
+
+    def check(self) -> Result:
+        return self._run("--check", self.old)
+
+    def recover(self, confirmation: tuple[str, ...] = ("--yes",)) -> Result:
+        return self._run("--recover-unsafe", self.old, "--data-dir", self.new, "--listen", "unix:/new", *confirmation)
+
+    def continue_in_new(self) -> None:
+        shutil.rmtree(self.old)
+        self.new.rename(self.old)
+
+    def _run(self, *words: object) -> Result:
+        before = files(self.old)
+        code = cli.main(list(map(str, words)))
+        assert files(self.old) == before
+        return Result(code, "".join(self._capsys.readouterr()))
+
+
+@pytest.fixture
+def commands(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Commands:
+    return Commands(tmp_path, capsys)
+
+
+def test_commands_leave_what_a_start_would_repair(commands: Commands) -> None:
+    """The directory has a journal, a torn write and a temporary file, and is a copy without the lock file."""
+    *logged, journaled = queue_log()
+    write(commands.old, logged)
+    with closing(Storage.open(Directory(commands.old))) as storage:
+        storage.write_journal([journaled], JournalMark(b"k" * 16, fence_limit=5))
+    with (commands.old / LOG).open("r+b") as file:
+        file.seek((len(logged) + 1) * SECTOR)
+        file.write(b"torn")
+    (commands.old / "snapshot.new").write_bytes(b"unfinished")
+    (commands.old / "lock").unlink()
+    assert commands.check().code == 0
+    assert commands.recover().code == 0
+    assert items(commands.new) == ITEMS
+
+
+def test_commands_need_no_write_access_nor_exclusive_lock(commands: Commands, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on a read-only mount of NFS, which root cannot override."""
+    write(commands.old, queue_log())
+    open_, flock = os.open, fcntl.flock
+
+    def open_read_only(path: Any, flags: int, *rest: int, **options: Any) -> int:
+        if str(path).startswith(str(commands.old)) and flags & (os.O_RDWR | os.O_WRONLY | os.O_DIRECTORY):
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        return open_(path, flags, *rest, **options)
+
+    def flock_of_nfs(descriptor: int, operation: int) -> None:
+        if operation & fcntl.LOCK_EX and fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        flock(descriptor, operation)
+
+    monkeypatch.setattr(os, "open", open_read_only)
+    monkeypatch.setattr(fcntl, "flock", flock_of_nfs)
+    assert commands.check().code == 0
+    flip(commands.old / LOG, b"item-3")
+    assert commands.recover().code == 0
+
+
+def test_commands_refuse_directory_in_use(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    with closing(Storage.open(Directory(commands.old))):
+        assert commands.check().code == commands.recover().code == cli.ExitCode.TAKEN
+
+
+@pytest.mark.parametrize("lost", [3, ITEMS - 1])
+def test_bad_byte_costs_one_item_and_is_reported(commands: Commands, lost: int) -> None:
+    write(commands.old, queue_log())
+    flip(commands.old / LOG, b"item-%d" % lost)
+    checked = commands.check()
+    assert checked.code == cli.ExitCode.DATA_GONE
+    assert "recover-unsafe" in checked.output
+    assert f"lost: whatever was done in slots {lost + 3}." in commands.recover().output
+    assert items(commands.new) == ITEMS - 1
+    assert not state(commands.new).sessions
+
+
+def test_lost_opening_of_session_costs_none_of_its_calls(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    zero_batch(commands.old, 0)
+    assert commands.recover().code == 0
+    assert items(commands.new) == ITEMS
+
+
+def test_calls_whose_attachment_is_lost_are_reported(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    zero_batch(commands.old, 1)
+    assert f"lost as well: {ITEMS} later calls" in commands.recover().output
+
+
+def test_damaged_identity_costs_no_entry(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    flip(commands.old / "identity", b"group")
+    assert commands.check().code == cli.ExitCode.REFUSED
+    assert commands.recover().code == 0
+    assert items(commands.new) == ITEMS
+
+
+def test_bad_sector_is_damage(commands: Commands, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(commands.old, queue_log())
+    read_at = disk.system.read_at
+
+    def read_with_bad_sector(descriptor: int, length: int, offset: int) -> bytes:
+        is_log = os.path.samestat(os.fstat(descriptor), (commands.old / LOG).stat())
+        if is_log and offset <= 8 * SECTOR < offset + length:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return read_at(descriptor, length, offset)
+
+    monkeypatch.setattr(disk.system, "read_at", read_with_bad_sector)
+    assert "recover-unsafe" in commands.check().output
+    assert "slots 9 to 12." in commands.recover().output
+    assert items(commands.new) == 6
+
+
+def test_confirmation_warns_that_member_without_log_may_only_seem_alone(
+    commands: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grown = ALONE._replace(epoch=2, members=(*ALONE.members, Member(2, "unix:/nowhere/2", b"2")))
+    write(commands.old, [Entry(1, Ballot(1, 1), EntryKind.CONFIGURATION, encode_configuration(grown))])
+    (commands.old / LOG).unlink()
+    monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
+    result = commands.recover(confirmation=())
+    assert "its other members: none" in result.output
+    assert "this makes a second group, and two programs can hold one lock" in result.output
+    assert result.code == cli.ExitCode.REFUSED
+    assert not commands.new.exists()
+
+
+def test_damaged_member_is_not_recovered_while_the_others_are_a_majority(commands: Commands) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as two, socket.create_server(("127.0.0.1", 0)) as three:
+        others = [Member(id_, f"127.0.0.1:{s.getsockname()[1]}", b"%d" % id_) for id_, s in ((2, two), (3, three))]
+        write(commands.old, queue_log(), ALONE._replace(members=(*ALONE.members, *others)))
+        (commands.old / LOG).unlink()
+        result = commands.recover()
+    assert result.code == cli.ExitCode.REFUSED
+    assert "--join and --replace" in result.output
+
+
+@pytest.mark.parametrize("step", ["begin_snapshot", "form"])
+def test_interrupted_recovery_can_be_repeated(commands: Commands, step: str) -> None:
+    write(commands.old, queue_log())
+    flip(commands.old / LOG, b"item-3")
+
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Storage, step, interrupt)
+        assert commands.recover().code == cli.INTERRUPTED
+    assert commands.recover().code == 0
+    assert items(commands.new) == ITEMS - 1
+
+
+def test_new_directory_may_be_a_new_file_system_but_not_a_damaged_replica(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    (commands.new / "lost+found").mkdir(parents=True)
+    assert commands.recover().code == 0
+    (commands.new / "identity").unlink()
+    assert "is not empty" in commands.recover().output
+    assert (commands.new / "snapshot").exists()
+
+
+def test_restored_group_without_its_snapshot_keeps_its_log(commands: Commands) -> None:
+    """Its slots begin above a billion, so the gap before them must not be walked through."""
+    write(commands.old, [])
+    assert commands.recover().code == 0
+    commands.continue_in_new()
+    write(commands.old, queue_log(first_slot=SLOT_LEAP + 2))
+    (commands.old / "snapshot").unlink()
+    assert f"slots 1 to {SLOT_LEAP + 1}." in commands.recover().output
+    assert items(commands.new) == ITEMS
+
+
+def test_fences_grow_when_all_files_are_lost_and_clock_is_behind(
+    commands: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(commands.old, queue_log())
+    assert commands.recover().code == 0
+    commands.continue_in_new()
+    fence = state(commands.old).fence
+    for name in ("identity", "snapshot", LOG):
+        os.truncate(commands.old / name, 0)
+    monkeypatch.setattr(time, "time", lambda: 1000.0)
+    assert "perhaps lost: anything after slot 0" in commands.recover().output
+    assert state(commands.new).fence > fence
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root works in other people's places")
+def test_files_that_root_recovers_belong_to_owner_of_the_parent(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    flip(commands.old / LOG, b"item-3")
+    os.chown(commands.new.parent, 54321, 54321)
+    assert commands.recover().code == 0
+    assert {path.stat().st_uid for path in (commands.new, *commands.new.iterdir())} == {54321}
+
+
+def test_newer_format_is_refused(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    flip(commands.old / LOG, b"item-3")
+    with (commands.old / "identity").open("r+b") as file:
+        file.seek(8)
+        file.write((3).to_bytes(4))
+    result = commands.recover()
+    assert result.code == cli.ExitCode.REFUSED
+    assert "has format version 3" in result.output
+    assert not commands.new.exists()
+
+
+def test_newer_machine_version_is_refused(commands: Commands) -> None:
+    write(commands.old, queue_log(), ALONE._replace(settings=Limits(machine_version=MACHINE_VERSION + 1).to_settings()))
+    assert "upgrade this replica" in commands.check().output
+    flip(commands.old / LOG, b"item-3")
+    assert "upgrade this replica" in commands.recover().output
+    assert not commands.new.exists()
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 20))])
+def test_random_log_with_gaps_gives_consistent_state(commands: Commands, seed: int) -> None:
+    chaos = Chaos(seed)
+    write(commands.old, list(chaos.entries(250)))
+    for index in chaos.random.sample(range(250), 25):
+        zero_batch(commands.old, index)
+    assert commands.recover().code == 0
+    check(state(commands.new))

@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reading what is intact in a damaged directory."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from replicas.paxos.values import Ballot, Entry, Promised
+from replicas.storage import JournalMark, Storage, batches, disk
+from replicas.storage.disk import Directory
+from replicas.storage.files import SECTOR
+from replicas.storage.salvage import DamagedDirectory, Remains, read_remains
+from tests.replicas.storage.harness import INCARNATION, SEGMENT_BYTES, accepted
+
+FIRST = "log-0000000001"
+SECOND = "log-0000000002"
+
+
+def numbered(first: int, last: int, name: bytes = b"value") -> list[Entry]:
+    return [accepted(slot, b"%s-%03d" % (name, slot) * 10) for slot in range(first, last + 1)]
+
+
+def write(path: Path, *log: list[Entry], journal: list[Entry] | None = None) -> None:
+    with closing(Storage.open(Directory(path), segment_bytes=SEGMENT_BYTES)) as storage:
+        storage.format(INCARNATION)
+        for entries in log:
+            storage.sync([Promised(Ballot(1, 1)), *entries])
+        for entry in journal or []:
+            assert storage.write_journal([entry], JournalMark(b"0123456789abcdef", fence_limit=7))
+
+
+def overwrite(path: Path, offset: int, data: bytes) -> None:
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(data)
+
+
+def remains_of(path: Path) -> Remains:
+    with closing(DamagedDirectory(path)) as directory:
+        return read_remains(directory)
+
+
+def test_any_bad_byte_costs_at_most_one_entry(tmp_path: Path) -> None:
+    entries = numbered(1, 8)
+    write(tmp_path, entries[:1], entries[1:7], entries[7:])
+    data = (tmp_path / FIRST).read_bytes()
+    for offset in range(0, batches.written_sectors(data)[-1] + SECTOR, 3):
+        overwrite(tmp_path / FIRST, offset, bytes([data[offset] ^ 0x20]))
+        remains = remains_of(tmp_path)
+        assert set(remains.entries.values()) <= set(entries)
+        assert len(remains.entries) >= 7, offset
+        assert remains.last_slot == 8
+        overwrite(tmp_path / FIRST, offset, data[offset : offset + 1])
+
+
+def test_batch_without_its_first_sector_is_found_by_its_trailer(tmp_path: Path) -> None:
+    write(tmp_path, numbered(1, 12))
+    overwrite(tmp_path / FIRST, 0, bytes(SECTOR))
+    assert sorted(remains_of(tmp_path).entries) == list(range(5, 13))
+
+
+def test_later_value_of_slot_wins(tmp_path: Path) -> None:
+    write(tmp_path, numbered(1, 2, b"old"), numbered(2, 2, b"new"))
+    assert list(remains_of(tmp_path).entries.values()) == [*numbered(1, 1, b"old"), *numbered(2, 2, b"new")]
+
+
+def test_misplaced_sector_hides_no_other_batch(tmp_path: Path) -> None:
+    write(tmp_path, *([entry] for entry in numbered(1, 4)), numbered(5, 20))
+    overwrite(tmp_path / FIRST, SECTOR, (tmp_path / FIRST).read_bytes()[4 * SECTOR : 5 * SECTOR])
+    assert sorted(remains_of(tmp_path).entries) == [1, *range(3, 21)]
+
+
+def test_segment_of_another_log_is_left_out(tmp_path: Path) -> None:
+    for name in ("own", "foreign"):
+        write(tmp_path / name, *([entry] for entry in numbered(1, 20, name.encode())))
+    shutil.copy(tmp_path / "foreign" / SECOND, tmp_path / "own")
+    remains = remains_of(tmp_path / "own")
+    assert list(remains.entries.values()) == numbered(1, 16, b"own")
+    assert remains.last_slot == 20
+
+
+def test_end_mark_tells_how_much_of_the_end_is_missing(tmp_path: Path) -> None:
+    write(tmp_path, numbered(1, 2), numbered(3, 4))
+    os.truncate(tmp_path / FIRST, SECTOR)
+    remains = remains_of(tmp_path)
+    assert (sorted(remains.entries), remains.last_slot) == ([1, 2], 4)
+
+
+@pytest.mark.parametrize("has_identity", [True, False])
+def test_journal_is_read_past_a_damaged_frame(tmp_path: Path, has_identity: bool) -> None:
+    write(tmp_path, numbered(1, 1), journal=numbered(2, 4))
+    overwrite(tmp_path / "journal", (tmp_path / "journal").read_bytes().index(b"value-003"), b"V")
+    if not has_identity:
+        (tmp_path / "identity").unlink()
+    assert list(remains_of(tmp_path).entries.values()) == [*numbered(1, 2), *numbered(4, 4)]
+
+
+def test_bad_sector_costs_only_its_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(tmp_path, *([entry] for entry in numbered(1, 16)))
+    read_at = disk.system.read_at
+
+    def read_with_bad_sector(descriptor: int, length: int, offset: int) -> bytes:
+        if os.fstat(descriptor).st_size == SEGMENT_BYTES and offset <= 600 < offset + length:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return read_at(descriptor, length, offset)
+
+    monkeypatch.setattr(disk.system, "read_at", read_with_bad_sector)
+    assert sorted(remains_of(tmp_path).entries) == list(range(9, 17))
