@@ -12,6 +12,7 @@ process wrote, and users' data in the remains of a longer frame, from being take
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Iterator
 from contextlib import closing
@@ -23,7 +24,7 @@ import msgpack
 from replicas.paxos.values import Ballot, Entry
 from replicas.storage.files import Disk
 
-__all__ = ["JOURNAL_NAME", "KEY_BYTES", "Journal", "read_journal"]
+__all__ = ["JOURNAL_NAME", "KEY_BYTES", "Journal", "read_journal", "salvage_journal"]
 
 JOURNAL_NAME: Final = "journal"
 
@@ -76,6 +77,22 @@ def read_journal(disk: Disk, key: bytes, last_slot: int) -> list[Entry]:
             if slot == next_slot:  # others are in the log already, or lie beyond a gap
                 entries.append(Entry(slot, Ballot(*ballot), kind, value))
     return entries
+
+
+def salvage_journal(disk: Disk, key: bytes | None) -> Iterator[Entry]:
+    """Yields the entries of every whole frame, also after a damaged one. Without `key`, the first frame's is used."""
+    with closing(disk.open(JOURNAL_NAME)) as file:
+        data = file.read(0, file.size())
+    key_offset = _HEAD.size - KEY_BYTES
+    key = key or data[key_offset : _HEAD.size]
+    if not any(key):
+        return
+    for match in re.finditer(re.escape(key), data):
+        start = match.start() - key_offset
+        if start >= 0:
+            length, _, _ = _HEAD.unpack_from(data, start)
+            for body in _frames(data[start : match.end() + length], key):
+                yield from (Entry(slot, Ballot(*ballot), *rest) for slot, ballot, *rest in msgpack.unpackb(body))
 
 
 def _frames(data: bytes, key: bytes) -> Iterator[bytes]:

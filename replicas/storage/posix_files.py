@@ -13,7 +13,7 @@ from dthreading._system.file_sync import sync_fully
 
 assert sys.platform != "win32"
 
-__all__ = ["REPLACES_OPEN_FILES", "lock", "open_folder", "read_at", "sync_file", "write_at"]
+__all__ = ["REPLACES_OPEN_FILES", "lock", "lock_for_reading", "open_folder", "read_at", "sync_file", "write_at"]
 
 REPLACES_OPEN_FILES: Final = True
 """Whether a rename may replace a file that is open."""
@@ -35,6 +35,11 @@ def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 def lock(descriptor: int) -> None:
     """Locks the file until it is closed. Raises BlockingIOError if it is locked already."""
     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def lock_for_reading(descriptor: int) -> None:
+    """As `lock`, for a file that is open only for reading. NFS allows no exclusive lock on that."""
+    fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 def open_folder(path: Path) -> _Folder:

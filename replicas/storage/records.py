@@ -19,6 +19,8 @@ _HEAD: Final = struct.Struct(">IBBQQQ")
 _CRC: Final = struct.Struct(">I")
 _LAST: Final = struct.Struct(">Q")
 HEAD_BYTES: Final = _HEAD.size + _CRC.size
+_TYPE_OFFSET: Final = 4
+"""Where a record has its type: after the length."""
 
 # The types of records.
 _ACCEPTED: Final = 1
@@ -70,3 +72,18 @@ def decode_all(body: bytes) -> Iterator[Stored]:
         else:
             return
         position = end
+
+
+def decode_intact(body: bytes, slots: range) -> Iterator[Entry]:
+    """The intact entries of a damaged body, which has written only these slots. It searches on after a bad record."""
+    position = 0
+    while 0 <= position <= len(body) - HEAD_BYTES:
+        length, _, _, slot, _, _ = _HEAD.unpack_from(body, position)
+        end = position + HEAD_BYTES + length
+        is_plausible = slot in slots and end <= len(body)
+        record = next(decode_all(body[position:end]), None) if is_plausible else None
+        if isinstance(record, Entry):
+            yield record
+            position = end
+        else:
+            position = body.find(_ACCEPTED, position + _TYPE_OFFSET + 1) - _TYPE_OFFSET

@@ -18,7 +18,7 @@ from dthreading._system import windows
 assert sys.platform == "win32"
 
 
-__all__ = ["REPLACES_OPEN_FILES", "lock", "open_folder", "read_at", "sync_file", "write_at"]
+__all__ = ["REPLACES_OPEN_FILES", "lock", "lock_for_reading", "open_folder", "read_at", "sync_file", "write_at"]
 
 T = TypeVar("T")
 
@@ -53,6 +53,10 @@ def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 def lock(descriptor: int) -> None:
     """Locks the file until it is closed. Raises BlockingIOError if it is locked already."""
     windows.lock_byte(descriptor, LOCKED_BYTE)
+
+
+lock_for_reading = lock
+"""Windows needs no write access for a lock."""
 
 
 def open_folder(path: Path) -> _Folder:

@@ -14,7 +14,7 @@ __all__ = ["add_parser"]
 
 def add_parser(commands: Subcommands) -> None:
     """Registers the subcommand."""
-    about = "make a new group from a surviving replica, when a majority is lost for good"
+    about = "make a new group from a surviving replica when a majority is lost for good, or from a damaged one"
     parser = commands.add_parser("recover-unsafe", help=about, description=about)
     parser.add_argument("directory", metavar="DIR", help="the survivor's data directory, which is not changed")
     parser.add_argument("new", metavar="NEW", help="an empty or new data directory for the new group")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads a data directory while no replica runs on it, and replays its log."""
+"""Reads a data directory while no replica runs on it, and replays its log. It changes nothing there."""
 
 from __future__ import annotations
 
@@ -10,7 +10,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dthreading.errors import ProtocolError
-from replicas.daemon.disk.data_directory import exit_on_storage_error
+from replicas.daemon.disk.data_directory import (
+    DirectoryDamaged,
+    damage_of,
+    exit_on_storage_error,
+    explaining_unreadable,
+)
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.disk.unclean_end import configuration_after
 from replicas.daemon.process.exits import ExitCode, FatalError
@@ -18,11 +23,14 @@ from replicas.machine.core import Machine
 from replicas.paxos.values import Configuration, Durable, Entry
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.replica.members.admission import Admission
-from replicas.storage import SnapshotHeader, Storage, StorageLocked
-from replicas.storage.disk import LOCK_NAME, Directory
+from replicas.storage import Identity, SnapshotHeader, Storage, StorageLocked
+from replicas.storage.disk import LOCK_NAME
 from replicas.storage.identity_file import IDENTITY_NAME
+from replicas.storage.read_only import ReadOnlyDirectory
+from replicas.storage.segments import segment_indexes
+from replicas.storage.snapshot_file import SNAPSHOT_NAME
 
-__all__ = ["DirectoryContents", "read_directory"]
+__all__ = ["DirectoryContents", "admission_and_mark", "read_directory", "refusing_unreadable"]
 
 
 class DirectoryContents(NamedTuple):
@@ -41,32 +49,53 @@ class DirectoryContents(NamedTuple):
     """The latest configuration in the replayed log."""
     mark: CorruptionMark | None
     """Set if the replica has stopped because its state differed from the majority's."""
+    doubt: str | None = None
+    """Describes a damaged last write, which a replica gets again from the other members."""
 
 
 def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
-    """Reads the directory, and replays its log. `include_unchosen` adds the entries not known to be chosen.
+    """Reads the directory as a start would, and replays its log. `include_unchosen` adds entries not known as chosen.
 
     Raises:
-        FatalError: the directory is damaged, in use, or not that of a group's member.
+        DirectoryDamaged: a replica would refuse it for damage, or would start with a warning that data is lost.
+        FatalError: the directory is in use, may not be read, or is not that of a member that this release can run.
 
     """
-    with contextlib.closing(_open(path)) as storage:
+    _require_data_directory(path)
+    with refusing_unreadable(path), contextlib.closing(Storage.open(ReadOnlyDirectory(path))) as storage:
+        if damage := damage_of(storage) or storage.recovered.loss:
+            raise DirectoryDamaged(ExitCode.DATA_GONE, damage)
         return _replay(path, storage, include_unchosen=include_unchosen)
 
 
-def _open(path: Path) -> Storage:
+def _require_data_directory(path: Path) -> None:
     try:
         names = os.listdir(path)  # noqa: PTH208 - names are wanted, not paths
     except (FileNotFoundError, NotADirectoryError):
         raise FatalError(ExitCode.REFUSED, f"{path} is not a directory") from None
-    if IDENTITY_NAME not in names and LOCK_NAME not in names:
-        # Opening it would leave a lock file in a directory that is not ours.
+    if {IDENTITY_NAME, LOCK_NAME, SNAPSHOT_NAME}.isdisjoint(names) and not segment_indexes(names):
         raise FatalError(ExitCode.REFUSED, f"{path} is no replica's data directory: it has no identity file")
-    with exit_on_storage_error():
+
+
+@contextlib.contextmanager
+def refusing_unreadable(path: Path) -> Iterator[None]:
+    """Turns the errors of reading a directory into `DirectoryDamaged`, or into a `FatalError` if no data is lost."""
+    with exit_on_storage_error(), explaining_unreadable(path):
         try:
-            return Storage.open(Directory(path))
+            yield
         except StorageLocked as error:
             raise FatalError(ExitCode.TAKEN, f"{error} Stop that replica first.") from None
+        except (ProtocolError, RuntimeError) as error:  # an unknown format of the snapshot, or machine version
+            raise FatalError(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
+
+
+def admission_and_mark(identity: Identity) -> tuple[Admission, CorruptionMark | None]:
+    """Decodes the identity of a replica that was in a group."""
+    assert identity.formation is not None
+    # A corruption mark is stored in place of the formation record, which it wraps.
+    mark = CorruptionMark.decode(identity.formation)
+    formation = identity.formation if mark is None else mark.formation
+    return Admission.of(formation, identity.incarnation), mark
 
 
 def _load_snapshot(path: Path, storage: Storage, genesis: Configuration) -> Machine:
@@ -86,14 +115,9 @@ def _replay(path: Path, storage: Storage, *, include_unchosen: bool) -> Director
     """Applies the log to the snapshot."""
     identity = storage.identity
     durable = storage.recovered.durable
-    if storage.recovered.rot is not None:  # data that was once synced is damaged
-        raise FatalError(ExitCode.DATA_GONE, storage.recovered.rot)
     if identity is None or identity.formation is None:
         raise FatalError(ExitCode.REFUSED, f"{path} is empty, or its replica was never in a group")
-    # A corruption mark is stored in place of the formation record, which it wraps.
-    mark = CorruptionMark.decode(identity.formation)
-    formation = identity.formation if mark is None else mark.formation
-    admission = Admission.of(formation, identity.incarnation)
+    admission, mark = admission_and_mark(identity)
     machine = _load_snapshot(path, storage, admission.genesis)
     entries = list(_entries_to_apply(durable, include_unchosen=include_unchosen))
     for entry in entries:
@@ -106,6 +130,7 @@ def _replay(path: Path, storage: Storage, *, include_unchosen: bool) -> Director
         machine=machine,
         configuration=configuration_after(entries, durable.configuration or admission.genesis),
         mark=mark,
+        doubt=storage.recovered.doubt,
     )
 
 

@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What to do about a damaged data directory: the sentences that end each refusal. None of it erases a file."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shlex
+import sys
+from pathlib import Path
+from typing import Final
+
+from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
+from replicas.daemon.settings.options import EMBEDDED_DATA
+from replicas.daemon.settings.placement import EMBEDDED_SOCKET
+
+__all__ = ["RUNBOOK", "access_cure", "embedded_cure", "is_embedded", "server_cure", "shell_line", "unfinished_cure"]
+
+RUNBOOK: Final = 'See "A lost or damaged disk" in the manual (dthreading docs operations).'
+
+_RECOVERED: Final = "recovered-"
+_DAMAGED: Final = "damaged-"
+"""The prefixes of the folders that the embedded group's cure makes beside its data directory. A number follows."""
+
+_MOVE: Final = "move" if sys.platform == "win32" else "mv"
+
+
+def is_embedded(directory: Path) -> bool:
+    """Whether this is the data directory of an embedded group, whose replica writes the file `version` beside it."""
+    return directory.name == EMBEDDED_DATA and directory.with_name("version").exists()
+
+
+def server_cure(directory: Path, address: Address | None = None) -> str:
+    """The cure for a server. It covers a member and a lone replica, since damage may hide which of them this is."""
+    command = "dthreading recover-unsafe"
+    if address is not None:
+        (new,) = _unused_names(directory, f"{directory.name}-{_RECOVERED}")
+        command = _recover_command(directory, new, address)
+    return (
+        "Keep this directory. If the group has other members, replace this one: start it on an empty directory with"
+        f" --join and --replace. If it is the only one, `{command}` saves all that can be read in a new directory,"
+        f" on which to start it. {RUNBOOK}"
+    )
+
+
+def embedded_cure(directory: Path) -> str:
+    """The cure for the embedded group: one line of shell, after which the next program starts it again.
+
+    The damaged directory stays in its place until the new one is complete. Otherwise a failure, or a program that
+    starts meanwhile, would leave an empty group there.
+    """
+    new, old = _unused_names(directory, _RECOVERED, _DAMAGED)
+    address = Address("", 0, str(directory.with_name(EMBEDDED_SOCKET)))
+    if len(str(address).encode(errors="replace")) > ADDRESS_BYTES_MAX:
+        address = Address(
+            "", 0, f"{directory.anchor}{EMBEDDED_SOCKET}"
+        )  # a group of one takes the address it starts at
+    steps = (
+        f"{_recover_command(directory, new, address)} --yes",
+        shell_line(_MOVE, directory, old),
+        shell_line(_MOVE, new, directory),
+    )
+    shell = " in cmd.exe" if sys.platform == "win32" else ""
+    return f"To save all that can be read, stop its programs and run{shell}: `{' && '.join(steps)}`. {RUNBOOK}"
+
+
+def unfinished_cure(directory: Path) -> str | None:
+    """The refusal for an embedded group whose cure has not made its last move; None for any other group."""
+    if directory.exists():
+        return None
+    for number in itertools.count(1):
+        new = directory.with_name(f"{_RECOVERED}{number}")
+        old = directory.with_name(f"{_DAMAGED}{number}")
+        if new.exists() and old.exists():
+            return f"The recovered data is not in its place yet. Run `{shell_line(_MOVE, new, directory)}`."
+        if not new.exists() and not old.exists():
+            break
+    return None
+
+
+def access_cure(directory: Path) -> str | None:
+    """The cure for files that this user may not open; None unless the directory is this user's.
+
+    Another user's directory is more probably opened by mistake, and that user's replica would lose it.
+    """
+    if sys.platform == "win32":
+        return None
+    try:
+        if directory.stat().st_uid != os.getuid():
+            return None
+    except OSError:
+        return None
+    take_back = shell_line("chown", "-R", os.getuid(), directory)
+    allow = shell_line("chmod", "-R", "u+rwX", directory)
+    return f"The data may be intact. Run this, as root if a file is another user's: `{take_back} && {allow}`."
+
+
+def shell_line(program: str, *arguments: object) -> str:
+    """A command as it is typed into this system's shell."""
+    words = [program, *map(str, arguments)]
+    if sys.platform == "win32":
+        return " ".join(word if shlex.quote(word) == word else f'"{word}"' for word in words)
+    return shlex.join(words)
+
+
+def _recover_command(directory: Path, new: Path, address: Address) -> str:
+    # The script `dthreading` is not on PATH unless its environment is activated.
+    return shell_line(sys.executable, "-m", "dthreading", "recover-unsafe", directory, new, "--listen", address)
+
+
+def _unused_names(directory: Path, *prefixes: str) -> list[Path]:
+    """A path beside `directory` for each prefix, with the lowest number for which none of them exists."""
+    candidates = ([directory.parent / f"{prefix}{number}" for prefix in prefixes] for number in itertools.count(1))
+    return next(paths for paths in candidates if not any(path.exists() for path in paths))

@@ -1,0 +1,211 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Rebuilds a state from what can be read of a damaged directory, and describes what is missing from it.
+
+The entries after a gap are applied too. Each is a call that a program has made, but it may now have another result.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+from bisect import bisect_right
+from contextlib import closing
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.messages import Attach, Call, Open
+from dthreading.wire.versions import EMBEDDED_VERSION
+from replicas.daemon.disk.directory_contents import DirectoryContents, admission_and_mark, refusing_unreadable
+from replicas.daemon.disk.new_group import end_sessions
+from replicas.machine import log_commands
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
+from replicas.replica.members.admission import Admission
+from replicas.storage import Disk
+from replicas.storage.files import Fuse
+from replicas.storage.salvage import DamagedDirectory, Remains, read_remains
+from replicas.storage.snapshot_file import Snapshots
+
+__all__ = ["Salvaged", "salvage_directory"]
+
+UNKNOWN_REPLICA: Final = 0
+
+GAPS_SHOWN_MAX: Final = 10
+"""How many ranges of lost slots are listed, so that the report fits on a screen."""
+
+
+class Salvaged(NamedTuple):
+    """The state that a damaged directory has yielded. All its sessions are ended."""
+
+    contents: DirectoryContents
+    report: list[str]
+    """What was kept and what was lost, as lines for the operator."""
+    changed_at_s: float
+    """When the directory was last written to."""
+
+
+def salvage_directory(path: Path, address: str) -> Salvaged:
+    """Reads all that is intact. `address` stands in for the replica's own, if no configuration is left.
+
+    Raises:
+        FatalError: the directory is in use, may not be read, or was written by a newer release.
+
+    """
+    with refusing_unreadable(path), closing(DamagedDirectory(path)) as disk:
+        disk.lock()
+        remains = read_remains(disk)
+        changed_at_s = disk.changed_at_s()
+        admission, mark = None, None
+        if remains.identity is not None and remains.identity.formation is not None:
+            admission, mark = admission_and_mark(remains.identity)
+        known = _known_configurations(remains, admission) or [_new_configuration(address)]
+        machine = _load_snapshot(disk, remains) or Machine(_first_configuration(remains, admission, address))
+        replay = _Replay(machine, remains)
+        replay.run()
+    latest = max(known, key=lambda configuration: configuration.epoch)
+    replica = admission.replica if admission is not None else _only_member(latest)
+    report = _report(replay, remains)
+    end_sessions(machine)  # a program's record of what it holds may no longer match the state
+    machine.roster.top = max(machine.roster.top, replica, *latest.ids)
+    machine.fence = max(machine.fence, _highest_known_fence(remains, known))
+    durable = Durable(promised=remains.promised)
+    contents = DirectoryContents(replica, known[0], durable, remains.snapshot, machine, latest, mark)
+    return Salvaged(contents, report, changed_at_s)
+
+
+def _known_configurations(remains: Remains, admission: Admission | None) -> list[Configuration]:
+    """The group's configurations in the identity, the snapshot's header and the log."""
+    known = []
+    if admission is not None:
+        known.append(admission.genesis)
+    if remains.snapshot is not None:
+        known.append(remains.snapshot.configuration)
+    changes = [entry for entry in remains.entries.values() if entry.kind == EntryKind.CONFIGURATION]
+    return known + [decode_configuration(entry.value) for entry in changes]
+
+
+def _new_configuration(address: str) -> Configuration:
+    settings = Limits(machine_version=EMBEDDED_VERSION).to_settings()
+    return Configuration(os.urandom(8).hex(), 1, (Member(1, address, os.urandom(16)),), settings)
+
+
+def _first_configuration(remains: Remains, admission: Admission | None, address: str) -> Configuration:
+    """The configuration under which the first readable entry was most probably applied."""
+    has_first_entry = 1 in remains.entries
+    if remains.snapshot is not None and not has_first_entry:
+        return remains.snapshot.configuration
+    if admission is not None:
+        return admission.genesis
+    return _new_configuration(address)
+
+
+def _only_member(configuration: Configuration) -> int:
+    return configuration.members[0].id if len(configuration.members) == 1 else UNKNOWN_REPLICA
+
+
+def _highest_known_fence(remains: Remains, known: list[Configuration]) -> int:
+    """The highest fence that a configuration has skipped to, or that the journal had reserved."""
+    fences = [Limits.from_settings(configuration.settings).fence_floor for configuration in known]
+    if remains.identity is not None and remains.identity.journal is not None:
+        fences.append(remains.identity.journal.fence_limit)
+    return max(fences)
+
+
+def _load_snapshot(disk: Disk, remains: Remains) -> Machine | None:
+    """The snapshot's state; None unless it is whole, since its one checksum does not show which part is damaged."""
+    if remains.snapshot is None:
+        return None
+    with closing(Snapshots(disk, Fuse(disk.name), clean_up=lambda _: iter(()))) as snapshots:
+        if snapshots.load() is not None:
+            return None
+        return Machine.restore(snapshots.whole())
+
+
+class _Replay:
+    """Applies the readable entries above the machine's slot, across the gaps between them."""
+
+    def __init__(self, machine: Machine, remains: Remains) -> None:
+        self.machine = machine
+        self.first_slot = machine.applied
+        """The slot of the snapshot that the machine was loaded from, or 0."""
+        self.entries = [remains.entries[slot] for slot in sorted(remains.entries) if slot > machine.applied]
+        self._last_slot = max(remains.last_slot, machine.applied)
+        bounds = [machine.applied, *(entry.slot for entry in self.entries), self._last_slot + 1]
+        self.gaps = [range(before + 1, after) for before, after in itertools.pairwise(bounds) if after > before + 1]
+        """The slots whose entries are lost, in order. They may be a billion, as before a restored group's first."""
+        self.orphaned_calls = 0
+        """Counts the readable calls for which only a lost entry said which object they were for."""
+        self._reopened: set[int] = set()
+
+    def run(self) -> None:
+        machine = self.machine
+        for entry in self.entries:
+            if self.gaps and entry.slot > self.gaps[0].start:
+                self._make_up_for_gaps(entry)
+            machine.applied = entry.slot - 1
+            machine.apply(entry)
+        machine.applied = self._last_slot
+
+    def _make_up_for_gaps(self, entry: Entry) -> None:
+        """Supplies what `entry` needs of the lost entries, where that can be inferred."""
+        machine = self.machine
+        if entry.kind == EntryKind.CONFIGURATION:
+            epoch = decode_configuration(entry.value).epoch
+            machine.configuration_epoch = max(machine.configuration_epoch, epoch - 1)
+        if entry.kind != EntryKind.COMMAND:
+            return
+        try:
+            command = log_commands.codec.decode(entry.value)
+        except ProtocolError:
+            return  # the machine ignores it too
+        if isinstance(command, Attach):
+            self._reopen(command, entry)
+        elif isinstance(command, Call):
+            session = machine.sessions.get(command.session)
+            if session is None or command.handle not in session.handles:
+                self.orphaned_calls += 1
+
+    def _reopen(self, attach: Attach, entry: Entry) -> None:
+        """Opens the session if the entry that opened it is lost, which would otherwise cost all of its calls."""
+        slot = attach.session  # a session's id is the slot that opened it
+        if slot in self._reopened or not self._is_lost(slot):
+            return
+        self._reopened.add(slot)
+        opening = Open(nonce=os.urandom(16), ttl_ms=0, namespace=attach.namespace, label="")
+        self.machine.applied = slot - 1
+        self.machine.apply(entry._replace(slot=slot, value=log_commands.codec.encode(opening)))
+
+    def _is_lost(self, slot: int) -> bool:
+        index = bisect_right(self.gaps, slot, key=lambda gap: gap.start) - 1
+        return index >= 0 and slot in self.gaps[index]
+
+
+def _report(replay: _Replay, remains: Remains) -> list[str]:
+    machine = replay.machine
+    source = f"{len(replay.entries)} entries of the log"
+    if replay.first_slot:
+        source = f"the snapshot of slot {replay.first_slot} and {source}"
+    lines = [f"kept: {len(machine.registry.objects)} objects, from {source}"]
+    if replay.gaps:
+        lines.append(
+            f"lost: whatever was done in slots {_describe_gaps(replay.gaps)}. Changes may be missing from any object,"
+            " later calls may have had other results, and items that were taken may be there again"
+        )
+    if replay.orphaned_calls:
+        lines.append(f"lost as well: {replay.orphaned_calls} later calls, whose objects are no longer known")
+    end = remains.end
+    if end is None or not end.is_closed or end.last_slot < machine.applied:
+        lines.append(f"perhaps lost: anything after slot {machine.applied}, since no clean stop is recorded there")
+    elif not replay.gaps:
+        lines.append("lost: none of the entries that this replica had stored")
+    lines.append(f"ended: {len(machine.sessions)} sessions; whatever they held is free")
+    return lines
+
+
+def _describe_gaps(gaps: list[range]) -> str:
+    shown = [str(gap[0]) if len(gap) == 1 else f"{gap[0]} to {gap[-1]}" for gap in gaps[:GAPS_SHOWN_MAX]]
+    if len(gaps) > GAPS_SHOWN_MAX:
+        shown.append(f"and {len(gaps) - GAPS_SHOWN_MAX} more ranges up to {gaps[-1][-1]}")
+    return ", ".join(shown)
