@@ -94,8 +94,9 @@ def test_documented_membership_commands_work(reader: Reader) -> None:
 
 def test_documented_recovery_from_lost_disk_and_lost_majority(reader: Reader, three: list[int]) -> None:
     """The replica with a lost disk is replaced. Then only the first one is left, and it becomes a group by itself."""
-    (replace,) = typed("A replica has lost its disk")
-    examine, recover = typed("When a majority is lost")
+    (examine,) = typed("A lost or damaged disk")
+    (replace,) = typed("If a majority still runs")
+    recover, restart = typed("If a majority is lost")
     first, second, third = three
     kill(reader, second)
     shutil.rmtree(reader.folder / "data" / "2")
@@ -103,11 +104,25 @@ def test_documented_recovery_from_lost_disk_and_lost_majority(reader: Reader, th
     until_members(reader, "1", "3", "4")
     kill(reader, first, third, fourth)
     assert "no damage was found" in reader.run(examine.line)
-    advised = "dthreading-server --listen 127.0.0.1:7450 --data-dir /var/lib/dthreading/new"
+    advised = "dthreading-server --listen 127.0.0.1:7450 --data-dir /var/lib/dthreading/recovered"
     assert f"Start it:\n  {reader.replaced(advised)}\n" in reader.run(f"echo lose | {recover.line}") + "\n"
-    start(reader, advised)
+    start(reader, restart.line)
     reader.run("export DTHREADING_SERVERS=127.0.0.1:7450")
     until_members(reader, "5")
+
+
+def test_documented_recovery_of_damaged_single_replica(reader: Reader) -> None:
+    (examine,) = typed("A lost or damaged disk")
+    recover, restart = typed("If a majority is lost")
+    reader.run("export DTHREADING_SERVERS=127.0.0.1:7450")
+    pid = start(reader, "dthreading-server --listen 127.0.0.1:7450 --data-dir data/1")
+    until_members(reader, "1")
+    kill(reader, pid)
+    (reader.folder / "data" / "1" / "identity").write_bytes(b"")
+    assert "A lost or damaged disk" in reader.run(f"! {examine.line} 2>&1")
+    assert "kept: " in reader.run(f"echo lose | {recover.line}")
+    start(reader, restart.line)
+    until_members(reader, "2")
 
 
 def test_documented_replacement_of_corrupt_replica(reader: Reader, three: list[int]) -> None:
