@@ -52,9 +52,14 @@ def test_check_methods_accepts_private_coroutines_and_context_managers(tmp_path)
     check_methods(cart_with("async def _add(self): pass\n@contextmanager\ndef _open(self): yield", tmp_path))
 
 
-def test_check_methods_refuses_subclass_of_builtin_container():
-    with pytest.raises(Refusal, match="Cart is a kind of dict"):
-        check_methods(type("Cart", (dict,), {}))
+def test_check_methods_refuses_subclass_of_immutable_container():
+    with pytest.raises(Refusal, match="Cart is a kind of frozenset"):
+        check_methods(type("Cart", (frozenset,), {}))
+
+
+def test_check_methods_refuses_builtin_container_itself():
+    with pytest.raises(Refusal, match="decorate a subclass"):
+        check_methods(dict)
 
 
 @pytest.mark.parametrize(

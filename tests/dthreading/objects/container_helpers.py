@@ -1,0 +1,11 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the tests of replicated containers share."""
+
+from dthreading.testing.local.class_workers import LocalWorkers
+
+
+def restart_workers(group):
+    """Gives the in-process group new class workers, which load each object from the log, as after a failover."""
+    group.catch_up()
+    leader = group._leader
+    leader._workers = LocalWorkers(leader.machine, group.clock.time, leader._apply_entry)
