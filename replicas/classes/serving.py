@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
 
+from dthreading.wire.classes.call_marks import INHERITING_PREFIX
 from dthreading.wire.classes.data import OMITTED, DataCodec
 from dthreading.wire.classes.marks import ATTRIBUTE, is_public, parameters_of
 from dthreading.wire.classes.options import SERVED_VERSIONS_MAX, version_prefix, without_version
@@ -151,6 +152,8 @@ class _VersionedMethods(Methods):
         prefix = name.removesuffix(bare)
         if prefix not in self._callers and not private:
             raise class_mismatch(self._refusal, outdated=True)
+        if self.takes_marks:
+            bare = bare.removeprefix(INHERITING_PREFIX)
         method = super().find(bare, private=private)
         if prefix != self.own_prefix:
             method = _ServedMethod(method, self._callers.get(prefix))

@@ -11,15 +11,18 @@ import _thread
 import contextlib
 import copyreg
 import io
+import operator
 import struct
 import threading
 import weakref
+from collections import defaultdict
 from collections.abc import Callable
 from types import CellType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes import pickled
-from dthreading.wire.classes.instance_parts import State, filled, state_of
+from dthreading.wire.classes.c_bases import is_container
+from dthreading.wire.classes.instance_parts import State, begun, decompose, filled, state_of
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.tables import Table
 
@@ -76,6 +79,12 @@ class StatePickler(pickled.Pickler):
         super().__init__(loaded.names | names)
         self._loaded = loaded
         self._builders = builders
+        has_own_reduce = _defines(loaded, "__reduce__", "__reduce_ex__")
+        self._container = loaded.cls if is_container(loaded.cls) and not has_own_reduce else None
+        """The replicated class if it is a container. The `__reduce__` of its base might run `__init__` again, and drop
+        attributes or items.
+        """
+        self._has_state_hooks = _defines(loaded, "__getstate__", "__setstate__")
         self.tables_seen: set[int] = set()
         """The numbers of the tables that were pickled since the caller last cleared this set."""
         self._postponed: list[_Attributes] | None = None
@@ -106,6 +115,10 @@ class StatePickler(pickled.Pickler):
         if kind is MethodType and _is_program_function(value.__func__):
             # `pickle` would look the method up by its `__name__`, which a decorator may have changed.
             return MethodType, (value.__func__, value.__self__)
+        if kind is self._container:
+            self.classes_seen[kind] = True  # so `reduce_instance` takes it apart
+            if self._has_state_hooks:
+                return self._reduce_with_state_hooks(value)
         if kind not in self.classes_seen:  # a class that has reached `reduce_instance` before is not special
             reduced = self._reduce_special(value)
             if reduced is not NotImplemented:
@@ -113,6 +126,24 @@ class StatePickler(pickled.Pickler):
         if self._postponed is None:
             return self.reduce_instance(value)
         return self._reduce_without_state(value, self._postponed)
+
+    def _reduce_with_state_hooks(self, container: Any) -> object:
+        """Reduces the replicated container to its items, followed by what its `__getstate__` returns."""
+        kind = type(container)
+        parts = decompose(container)
+        assert parts.state is not None
+        _, items = parts.state
+        kept: dict[str, object] = {}
+        if any(_is_library_container(base, self._loaded) for base in kind.__mro__):
+            # The user's hooks need not know of the attributes in which a library keeps its index, say.
+            kept = {name: part for name, part in state_of(container).items() if not self._loaded.assigns(name)}
+        if isinstance(container, defaultdict):
+            kept["default_factory"] = container.default_factory
+        arguments: tuple[object, ...] = kind, parts.argument, {}
+        state = container.__getstate__()
+        if state is None:  # `pickle` then calls no `__setstate__`
+            return begun, arguments, (kept, items), None, None, filled
+        return begun, arguments, _After(_Attributes(container, (kept, items)), state)
 
     def _reduce_without_state(self, value: object, postponed: list[_Attributes]) -> object:
         """Reduces a user's instance to an empty one if possible, and appends its state to `postponed`."""
@@ -171,6 +202,25 @@ class _Attributes:
 
     def __reduce__(self) -> tuple[object, ...]:
         return filled, self._arguments
+
+
+class _After:
+    """Is unpickled as `value`, once `first` has been unpickled."""
+
+    def __init__(self, first: object, value: object) -> None:
+        self._pair = first, value
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return operator.getitem, (self._pair, 1)
+
+
+def _defines(loaded: LoadedProgram, *methods: str) -> bool:
+    """Whether the user has written one of these methods for the replicated class."""
+    return any(id(base) in loaded.names and not vars(base).keys().isdisjoint(methods) for base in loaded.cls.__mro__)
+
+
+def _is_library_container(cls: type, loaded: LoadedProgram) -> bool:
+    return is_container(cls) and id(cls) not in loaded.names and cls.__module__ not in {"builtins", "collections"}
 
 
 def _is_program_function(value: object) -> bool:

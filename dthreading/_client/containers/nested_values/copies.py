@@ -12,13 +12,13 @@ import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
 from dthreading._client.containers.nested_values.parts import Survey, is_equal, survey
 from dthreading._client.proxies.proxy import Proxy
 
-__all__ = ["check", "forget", "remember", "remember_all", "warn", "watched"]
+__all__ = ["check", "forget", "is_dropped", "remember", "remember_all", "warn", "watched"]
 
 WATCHED_MAX: Final = 100
 """The most copies that are remembered. Each call of a container looks at the reference counts of all of them."""
@@ -43,12 +43,22 @@ Only this module changes it. Hot paths test whether it is empty, to save the cal
 """
 
 
-def _references(copy: _Copy) -> int:
+class _Holder(Protocol):
+    @property
+    def value(self) -> object: ...
+
+
+def _references(copy: _Holder) -> int:
     return sys.getrefcount(copy.value)
 
 
 _UNREFERENCED: Final = _references(_Copy(value=object(), original=object, container=""))
 """The reference count of a value that only its `_Copy` refers to. It is measured, as it depends on the interpreter."""
+
+
+def is_dropped(copy: _Holder) -> bool:
+    """Whether nothing but this named tuple refers to its value."""
+    return _references(copy) <= _UNREFERENCED
 
 
 def remember(value: object, original: Callable[[], object], container: str, alternative: str = "use change()") -> None:
@@ -57,7 +67,7 @@ def remember(value: object, original: Callable[[], object], container: str, alte
     if len(watched) > WATCHED_MAX:
         with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
             oldest = watched.pop(next(iter(watched)))
-            if _references(oldest) <= _UNREFERENCED:
+            if is_dropped(oldest):
                 _warn_if_changed(oldest)
 
 
@@ -101,8 +111,8 @@ def forget(value: object) -> None:
 def check(*, exiting: bool = False) -> None:
     """Warns of the copies that were changed and dropped. When the process is exiting, all count as dropped."""
     for value_id, copy in watched.copy().items():
-        is_dropped = exiting or _references(copy) <= _UNREFERENCED
-        if is_dropped and watched.pop(value_id, None) is not None:  # only one thread gets it
+        is_done = exiting or _references(copy) <= _UNREFERENCED
+        if is_done and watched.pop(value_id, None) is not None:  # only one thread gets it
             _warn_if_changed(copy)
 
 

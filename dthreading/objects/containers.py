@@ -1,0 +1,184 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the proxy of a subclass of dict, list, set or deque has beyond that of any other class.
+
+It derives from none of them, since C code would then read and write a second, empty storage.
+"""
+
+# ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names
+
+from __future__ import annotations
+
+import _thread
+import copy
+import inspect
+import weakref
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Iterator, MutableMapping, MutableSequence, MutableSet
+from typing import Any, Final
+
+from dthreading._client.containers.nested_values import copies
+from dthreading._client.session.calls import READ
+from dthreading.objects.class_proxy import Finisher, Method, Shared, make_attribute
+from dthreading.objects.container_items import protected, with_protected_items
+from dthreading.wire.classes.c_bases import is_container
+from dthreading.wire.classes.data import NotPlain, data_type_of
+
+__all__ = ["finisher_of", "proxy_class"]
+
+_GIVE_AN_ITEM: Final = frozenset({"__getitem__", "get", "setdefault", "peekitem"})
+"""The methods whose result stays in the container. That of any other is new, although its items may be the old ones."""
+
+_REFLECTED_SET_OPERATORS: Final = ("__ror__", "__rand__", "__rsub__", "__rxor__")
+"""With these, `local |= proxy` would bind `local` to a new set, and leave the caller's set as it is."""
+
+_EQUALS: Final = Method("__eq__", "look", READ)
+
+
+def proxy_class(name: str, container: type, base: type, namespace: dict[str, object]) -> type:
+    """Makes the proxy's class for a subclass of `container`, from the `namespace` that any other class would get."""
+    namespace = {"__eq__": _is_equal, "__hash__": None, "__copy__": _copy, "__deepcopy__": _deep_copy, **namespace}
+    if issubclass(container, set):
+        for operator in _REFLECTED_SET_OPERATORS:
+            namespace.pop(operator, None)
+    if issubclass(container, deque):
+        namespace["maxlen"] = make_attribute("maxlen")
+    if inspect.ismethoddescriptor(fromkeys := namespace.get("fromkeys")) and hasattr(fromkeys, "__objclass__"):
+        namespace["fromkeys"] = classmethod(_from_keys)  # the one in C takes only real dicts
+    kind = next(kind for kind in (MutableMapping, MutableSequence, MutableSet) if issubclass(container, kind))
+    return kind.register(type(name, (base,), namespace))  # or `Counter(proxy)` would count the keys
+
+
+def _is_equal(proxy: Shared, other: Any) -> object:
+    if other is proxy:
+        return True
+    if isinstance(other, Shared) and other._shared_known.container is not None:
+        other = _copy(other)
+    if is_container(type(other)):  # an instance of a subclass may be impossible to send
+        base: Any = data_type_of(type(other))
+        other = dict(other) if base is defaultdict else base(other)
+    try:
+        return proxy._shared_call(_EQUALS, [other])
+    except NotPlain:
+        if isinstance(other, Collection):  # it might be equal
+            raise
+        return NotImplemented
+
+
+def _copy(proxy: Any) -> object:
+    return proxy.copy()
+
+
+def _deep_copy(proxy: Any, memo: dict[int, object]) -> object:
+    return copy.deepcopy(proxy.copy(), memo)
+
+
+def _from_keys(cls: Any, keys: Iterable[object], value: object = None, /) -> object:
+    proxy = cls()
+    for key in keys:
+        proxy[key] = value
+    return proxy
+
+
+# --- results
+
+
+def finisher_of(name: str, function: Callable[..., object], container: type) -> Finisher:
+    """What the proxy does with the result of the method `name`. An override counts as the method that it overrides."""
+    is_c_method = "inherited" in vars(function)
+    if is_c_method:
+        name = function.__name__  # it may have an alias
+    is_standard = is_c_method or name == "peekitem" or any(hasattr(base, name) for base in _standard_bases(container))
+    finish = _finisher_of_standard(name, is_c_method=is_c_method) if is_standard else Shared._shared_watch_result
+    if not issubclass(container, list):
+        return finish
+    if name == "__iter__":
+        return _loop_over_list
+    if "reads" in vars(function) or name == "__setitem__":
+        return finish
+    return _noting_write(finish)
+
+
+def _standard_bases(container: type) -> list[type]:
+    return [base for base in container.__mro__ if base.__module__ in {"builtins", "collections"}]
+
+
+def _finisher_of_standard(name: str, *, is_c_method: bool) -> Finisher:
+    if name.startswith("pop"):
+        return _removed_item
+    if name in _GIVE_AN_ITEM:
+        return _item_or_slice
+    if name in {"keys", "items"} and is_c_method:
+        return _keys if name == "keys" else _items
+    return _collection
+
+
+def _removed_item(_proxy: Shared, _method: Method, _values: list[Any], result: Any) -> object:
+    return result
+
+
+def _collection(proxy: Shared, _method: Method, _values: list[Any], result: Any) -> Any:
+    return with_protected_items(result, type(proxy).__name__, proxy._shared_known.codec)
+
+
+def _item_or_slice(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
+    match values:
+        case [slice(), *_] | [(slice(),), *_]:  # the second is for `*args`
+            return _collection(proxy, method, values, result)
+    return protected(result, type(proxy).__name__, proxy._shared_known.codec)
+
+
+def _keys(proxy: Shared, method: Method, values: list[Any], keys: Any) -> object:
+    """A view arrives as a list, which would neither equal a set nor have its operators."""
+    return dict.fromkeys(_collection(proxy, method, values, keys)).keys()
+
+
+def _items(proxy: Shared, method: Method, values: list[Any], pairs: Any) -> object:
+    return dict(_collection(proxy, method, values, pairs)).items()
+
+
+# --- loops over a list
+
+
+class _Loop:
+    """The running loops of one thread over one list."""
+
+    writes = 0
+    """The number of that thread's calls that may have added elements."""
+
+
+_loops: Final = weakref.WeakValueDictionary[tuple[object, ...], _Loop]()
+
+
+def _loop_key(proxy: Shared) -> tuple[object, ...]:
+    return _thread.get_ident(), *proxy._proxy_target.address
+
+
+def _noting_write(finish: Finisher) -> Finisher:
+    def finish_write(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
+        if (loop := _loops.get(_loop_key(proxy))) is not None:
+            loop.writes += 1
+        return finish(proxy, method, values, result)
+
+    return finish_write
+
+
+def _loop_over_list(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
+    elements = _collection(proxy, method, values, result)
+    if type(elements) is not type(iter(())):  # the class has an iterator of its own
+        return elements
+    return _warning_of_additions(proxy, elements)
+
+
+def _warning_of_additions(proxy: Any, elements: Iterator[object]) -> Iterator[object]:
+    """Yields the elements, and then warns if the loop's body has added more, which a plain loop would have reached."""
+    loop = _loops.setdefault(_loop_key(proxy), _Loop())
+    writes_before = loop.writes
+    count = 0
+    for element in elements:
+        count += 1
+        yield element
+    if loop.writes != writes_before and len(proxy) > count:
+        copies.warn(
+            f"a loop over {type(proxy).__name__} has ended without the elements that were added during it. Loop by"
+            " index to reach them, or over a copy() to leave them out"
+        )

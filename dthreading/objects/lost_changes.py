@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Prints a warning, once, where a change has reached only a copy.
+
+A bound method in an attribute is always watched. Results and arguments are watched only with DTHREADING_EXPLAIN, since
+a program may well mean to change just its copy.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+from collections.abc import Iterator
+from functools import partial
+from types import BuiltinMethodType, MethodType, MethodWrapperType
+from typing import Final
+
+from dthreading._client.process.printed_warnings import warn_once
+from dthreading.objects import dropped_copies
+from dthreading.objects.dropped_copies import Copy, Snapshot
+from dthreading.wire.classes.call_marks import ARGUMENT_CHANGED
+from dthreading.wire.classes.data import DataCodec, NotPlain
+from dthreading.wire.classes.instance_parts import is_immutable
+from dthreading.wire.classes.program import RETURNED_SELF
+
+__all__ = ["BOUND", "report_argument", "unless_check_is_refused", "watch_bound", "watch_result"]
+
+BOUND: Final = frozenset({partial, MethodType, BuiltinMethodType, MethodWrapperType})
+"""The classes of callables that carry an object with them."""
+
+_DECODED_ITERATOR: Final = type(iter(()))
+
+
+def watch_bound(subject: str, bound: object, codec: DataCodec) -> None:
+    """Arranges for a warning if a call of `bound`, the value of the attribute `subject`, changes its own copy."""
+    message = (
+        f"{subject} is an attribute and no method, so its call has run in this process, and has changed only a copy."
+        " Call it in a method of the class, and call that method instead"
+    )
+    _watch([bound], message, codec, is_due=True)
+
+
+def watch_result(subject: str, result: object, codec: DataCodec) -> None:
+    """Arranges for a warning if the program changes and drops what the method or property `subject` has returned."""
+    message = (
+        f"{subject} has returned a copy, which the program has changed and dropped. If that was meant to change the"
+        " object, do it in a method of the class"
+    )
+    if type(result) is _DECODED_ITERATOR:
+        _watch([*copy.copy(result)], message, codec)
+    elif isinstance(result, tuple):
+        _watch([*result[:]], message, codec)
+    elif not isinstance(result, Iterator):  # to advance one is to change it
+        _watch([result], message, codec)
+
+
+def _watch(values: list[object], message: str, codec: DataCodec, *, is_due: bool = False) -> None:
+    def report(_: object) -> None:
+        warn_once(message)
+
+    with contextlib.suppress(NotPlain, RecursionError):  # a missing warning must not fail the call
+        mutable = [value for value in values if not is_immutable(value)]
+        dropped_copies.remember([Copy(value, Snapshot(value, codec).differs, report, is_due) for value in mutable])
+
+
+@contextlib.contextmanager
+def unless_check_is_refused() -> Iterator[None]:
+    """Suppresses the refusal of `CHECK_SUFFIX` by an older worker, after which the call is made without it."""
+    try:
+        yield
+    except TypeError as refusal:
+        if " has no method " not in str(refusal):
+            raise
+
+
+def report_argument(subject: str, answer: object) -> object:
+    """Warns if the answer says that the method `subject` has changed an argument. Returns it without that mark."""
+    if type(answer) is not bytes or not answer.startswith(ARGUMENT_CHANGED):
+        return answer
+    warn_once(
+        f"{subject} has changed a copy of its argument, so the caller's is as it was. If the caller needs that change,"
+        " let a method return the changed argument"
+    )
+    return answer.removeprefix(ARGUMENT_CHANGED) or RETURNED_SELF

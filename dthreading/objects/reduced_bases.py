@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the attributes that a class may lose because a library's `__reduce__` decides what is stored of it.
+
+That of `random.Random`, for example, keeps only the generator's state. The worker cannot add the attributes: loading
+such a pickle runs `__init__` again, and programs rely on what that makes anew.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from dthreading.objects.attribute_names import attribute_names
+from dthreading.objects.bundling.own_modules import is_own
+from dthreading.wire.classes.c_bases import is_container
+
+__all__ = ["warning_of_reduce"]
+
+
+def warning_of_reduce(cls: type, written: list[type]) -> str:
+    """The warning for `cls`; empty if it needs none. `written` are that class and its bases."""
+    if any(map(is_container, written)):  # a worker takes these apart itself
+        return ""
+    names: dict[str, object] = {"__name__": cls.__module__}
+    own = [base for base in written if is_own(sys.modules.get(base.__module__), names)]
+    reducing = [base for base in written if base is not object and {"__reduce__", "__reduce_ex__"} & vars(base).keys()]
+    if not reducing or reducing[0] in own:
+        return ""
+    attributes = attribute_names(own) - attribute_names([base for base in written if base not in own])
+    if not attributes:
+        return ""
+    library = reducing[0].__name__
+    return (
+        f"{cls.__name__} is stored by {library}.__reduce__, so it may lose {', '.join(sorted(attributes))} after a call"
+        f" that raises, or a restart. Keep a {library} on self instead of deriving from it"
+    )

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The marks that a call may put around a method's name, after its version.
+
+A worker of 0.10.0 takes a mark for a part of the name. So it refuses the call, and runs nothing.
+"""
+
+from typing import Final
+
+from dthreading.wire.classes.options import without_version
+
+__all__ = ["ARGUMENT_CHANGED", "CHECK_SUFFIX", "INHERITING_PREFIX", "is_refusal_of_inheriting", "shown_name"]
+
+INHERITING_PREFIX: Final = "+"
+"""Marks a call that needs a worker which supports bases written in C.
+
+Each call of a container's subclass has it, since an older worker may also lose the attributes of such an object.
+"""
+
+CHECK_SUFFIX: Final = "?"
+"""Asks whether the method changes one of its arguments."""
+
+ARGUMENT_CHANGED: Final = b"\xc1"
+"""If it does, this precedes the encoded result, or stands alone for `self`. No msgpack begins with this byte."""
+
+
+def is_refusal_of_inheriting(error: Exception) -> bool:
+    """Whether a worker has refused a call because it does not know `INHERITING_PREFIX`."""
+    return type(error) is TypeError and f" has no method '{INHERITING_PREFIX}" in str(error)
+
+
+def shown_name(method: str) -> str:
+    """The name in a call without its version and its marks, for a message."""
+    return without_version(method).removeprefix(INHERITING_PREFIX).removesuffix(CHECK_SUFFIX)
