@@ -8,13 +8,16 @@ from typing import Final
 
 from dthreading.wire.classes.options import without_version
 
-__all__ = ["ARGUMENT_CHANGED", "CHECK_SUFFIX", "INHERITING_PREFIX", "is_refusal_of_inheriting", "shown_name"]
+__all__ = ["ARGUMENT_CHANGED", "CHECK_SUFFIX", "INHERITING_PREFIX", "INHERITING_SINCE", "is_refusal_of_inheriting", "shown_name"]
 
 INHERITING_PREFIX: Final = "+"
 """Marks a call that needs a worker which supports bases written in C.
 
 Each call of a container's subclass has it, since an older worker may also lose the attributes of such an object.
 """
+
+INHERITING_SINCE: Final = 9
+"""The machine version of the first release that knows this prefix. Only the leader's release matters."""
 
 CHECK_SUFFIX: Final = "?"
 """Asks whether the method changes one of its arguments."""
