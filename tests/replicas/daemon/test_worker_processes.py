@@ -108,7 +108,9 @@ def test_hanging_call_is_reported_as_slow_and_then_killed(replica: FakeReplica, 
     for _ in range(polls):
         replica.loop.advance(POLL_S)
     assert replica.slow_ms == [count * POLL_S * 1000 for count in range(1, polls)]
-    assert replica.failure()[:3] == (RUN, KEY, "limit")
+    failure = replica.failure()
+    assert failure[:3] == (RUN, KEY, "limit")
+    assert "@when" in failure.why
     replica.loop.until(lambda: not Path(f"/proc/{pid}").exists())
 
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shutil
 import stat
 
 import boto3
@@ -138,6 +139,27 @@ def test_durable_state_survives_restart_of_all_replicas(desk: Desk) -> None:
     again = desk.start(joining)
     desk.replica(founding)
     again.expect("concoord replica ready")
+    desk.python(f"{opening}>>> c.getvalue()\n1")
+
+
+@pytest.mark.parametrize("options", ["", "-w"])
+def test_first_replica_that_returns_as_second_group_is_told_to_use_b(desk: Desk, options: str) -> None:
+    first = desk.replica(founding := f"concoord replica -o {COUNTER} {desk.place()} {options}")
+    joining = f"concoord replica -o {COUNTER} {options} -b {first.address}"
+    second, _ = (desk.replica(f"{joining} {desk.place()}") for _ in range(2))
+    opening = f'>>> from concoord.proxy.counter import Counter; c = Counter("{first.address}")\n'
+    desk.python(f"{opening}>>> c.increment()")
+    first.kill()
+    for folder in desk.home.glob(f".local/state/concoord/*/{first.address}"):
+        shutil.rmtree(folder)
+
+    stray = desk.start(founding)
+    stray.expect("hands out locks of its own: stop it, ")
+    cure = stray.expect(" -b and the address of another replica")
+    stray.kill()
+    if options:
+        shutil.rmtree(cure.removeprefix("delete ").partition(", and start it")[0])
+    desk.replica(f"{founding} -b {second.address}")
     desk.python(f"{opening}>>> c.getvalue()\n1")
 
 

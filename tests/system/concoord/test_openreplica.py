@@ -56,6 +56,7 @@ def test_user_class_is_deployed_to_empty_nodes(installed: dict[str, str]) -> Non
         simulation.switch_off("two")
         assert "Cannot connect to node" in type_("openreplica addnode 10.77.0.2", code=2)
         simulation.boot("two")
+        type_("openreplica addnode 10.77.0.2")
         type_("openreplica setup 10.77.0.1")
         assert [*simulation.home("one").glob(".local/share/dthreading/*/lib/*/concoord/object/counter.py")]
 
@@ -108,10 +109,22 @@ def test_loopback_replicas_share_node_and_bootstrap_starts_group(typist: Typist)
     assert typist.hosts == [("10.0.0.2", "10.0.0.2:14000")]
 
 
-def test_refused_replica_is_not_recorded(typist: Typist) -> None:
+def test_node_that_fails_its_check_is_not_added(typist: Typist) -> None:
+    typist.code = 1
+    assert typist("addnode 10.0.0.3") == typist("addnode 10.0.0.2") == 1
+    typist.code = 0
+    chosen = []
+    for _ in range(3):
+        typist(f"replica -o {COUNTER}")
+        chosen += [node for node, _ in typist.hosts]
+    assert chosen == ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
+
+
+@pytest.mark.parametrize("code", [1, 2], ids=["failed", "refused"])
+def test_replica_that_has_not_joined_is_not_recorded(typist: Typist, code: int) -> None:
     typist(f"replica -o {COUNTER} -n example.org")
-    typist.code = 2
-    assert typist(f"replica -o {COUNTER} -b example.org -p 1") == 2
+    typist.code = code
+    assert typist(f"replica -o {COUNTER} -b example.org -p 1") == code
     typist.code = 0
     typist(f"replica -o {COUNTER} -b example.org")
     assert [address for _, address in typist.hosts] == ["10.0.0.1:14000", "10.0.0.2:14000"]

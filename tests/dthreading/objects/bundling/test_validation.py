@@ -7,6 +7,8 @@ import os
 import pytest
 
 from dthreading.objects.bundling.source import definition_of
+from dthreading import errors
+from dthreading.objects import replicated
 from dthreading.objects.bundling.validation import check_attributes, check_methods, check_stores
 from dthreading.wire.classes.syntax_trees import Refusal
 from tests.replicas.classes.harness import module_of
@@ -102,3 +104,10 @@ def test_check_attributes_refuses_sentinel_and_shared_container(tmp_path, body, 
 def test_check_attributes_accepts_container_that_is_constant_or_replaced(tmp_path, body):
     cart = cart_with(body, tmp_path)
     check_attributes(cart, *definition_of(cart))
+
+
+def test_refused_class_raises_error_of_dthreading_that_is_a_type_error():
+    with pytest.raises(TypeError) as raised:
+        replicated(type("Name", (str,), {}))
+    assert isinstance(raised.value, errors.DThreadingError)
+    assert type(raised.value).__module__ == errors.__name__
