@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The process that reads a replica's output. It forwards the log, and installs a new group's class once it listens."""
 
+import re
 import signal
 import subprocess
 import sys
@@ -13,6 +14,17 @@ from concoord.utils import AGAIN_S, NetworkLogger
 NO_ANSWER: Final = 1
 """An exit code of `dthreading`."""
 
+_SERVERS_CURE: Final = re.compile(r"and start it on an empty directory with --join and --replace \d+")
+"""What the server advises if it has become a second group at a member's address. Our command lacks those options."""
+
+
+def _in_our_terms(line: str, folder: str) -> str:
+    """Rewrites the server's advice for `concoord replica`. `folder` has the replica's data, if that is on disk."""
+    cure = "and start it again with -b and the address of another replica"
+    if folder:
+        cure = f"delete {folder}, {cure}"
+    return _SERVERS_CURE.sub(lambda _: cure, line)
+
 
 def _get_ready(address: str, dotted: str) -> None:
     add = ["objects", "add", "concoord.hosted:Hosted", "--servers", address]
@@ -23,13 +35,13 @@ def _get_ready(address: str, dotted: str) -> None:
         print(f"concoord replica ready: {dotted} at {address}", flush=True)
 
 
-def main(address: str, dotted: str, lognode: str) -> None:
+def main(address: str, dotted: str, lognode: str, folder: str) -> None:
     """Forwards the log until the replica exits."""
     for number in (signal.SIGINT, signal.SIGTERM):  # its last lines come after these signals
         signal.signal(number, signal.SIG_IGN)
     logger = NetworkLogger(address, lognode) if lognode else None
     for raw in sys.stdin.buffer:
-        line = raw.decode(errors="replace").rstrip()
+        line = _in_our_terms(raw.decode(errors="replace").rstrip(), folder)
         print(line, file=sys.stderr, flush=True)
         if logger is not None:
             logger.send(line)

@@ -94,12 +94,14 @@ def _add_username(chosen: argparse.Namespace, config: Table) -> None:
 
 def _add_node(chosen: argparse.Namespace, config: Table) -> int:
     print(f"Adding NODE to CONFIG: {chosen.word}", flush=True)
-    _write(
-        _folder() / "config", config | {"nodes": _nodes(config) | {chosen.word: _nodes(config).get(chosen.word, {})}}
-    )
     if code := _on_node(chosen.word, config, "check"):
         print("Cannot connect to node, or cannot use it: check if it is up and running, and has what is said above.")
-    return code
+        print(f"CONFIG is unchanged: repeat `openreplica addnode {chosen.word}` when that is fixed.")
+        return code
+    nodes = _nodes(config)
+    nodes.setdefault(chosen.word, {})
+    _write(_folder() / "config", config | {"nodes": nodes})
+    return 0
 
 
 def _set_up(chosen: argparse.Namespace, config: Table) -> int:
@@ -141,7 +143,7 @@ def _start(chosen: argparse.Namespace, config: Table) -> int:
     group = group | {name: host}
     _write(path, group | {"replicas": len(_hosts(group))})
     code = _up(path)
-    if code == REFUSED and path in groups:
+    if code and path in groups:  # or each later command for this group would try that host again
         _write(path, groups[path])
     elif code == REFUSED:
         path.unlink()

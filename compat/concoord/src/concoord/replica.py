@@ -49,6 +49,7 @@ def run(chosen: argparse.Namespace) -> NoReturn:
         os.environ.update(route53.variables())
     os.environ.update({CLASS_VARIABLE: chosen.objectname, TOKEN_VARIABLE: digest_of(token)})
     command = [*PYTHON, "-m", "concoord.console", address, chosen.objectname, chosen.logger]
+    command.append(str(folder) if chosen.writetodisk else "")
     console = subprocess.Popen(command, stdin=subprocess.PIPE)
     assert console.stdin is not None
     for stream in (sys.stdout, sys.stderr):
