@@ -25,6 +25,7 @@ from types import ModuleType
 from typing import Any, Final, NewType, Protocol, TypeVar, is_typeddict
 
 from dthreading._system.modules.module_names import file_of, module_name
+from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.constants import ConstantWriter, call_of
 from dthreading.objects.bundling.draft import Draft, GlobalName
 from dthreading.objects.bundling.filled_tables import filling_statements, is_running_before
@@ -39,7 +40,7 @@ from dthreading.objects.bundling.validation import MUTABLE
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import SENTINEL_MEMBER, is_record
 from dthreading.wire.classes.program import Part
-from dthreading.wire.classes.syntax_trees import Refusal, encode_tree
+from dthreading.wire.classes.syntax_trees import encode_tree
 
 __all__ = ["NO_LINE", "PLAIN", "ForwardReference", "NameBinder", "check_filled", "in_file", "plain_class"]
 
@@ -47,13 +48,13 @@ PLAIN: Final = "__plain__"
 """The attribute in which a replicated class keeps the undecorated class."""
 
 NO_LINE: Final = 0
-"""The line of a `Use` that stands nowhere in the source. A Refusal then names no line."""
+"""The line of a `Use` that stands nowhere in the source. A ClassRefused then names no line."""
 
 _GROUP_FUNCTIONS: Final = frozenset({f"{OBJECTS}.named", f"{OBJECTS}.reset", f"{OBJECTS}.within"})
 """The functions that call the group, and so cannot be used in a method."""
 
 
-class ForwardReference(Refusal):
+class ForwardReference(ClassRefused):
     """The class uses something that its module defines further down."""
 
 
@@ -178,7 +179,7 @@ class NameBinder:
         binding = binding_of(use.name, scope.file)
         if not isinstance(binding, ast.Assign):
             why = f"{use.name}, which {scope.subject} uses, is filled in two files: fill it where it is made"
-            raise Refusal(why, use.line)
+            raise ClassRefused(why, use.line)
         self._draft.bound[name] = table
         scope = scope._replace(subject=use.name, closure_names=frozenset())
         self._draft.append(self._bundler.bundle_uses(binding, scope))
@@ -289,7 +290,7 @@ class NameBinder:
         for path in scope.attributes.get(use.name, ()):
             inner = f"{module.__name__}.{path}"
             if inner in _GROUP_FUNCTIONS:
-                raise Refusal(
+                raise ClassRefused(
                     f"{scope.subject} uses {path}(), and a method cannot call other objects of the group", use.line
                 )
             load_submodule(module, path)
@@ -320,10 +321,10 @@ def check_filled(use: Use, scope: Scope) -> None:
 
 @contextlib.contextmanager
 def in_file(file: str) -> Iterator[None]:
-    """Adds the file to a Refusal from the body, if that names a line but no file."""
+    """Adds the file to a ClassRefused from the body, if that names a line but no file."""
     try:
         yield
-    except Refusal as refusal:
+    except ClassRefused as refusal:
         if refusal.file or not refusal.line:
             raise
         raise type(refusal)(refusal.why, refusal.line, file) from None

@@ -22,12 +22,12 @@ from types import BuiltinFunctionType, FunctionType, NoneType, UnionType
 from typing import Any, Final, TypeAlias, Union, get_args, get_origin
 
 from dthreading._client.proxies.proxy import Proxy
+from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS
 from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
 from dthreading.objects.bundling.statements import is_changed, rebound_in
 from dthreading.objects.bundling.validation import MUTABLE
 from dthreading.wire.classes.data import DataCodec
-from dthreading.wire.classes.syntax_trees import Refusal
 
 __all__ = ["ConstantWriter", "call_of"]
 
@@ -55,26 +55,26 @@ class ConstantWriter:
 
         Raises:
             NotByValue: there is no such expression.
-            Refusal: the value is not constant.
+            ClassRefused: the value is not constant.
 
         """
         what = _describe(use, scope)
         if use.name in rebound_in(scope.file):
-            raise Refusal(f"{what} is set by a `global`, which the group does not keep: keep it on self", use.line)
+            raise ClassRefused(f"{what} is set by a `global`, which the group does not keep: keep it on self", use.line)
         expression = self._write_immutable(value, use, scope)
         if expression is not None:
             return expression
         is_state = isinstance(value, MUTABLE) and is_changed(use.name, scope.file)
         if is_state or hasattr(value, "__next__"):
             why = f"{what} is a {type(value).__name__} that changes, which the group does not keep: keep it on self"
-            raise Refusal(why, use.line)
+            raise ClassRefused(why, use.line)
         if type(value) in CONSTANT_CONTAINERS:
             return self.write_container(value, use, scope)
         if type(value) in _ENCODED_TYPES:
             return self._write_encoded(value)
         # A lock is bundled by its statement instead, and becomes a lock of `threading` in the worker.
         if isinstance(value, Proxy) and value._proxy_kind not in {"Lock", "RLock"}:  # noqa: SLF001
-            raise Refusal(f"{what} is another object of the group, and a method cannot call those", use.line)
+            raise ClassRefused(f"{what} is another object of the group, and a method cannot call those", use.line)
         raise NotByValue(f"{what} is a {type(value).__name__} that no statement at the top of its file makes", use.line)
 
     def write_container(self, value: Any, use: Use, scope: Scope, *, is_filled: bool = False) -> ast.expr:

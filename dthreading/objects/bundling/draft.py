@@ -11,11 +11,12 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.class_attributes import ClassSource, computed_attributes
 from dthreading.objects.bundling.own_modules import is_in_every_worker, package_of
 from dthreading.wire.classes.data import DataCodec, NotPlain
 from dthreading.wire.classes.program import Part
-from dthreading.wire.classes.syntax_trees import Refusal, encode_tree
+from dthreading.wire.classes.syntax_trees import encode_tree
 
 __all__ = ["Corrections", "Draft", "GlobalName", "NameBinding"]
 
@@ -85,7 +86,7 @@ class Draft:
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
-        """Undoes the block's statements and bindings if it raises Refusal.
+        """Undoes the block's statements and bindings if it raises ClassRefused.
 
         The attributes that are not restored only grow. An extra entry in one of them adds no statement.
         """
@@ -98,7 +99,7 @@ class Draft:
         last_written = self.last_written.copy()
         try:
             yield
-        except Refusal:
+        except ClassRefused:
             self.parts = parts
             self.classes = classes
             self.definitions = definitions

@@ -11,12 +11,12 @@ from types import FunctionType
 from typing import Final
 
 from dthreading._client.proxies.proxy import Proxy
+from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.draft import GlobalName
 from dthreading.objects.bundling.own_modules import package_of
 from dthreading.objects.bundling.scopes import NotByValue, Scope, Use
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.program import READY
-from dthreading.wire.classes.syntax_trees import Refusal
 
 __all__ = ["OBJECTS", "PUBLIC_MODULES", "has_source", "is_stdlib", "origin_of"]
 
@@ -38,7 +38,7 @@ def origin_of(value: object, use: Use, scope: Scope) -> GlobalName | None:
     Returns None if the value is not imported: it is the user's own code, a ready-made class, or no function or class.
 
     Raises:
-        Refusal: the value is a part of dthreading that a method cannot use.
+        ClassRefused: the value is a part of dthreading that a method cannot use.
         NotByValue: the value comes from a library that does not export it under its name.
 
     """
@@ -62,14 +62,16 @@ def origin_of(value: object, use: Use, scope: Scope) -> GlobalName | None:
 
 
 def _module_of_equivalent(value: object, name: str, use: Use, scope: Scope) -> str:
-    """Returns the standard module whose class replaces a shared one. Raises Refusal for the rest of dthreading.
+    """Returns the standard module whose class replaces a shared one. Raises ClassRefused for the rest of dthreading.
 
     Only the worker can reach a lock or queue inside a replicated object, so that need not be shared. A class that
     `threading` lacks, such as `Dict`, is reported by the worker at the first call. Refusing it here would break
     programs that define such a class and never call it.
     """
     if not (isinstance(value, type) and issubclass(value, Proxy)):
-        raise Refusal(f"{scope.subject} uses {name}(), and a method cannot call other objects of the group", use.line)
+        raise ClassRefused(
+            f"{scope.subject} uses {name}(), and a method cannot call other objects of the group", use.line
+        )
     if name in _QUEUES:
         return "queue"
     return "threading"

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from types import CodeType
 from typing import Any, NamedTuple
 
+from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.own_modules import is_own
-from dthreading.wire.classes.syntax_trees import Refusal
 
 __all__ = ["NotByValue", "Scope", "Use", "attribute_paths", "global_uses", "names_in_annotations", "shadowed_uses"]
 
@@ -43,7 +43,7 @@ class Scope(NamedTuple):
         return module == self.names.get("__name__") or is_own(sys.modules.get(module), self.names)
 
 
-class NotByValue(Refusal):
+class NotByValue(ClassRefused):
     """No import, definition or constant reproduces a value. The bundler then tries the statement that assigns it."""
 
 

@@ -16,9 +16,9 @@ from types import CodeType, FunctionType
 from typing import Final, TypeAlias
 
 from dthreading._system.modules.module_names import file_of
+from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.edits import is_edited
 from dthreading.objects.bundling.source_files import cells_of, lines_of, parse
-from dthreading.wire.classes.syntax_trees import Refusal
 
 __all__ = ["closed_over", "definition_of", "functions_in", "methods_of"]
 
@@ -33,7 +33,7 @@ def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
     """The statement that defines a class or function, and its file. The caller may modify the tree.
 
     Raises:
-        Refusal: the source is unavailable, or has changed.
+        ClassRefused: the source is unavailable, or has changed.
 
     """
     codes = [function.__code__ for function in functions_in(target)]
@@ -46,7 +46,7 @@ def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
     lines = lines_of(file)
     name = target.__qualname__
     if not lines:
-        raise Refusal(f"the text of {name} is not known ({file}): save it in a file, and import or run that")
+        raise ClassRefused(f"the text of {name} is not known ({file}): save it in a file, and import or run that")
     try:
         statements = _definitions(target, line, ast.parse("".join(lines)))
         has_changed = is_edited(target.__module__, codes, file, lines)
@@ -56,8 +56,10 @@ def definition_of(target: type | FunctionType) -> tuple[Definition, str]:
     if statements and not has_changed:
         return statements[-1], file
     if target.__name__ == "<lambda>" and not has_changed:
-        raise Refusal(f"the lambda at {file}:{line} cannot be separated from the rest of its line: write it with def")
-    raise Refusal(f"{file} has changed since {name} was made: start the program again")
+        raise ClassRefused(
+            f"the lambda at {file}:{line} cannot be separated from the rest of its line: write it with def"
+        )
+    raise ClassRefused(f"{file} has changed since {name} was made: start the program again")
 
 
 def functions_in(target: type | FunctionType) -> list[FunctionType]:

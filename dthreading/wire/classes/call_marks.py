@@ -8,7 +8,14 @@ from typing import Final
 
 from dthreading.wire.classes.options import without_version
 
-__all__ = ["ARGUMENT_CHANGED", "CHECK_SUFFIX", "INHERITING_PREFIX", "INHERITING_SINCE", "is_refusal_of_inheriting", "shown_name"]
+__all__ = [
+    "ARGUMENT_CHANGED",
+    "CHECK_SUFFIX",
+    "INHERITING_PREFIX",
+    "INHERITING_SINCE",
+    "is_refusal_of_inheriting",
+    "shown_name",
+]
 
 INHERITING_PREFIX: Final = "+"
 """Marks a call that needs a worker which supports bases written in C.

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
-from dthreading.errors import ProtocolError
+from dthreading.errors import ClassRefused, ProtocolError
 
-__all__ = ["DEPTH_MAX", "Refusal", "check_depth", "decode_tree", "encode_tree", "inner_codes", "without_line_numbers"]
+__all__ = ["DEPTH_MAX", "check_depth", "decode_tree", "encode_tree", "inner_codes", "without_line_numbers"]
 
 DEPTH_MAX: Final = 90
 """How deep a tree may be: everything that walks through it recurses, and each version of Python has its own limit."""
@@ -116,25 +116,10 @@ _QUOTED_NAME_MAX: Final = 64
 """How many characters of an invalid node's name an error message quotes."""
 
 
-class Refusal(TypeError):
-    """A class cannot be replicated. The message is the reason `why`, after the file and line if those are known."""
-
-    def __init__(self, why: str, line: int = 0, file: str = "") -> None:
-        place = ""
-        if file:
-            place = f"{file}:{line}: "
-        elif line:
-            place = f"line {line}: "
-        super().__init__(f"{place}{why}")
-        self.why = why
-        self.line = line
-        self.file = file
-
-
 def encode_tree(node: object, depth: int = DEPTH_MAX) -> object:
     """Converts a tree to nested tuples. A node becomes (name, line, *fields), with line 0 unless it is a statement.
 
-    Raises Refusal if the tree has more than `depth` levels, or a kind of node that is not in `_GRAMMAR`.
+    Raises ClassRefused if the tree has more than `depth` levels, or a kind of node that is not in `_GRAMMAR`.
     """
     if isinstance(node, list):
         return tuple([encode_tree(child, depth) for child in node])
@@ -143,9 +128,9 @@ def encode_tree(node: object, depth: int = DEPTH_MAX) -> object:
     name = type(node).__name__
     line = node.lineno if isinstance(node, ast.stmt) else 0
     if depth == 0:
-        raise Refusal(f"this nests deeper than DEPTH_MAX = {DEPTH_MAX}", getattr(node, "lineno", 0))
+        raise ClassRefused(f"this nests deeper than DEPTH_MAX = {DEPTH_MAX}", getattr(node, "lineno", 0))
     if name not in _FIELDS:
-        raise Refusal(f"{name} belongs outside of the class", getattr(node, "lineno", 0))
+        raise ClassRefused(f"{name} belongs outside of the class", getattr(node, "lineno", 0))
     if isinstance(node, ast.Constant):
         return (name, line, _encode_constant(node.value))
     children = [encode_tree(getattr(node, field.name), depth - 1) for field in _FIELDS[name]]

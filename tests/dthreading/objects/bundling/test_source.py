@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from dthreading.errors import ClassRefused
 from dthreading.objects.bundling import source
-from dthreading.wire.classes.syntax_trees import Refusal
 from tests.replicas.classes.harness import module_of
 
 TEXT = """
@@ -54,24 +54,24 @@ def test_definition_of_finds_statement_that_made_object(module, name, ending):
 @pytest.mark.parametrize("addition", ["def unfinished(", "return"])
 def test_definition_of_refuses_file_that_no_longer_compiles(module, addition):
     Path(module.__file__).write_text(TEXT + addition)
-    with pytest.raises(Refusal, match="has changed since Cart was made"):
+    with pytest.raises(ClassRefused, match="has changed since Cart was made"):
         source.definition_of(module.Cart)
 
 
 def test_definition_of_refuses_edited_class_but_not_its_neighbor(module):
     Path(module.__file__).write_text(TEXT.replace("return 2", "return 200"))
-    with pytest.raises(Refusal, match="has changed since Cart was made"):
+    with pytest.raises(ClassRefused, match="has changed since Cart was made"):
         source.definition_of(module.Cart)
     assert source.definition_of(module.First)[0].name == "Cart"
 
 
 def test_definition_of_refuses_lambda_inside_expression(module):
-    with pytest.raises(Refusal, match="write it with def"):
+    with pytest.raises(ClassRefused, match="write it with def"):
         source.definition_of(module.table["half"])
 
 
 def test_definition_of_refuses_function_without_file():
-    with pytest.raises(Refusal, match="save it in a file"):
+    with pytest.raises(ClassRefused, match="save it in a file"):
         source.definition_of(eval(compile("lambda: 0", "<typed>", "eval")))
 
 

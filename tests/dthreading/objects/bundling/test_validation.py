@@ -6,11 +6,11 @@ import os
 
 import pytest
 
-from dthreading.objects.bundling.source import definition_of
 from dthreading import errors
+from dthreading.errors import ClassRefused
 from dthreading.objects import replicated
+from dthreading.objects.bundling.source import definition_of
 from dthreading.objects.bundling.validation import check_attributes, check_methods, check_stores
-from dthreading.wire.classes.syntax_trees import Refusal
 from tests.replicas.classes.harness import module_of
 
 HEAD = """
@@ -46,7 +46,7 @@ def cart_with(body, folder):
     ],
 )
 def test_check_methods_refuses_with_file_line_and_reason(tmp_path, body, message):
-    with pytest.raises(Refusal, match=rf"\.py:\d+: .*{message}"):
+    with pytest.raises(ClassRefused, match=rf"\.py:\d+: .*{message}"):
         check_methods(cart_with(body, tmp_path))
 
 
@@ -55,12 +55,12 @@ def test_check_methods_accepts_private_coroutines_and_context_managers(tmp_path)
 
 
 def test_check_methods_refuses_subclass_of_immutable_container():
-    with pytest.raises(Refusal, match="Cart is a kind of frozenset"):
+    with pytest.raises(ClassRefused, match="Cart is a kind of frozenset"):
         check_methods(type("Cart", (frozenset,), {}))
 
 
 def test_check_methods_refuses_builtin_container_itself():
-    with pytest.raises(Refusal, match="decorate a subclass"):
+    with pytest.raises(ClassRefused, match="decorate a subclass"):
         check_methods(dict)
 
 
@@ -77,7 +77,7 @@ def test_check_methods_refuses_builtin_container_itself():
 )
 def test_check_stores_refuses_state_outside_of_self(statement, message):
     tree = ast.parse(f"class Cart:\n def add(self):\n  self.total = Cart.total\n  {statement}")
-    with pytest.raises(Refusal, match=f"line 4: {message}"):
+    with pytest.raises(ClassRefused, match=f"line 4: {message}"):
         check_stores(tree.body[0], {"os": os}, "Cart")
 
 
@@ -94,7 +94,7 @@ def test_check_stores_accepts_store_while_subclass_is_defined():
 )
 def test_check_attributes_refuses_sentinel_and_shared_container(tmp_path, body, message):
     cart = cart_with(body, tmp_path)
-    with pytest.raises(Refusal, match=message):
+    with pytest.raises(ClassRefused, match=message):
         check_attributes(cart, *definition_of(cart))
 
 

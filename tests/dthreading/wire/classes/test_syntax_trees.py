@@ -6,10 +6,9 @@ import functools
 
 import pytest
 
-from dthreading.errors import ProtocolError
+from dthreading.errors import ClassRefused, ProtocolError
 from dthreading.wire.classes.syntax_trees import (
     DEPTH_MAX,
-    Refusal,
     decode_tree,
     encode_tree,
     inner_codes,
@@ -53,7 +52,7 @@ def test_without_line_numbers_ignores_layout_and_annotations_but_not_values():
 
 
 def test_plain_refuses_deep_tree_and_names_line():
-    with pytest.raises(Refusal, match=r"^line 2: this nests deeper than DEPTH_MAX"):
+    with pytest.raises(ClassRefused, match=r"^line 2: this nests deeper than DEPTH_MAX"):
         encode_tree(ast.parse("\n" + "x + " * DEPTH_MAX + "x"))
 
 
