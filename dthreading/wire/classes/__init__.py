@@ -3,5 +3,6 @@
 
 `syntax_trees` serializes a class's syntax tree, and `program` bundles it with all that it needs. `marks` has the
 decorators. `data` serializes arguments, answers and errors; `pickled` does so for answers that are not plain data.
-`instance_parts` takes instances apart for both.
+`instance_parts` takes instances apart for both. `c_bases` says which inherited methods can be called, and `call_marks`
+how a call asks for them.
 """

@@ -85,8 +85,8 @@ MAPPING = (
 VIEWS = "o.keys() & {k, n}; o.keys() == {k}; (k, v) in o.items()"
 SEQUENCE = (
     f"{ANY}; o.append(v); o.append(v); o.extend([v, k]); o.extend(x for x in range(n % 3)); o.insert(k, v); o[k];"
-    " o[-k]; o[k] = v; del o[k]; o.pop(); o.remove(v); o.index(v); o.count(v); o.reverse(); o += [v]; o *= k % 2; o * 2;"
-    " list(o); list(reversed(o)); o[k] += v; o['k']"
+    " o[-k]; o[k] = v; del o[k]; o.pop(); o.remove(v); o.index(v); o.count(v); o.reverse(); o += [v]; o *= k % 2;"
+    " o * 2; list(o); list(reversed(o)); o[k] += v; o['k']"
 )
 OPERATIONS = {
     Table: f"{MAPPING}; {VIEWS}",

@@ -72,10 +72,11 @@ def pause(subjects: list[Subject]) -> dict[str, list[str]]:
 
 def failover(subjects: list[Subject]) -> dict[str, list[str]]:
     with Cluster(3, memory=True) as cluster, Programs(cluster.client_environment(), Path(cluster.directory)) as start:
-        add_class = ["-m", "dthreading.commands", "objects", "add", "tests.system.situations.shelf:Shelf"]
-        adding = start.run(add_class, PYTHONPATH=ROOT)
-        adding.hears()
-        adding.ends()
+        for name in ("Shelf", "Stock"):
+            add_class = ["-m", "dthreading.commands", "objects", "add", f"tests.system.situations.shelf:{name}"]
+            adding = start.run(add_class, PYTHONPATH=ROOT)
+            adding.hears()
+            adding.ends()
         with _child(start, "failover", subjects) as child:
             child.hears("ready")
             leader = cluster.leader()

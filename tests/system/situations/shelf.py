@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replicated class as a user would write it, with each kind of member that callers can use."""
+"""Replicated classes as a user would write them, with each kind of member that callers can use."""
 
 from dthreading.objects import reads, replicated, when
 
@@ -35,3 +35,8 @@ class Shelf:
 
     def __exit__(self, *_: object) -> None:
         self.visitors -= 1
+
+
+@replicated
+class Stock(dict[str, list[int]]):
+    """Has only what it inherits."""

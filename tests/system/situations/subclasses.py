@@ -2,11 +2,16 @@
 """A subclass of each replicated class. They are written out, since the group needs their source."""
 
 from dthreading.objects import ready, replicated
-from tests.system.situations.shelf import Shelf
+from tests.system.situations.shelf import Shelf, Stock
 
 
 @replicated
 class DerivedShelf(Shelf):
+    pass
+
+
+@replicated
+class DerivedStock(Stock):
     pass
 
 

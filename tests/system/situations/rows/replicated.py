@@ -6,7 +6,7 @@ from unittest.mock import ANY
 
 from dthreading.objects import awaited, named, private, ready, reset, within
 from tests.system.situations.rows.locks import BRIEF_S, LONG_S, async_block, block
-from tests.system.situations.shelf import Shelf
+from tests.system.situations.shelf import Shelf, Stock
 from tests.system.situations.table import Row, Stopped, Use
 
 
@@ -39,6 +39,10 @@ def rows(cls, state, uses, *arguments, threads=(), tasks=(), exempt=None, label=
 
 def add_tea(shelf):
     return shelf.add("tea")
+
+
+def stock_tea(stock):
+    return stock.update(tea=[1])
 
 
 def reset_object(shelf):
@@ -88,6 +92,11 @@ SHELF_OF_TASKS = [
     Use(async_block, returns=0),
     Use(lambda x: within(BRIEF_S, x.take), raises=TimeoutError),
     Use(lambda x: within(LONG_S, x.take), given=add_tea, returns="tea", leaves=([], 0)),
+]
+STOCK = [
+    Use(stock_tea, leaves={"tea": [1]}),
+    Use(lambda x: x["tea"], given=stock_tea, returns=[1]),
+    Use(lambda x: x.pop("tea"), raises=KeyError),
 ]
 COUNTER = [
     Use(lambda x: x.add(2), returns=2, leaves=2),
@@ -155,6 +164,7 @@ def of_owner(state):
 
 ROWS = [
     *rows(Shelf, lambda x: x.state(), SHELF, threads=SHELF_OF_THREADS, tasks=SHELF_OF_TASKS),
+    *rows(Stock, lambda x: x.copy(), STOCK),
     *rows(ready.Counter, lambda x: x.value(), COUNTER),
     *rows(ready.Stack, of_owner(len), STACK, threads=[Use(lambda x: len(x) + 1, returns=1)]),
     *rows(ready.Log, of_owner(lambda x: len(x.read(-1))), LOG),
