@@ -12,7 +12,7 @@ import _thread
 import copy
 import inspect
 import weakref
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableMapping, MutableSequence, MutableSet
 from typing import Any, Final
 
@@ -21,7 +21,7 @@ from dthreading._client.session.calls import READ
 from dthreading.objects.class_proxy import Finisher, Method, Shared, make_attribute
 from dthreading.objects.container_items import protected, with_protected_items
 from dthreading.wire.classes.c_bases import is_container
-from dthreading.wire.classes.data import NotPlain, data_type_of
+from dthreading.wire.classes.data import NotPlain, stored_contents
 
 __all__ = ["finisher_of", "proxy_class"]
 
@@ -54,8 +54,7 @@ def _is_equal(proxy: Shared, other: Any) -> object:
     if isinstance(other, Shared) and other._shared_known.container is not None:
         other = _copy(other)
     if is_container(type(other)):  # an instance of a subclass may be impossible to send
-        base: Any = data_type_of(type(other))
-        other = dict(other) if base is defaultdict else base(other)
+        other = stored_contents(other)
     try:
         return proxy._shared_call(_EQUALS, [other])
     except NotPlain:
@@ -87,7 +86,7 @@ def finisher_of(name: str, function: Callable[..., object], container: type) -> 
     is_c_method = "inherited" in vars(function)
     if is_c_method:
         name = function.__name__  # it may have an alias
-    is_standard = is_c_method or name == "peekitem" or any(hasattr(base, name) for base in _standard_bases(container))
+    is_standard = name == "peekitem" or any(hasattr(base, name) for base in _standard_bases(container))
     finish = _finisher_of_standard(name, is_c_method=is_c_method) if is_standard else Shared._shared_watch_result
     if not issubclass(container, list):
         return finish

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dthreading.wire.classes.data import data_type_of
 
-__all__ = ["c_method", "is_container"]
+__all__ = ["c_base_of", "c_method", "is_container"]
 
 _CONTAINERS: Final = frozenset({dict, list, set, deque, Counter, OrderedDict, defaultdict})
 
@@ -47,16 +47,24 @@ def c_method(member: Any, cls: type) -> Callable[..., object] | None:
     method.__doc__ = member.__doc__
     vars(method)["inherited"] = True
     may_insert = name == "__getitem__" and getattr(cls, "__missing__", None) not in (None, Counter.__missing__)
-    if name in _READS and not may_insert:
+    is_standard = getattr(member, "__objclass__", None) in {*_CONTAINERS, object}  # a library's lookup may write
+    if is_standard and name in _READS and not may_insert:
         vars(method).update(reads=True, only_looks=name in _LOOKUPS)
     return method
 
 
+def c_base_of(member: object, cls: type) -> type | None:
+    """The base in C from which `cls` inherits this method; None for any other member, such as `key = str.lower`."""
+    if isinstance(member, MethodDescriptorType | WrapperDescriptorType) and issubclass(cls, member.__objclass__):
+        return member.__objclass__
+    return None
+
+
 def _is_offered(member: object, cls: type) -> bool:
-    if not isinstance(member, MethodDescriptorType | WrapperDescriptorType):
-        return False
-    base = member.__objclass__
-    if not issubclass(cls, base):  # as after `key = str.lower`
+    if type(member).__name__ == "cython_function_or_method":  # each compiled module may have its own such class
+        return is_container(cls)
+    base = c_base_of(member, cls)
+    if base is None:
         return False
     if is_container(cls):
         return is_container(base) or member is object.__str__

@@ -5,6 +5,7 @@ import io
 import pickle
 import random
 from argparse import Namespace
+from array import array
 
 import msgpack
 import numpy as np
@@ -40,6 +41,16 @@ class Grid(np.ndarray):
 class Text(io.StringIO): ...
 
 
+@replicated
+class Numbers(array):
+    def __new__(cls):
+        return super().__new__(cls, "i")
+
+    def add(self, number):
+        self.append(number)
+        return self.tolist()
+
+
 class Form(dict):
     _fields = ()  # with this attribute, earlier releases have accepted a subclass of dict
 
@@ -67,6 +78,13 @@ def test_random_has_its_own_methods():
 def test_other_methods_in_c_cannot_be_called(cls, name):
     with pytest.raises(CallRefused, match="has no method"):
         Methods(cls).find(name)
+
+
+def test_error_for_other_method_in_c_names_cure():
+    numbers = private(Numbers)
+    with pytest.raises(TypeError, match="inherited from array, which is written in C: give Numbers a method"):
+        numbers.append(1)
+    assert numbers.add(1) == [1]
 
 
 def test_attribute_does_not_take_the_place_of_inherited_method():

@@ -88,6 +88,20 @@ class Groups(defaultdict):
         super().__init__(lambda: [0])
 
 
+@replicated
+class Multi(dict):
+    """Keeps a list for each key, and shows its first element."""
+
+    def __getitem__(self, key):
+        return super().__getitem__(key)[0]
+
+    def __iter__(self):
+        return super().__iter__()
+
+    def copy(self):
+        return type(self)(dict.items(self))
+
+
 class Cached:
     """Leaves its cache out of the state."""
 
@@ -143,6 +157,12 @@ def test_copies_are_local():
     shallow["b"] = 2
     deep["a"].append(2)
     assert (table, deep) == ({"a": [1]}, {"a": [1, 2]})
+
+
+def test_copy_of_subclass_has_items_that_its_overrides_hide():
+    multi = private(Multi, a=[1, 2])
+    assert (multi["a"], dict.get(multi.copy(), "a")) == (1, [1, 2])
+    assert multi == multi.copy()
 
 
 def test_constructor_keywords_may_come_in_any_order():
