@@ -43,6 +43,13 @@ def test_is_silent_only_for_dead_peers(what: dict[str, int], silent: bool) -> No
     assert dead_peers.is_silent(Known(**what)) is silent  # type: ignore[arg-type]
 
 
+def test_short_tcp_info_tells_nothing() -> None:
+    """QEMU's user mode returns only the first four bytes."""
+    emulated: Any = Known(retransmits=3, received_ms=5000, acknowledged_ms=5000)
+    emulated.info = emulated.info[:4]
+    assert (dead_peers.is_silent(emulated), dead_peers.quiet_ms(emulated)) == (False, 0)
+
+
 def test_tcp_info_fields_are_read_correctly() -> None:
     """A wrong offset in the structure would give an implausible number."""
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as tcp:
