@@ -4,20 +4,24 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import subprocess
 import threading
+from itertools import permutations
 from typing import Any
 
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.reaper import Reaper
+from dthreading.testing.groups.replicas import Replica
 from dthreading.testing.groups.sites import Loopback, Site
 
 READ_BYTES = 65536
+LINKED = "linked"
 
 
 class SilentProxy:
-    """Forwards connections to a port on loopback. Like a simple proxy, it ends both directions when one of them ends."""
+    """Forwards connections to a port on loopback. Like a simple proxy, it does not pass on a half-close."""
 
     def __init__(self, target_port: int) -> None:
         self._target_port = target_port
@@ -110,7 +114,14 @@ class ProxiedGroup(Group):
         return [replica.site.proxy for replica in self.replicas if isinstance(replica.site, ProxiedSite)]
 
     def wait_until_linked(self) -> None:
-        """Wait until each replica has a link to every other, and they have a leader."""
+        """Wait until each replica has a link to every other and has logged it, and until they have a leader."""
         others = len(self.replicas) - 1
         self.until(lambda: [len(status["linked"]) for _, status in self.ask("status")] == [others] * (others + 1))
+        pairs = list(permutations(self.replicas, 2))
+        self.until(lambda: all(link_events(*pair)[-1:] == [LINKED] for pair in pairs))
         self.wait_until_ready()
+
+
+def link_events(dialer: Replica, peer: Replica) -> list[str]:
+    """Return what a replica has logged about its link to a peer."""
+    return re.findall(rf"({LINKED}|lost the link|no link) to replica \d+ at {peer.address}\b", dialer.log())

@@ -35,6 +35,11 @@ class FrameDecoder:
         self.broken: str | None = None
         """Why the stream is unusable, once a bad length was seen; check it after handling what `feed` returned."""
 
+    @property
+    def incomplete_bytes(self) -> int:
+        """How much has arrived of a frame that is not complete yet."""
+        return len(self._buffer)
+
     def feed(self, data: bytes | bytearray | memoryview) -> list[bytes]:
         """Takes bytes from the socket, and returns the bodies that are complete now.
 

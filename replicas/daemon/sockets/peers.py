@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import encode
@@ -27,17 +27,26 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.daemon.sockets.peer_dialer import DialerHandler, PeerDialer
+from replicas.daemon.sockets.pulses import PULSE, PULSE_S
 from replicas.paxos.messages import Accept, Accepted
 from replicas.replica.formation import FormationStatus
 from replicas.replica.members.known_peers import LATER, MET_MAX, PeerRefusal
 from replicas.replica.peer_messages import PeerMessage, codec
 
 if TYPE_CHECKING:
+    from asyncio import TimerHandle
+
     from replicas.daemon.process.log_output import LogLimiter
     from replicas.daemon.process.loop import Loop
     from replicas.daemon.sockets.credentials import Credentials
 
 __all__ = ["Peers", "PeersHandler", "dialable"]
+
+UNACKNOWLEDGED_MS: Final = 90_000
+"""An accepted link ends when the peer's machine has acknowledged no pulse for this long.
+
+TCP's keepalive would end it after the same time, but is not sent while data is unacknowledged.
+"""
 
 
 def dialable(addresses: dict[int, str]) -> dict[int, Address]:
@@ -49,6 +58,13 @@ def dialable(addresses: dict[int, str]) -> dict[int, Address]:
         except BadOptions as error:
             log.error("replica %d cannot be linked to: %s (`dthreading members remove` takes it out)", replica, error)
     return parsed
+
+
+def _is_unacknowledged(connection: Connection) -> bool:
+    raw = connection.socket
+    if connection.closed or raw is None or raw.fileno() < 0 or raw.family == AF_UNIX:
+        return False
+    return dead_peers.is_silent(raw, UNACKNOWLEDGED_MS)
 
 
 class PeersHandler(DialerHandler, Protocol):
@@ -81,6 +97,8 @@ class Peers:
         self._incoming: dict[int, Connection] = {}
         self._logged_refusals: set[str] = set()
         """Each reason is logged once, since a refused peer dials again every second."""
+        self._pulse_timer: TimerHandle | None = None
+        """Runs only while there are links, so that a replica without peers can sleep."""
         self._last_body = b""
         self._last_message: PeerMessage
         """`_last_body`, decoded: a cache of one entry. No frame is empty, so the first one sets it."""
@@ -101,6 +119,24 @@ class Peers:
                 dialer = PeerDialer(self, replica, address, self._loop)
                 self._dialers[replica] = dialer
                 dialer.dial()
+        self._schedule_pulses()
+
+    def _schedule_pulses(self) -> None:
+        if self._pulse_timer is None and (self._dialers or self._incoming):
+            self._pulse_timer = self._loop.call_later(PULSE_S, self._exchange_pulses)
+
+    def _exchange_pulses(self) -> None:
+        """Sends a pulse on each accepted link, and has each dialer check for those of its peer."""
+        self._pulse_timer = None
+        self._schedule_pulses()
+        for connection in self._incoming.values():
+            if _is_unacknowledged(connection):
+                connection.abort()
+            else:
+                connection.send_now(frame(PULSE))
+        now_s = self._loop.time()
+        for dialer in self._dialers.values():
+            dialer.check_pulses(now_s)
 
     @property
     def absent(self) -> set[int]:
@@ -157,6 +193,8 @@ class Peers:
 
     def close(self) -> None:
         """Closes all links, and stops dialing."""
+        if self._pulse_timer is not None:
+            self._pulse_timer.cancel()
         for dialer in self._dialers.values():
             dialer.stop()
         for connection in list(self._incoming.values()):
@@ -224,6 +262,8 @@ class Peers:
         dialer = self._dialers.get(source)
         if dialer is not None:
             dialer.skip_backoff()
+        connection.send(PULSE)  # the first one tells the peer to expect more
+        self._schedule_pulses()
         is_in_group = bool(introduction.cluster)
         if is_in_group:
             connection.on_frame = partial(self.on_member_frame, source)

@@ -10,6 +10,7 @@ import pytest
 from dthreading.testing.nemesis import NEMESES
 from tests.faults.nemesis.disks import SLOW_FAILOVER
 from tests.faults.nemesis.harness import Fire, have_machines
+from tests.faults.nemesis.proxies import ProxiedFire
 
 BURNS_S = 30.0
 
@@ -35,5 +36,14 @@ def test_killed_leader_gets_a_successor_while_all_disks_are_slow(tmp_path: Path)
     """The first strike begins at once, and raises TimeoutError if there is no successor."""
     fire = Fire(tmp_path, 3, (SLOW_FAILOVER,), seed=1, machines=False)
     judgement = fire.run(1.0)
+    assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])
+    assert judgement.calls > 0
+
+
+@pytest.mark.deep
+def test_client_histories_are_valid_behind_silent_proxies(tmp_path: Path) -> None:
+    """The first strike begins at once, and raises TimeoutError if a silent link is not replaced."""
+    fire = ProxiedFire(tmp_path, 3, seed=1)
+    judgement = fire.run(5.0)
     assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])
     assert judgement.calls > 0

@@ -1,0 +1,155 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Detects a link that has died behind a TCP proxy, whose kernel goes on acknowledging.
+
+A replica sends a *pulse* twice a second on each link that a peer has dialed. Pulses travel against the link's traffic
+and wait for no disk, so normally only a dead link or a paused peer stops them. A *probe* tells these two apart: it is a
+new connection, which only a running peer answers. A link that stays silent although its probe is answered is dead.
+
+Silence is counted in checks, not in seconds, so that a pause of this process does not count.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from dthreading.wire import limits
+from dthreading.wire.auth.handshake import NONCE_BYTES
+from dthreading.wire.codec import encode
+from dthreading.wire.messages import PROTOCOL_MAGIC, PROTOCOL_VERSION, ConnectorRole, Hello
+from replicas.daemon.sockets.connections import Connection, Outgoing
+from replicas.daemon.sockets.tls_streams import dial
+from replicas.paxos.messages import Accepted
+from replicas.paxos.values import NO_BALLOT
+from replicas.replica.peer_messages import codec
+
+if TYPE_CHECKING:
+    from asyncio import Task
+    from collections.abc import Callable
+
+    from dthreading.wire.auth.keys import Identity
+    from replicas.daemon.process.loop import Loop
+    from replicas.daemon.settings.address import Address
+
+__all__ = ["PROBE", "PULSE", "PULSE_S", "LinkProbe", "LinkWatch"]
+
+PULSE: Final = codec.encode(Accepted(NO_BALLOT, upto=0, received=0, heartbeat=0))
+"""Release 0.10.0 takes only an `Accepted` on a link that it has dialed, and ignores one without a ballot."""
+
+PROBE: Final = encode(Hello(PROTOCOL_MAGIC, PROTOCOL_VERSION, ConnectorRole.REPLICA, nonce=bytes(NONCE_BYTES)))
+"""The only frame of a probe. A replica answers it with a pulse; to release 0.10.0 it begins a handshake."""
+
+PULSE_S: Final = 0.5
+"""The interval of pulses, and of the checks for them."""
+
+SILENT_CHECKS: Final = 4
+"""A link is probed after 2 s. With the probe and an election, that must fit into two thirds of a default lease."""
+
+SETTLED_CHECKS: Final = 120
+"""After a link has had pulses for a minute, earlier links that went silent no longer lengthen the wait."""
+
+GRACE_S: Final = PULSE_S / 2
+"""The time for a pulse to arrive that was sent before the answer to a probe."""
+
+PROBE_S_MIN: Final = 5.0
+"""The first timeout of a probe, which a proxy may have accepted without forwarding it."""
+
+PROBE_S_MAX: Final = 20.0
+"""The timeout doubles up to this, since probes pile up in a paused peer's backlog. More would delay a recovery."""
+
+
+class LinkProbe(Connection):
+    """A connection that ends at the peer's first answer. It never introduces us, so it does not replace the link."""
+
+    __slots__ = ("_loop", "_task", "answered_s", "connected_s")
+
+    def __init__(self, outgoing: Outgoing, loop: Loop) -> None:
+        super().__init__(outgoing, limits.HANDSHAKE_FRAME_BYTES_MAX)
+        self._loop = loop
+        self._task: Task[None] | None = None
+        self.connected_s: float | None = None
+        """When its socket was connected. Its timeout begins then, so that a slow lookup does not count."""
+        self.answered_s: float | None = None
+        self.on_frame = self._on_answer
+
+    def start(self, address: Address, identity: Identity | None, *, relayed: bool) -> None:
+        """Dials the peer as a link does, since a proxy may route by the TLS handshake. A failure closes the probe."""
+        self._task = self._loop.spawn(self._connect(address, identity, relayed=relayed), f"probe {address}")
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        self.abort()
+
+    async def _connect(self, address: Address, identity: Identity | None, *, relayed: bool) -> None:
+        try:
+            await dial(self._loop, address, self, identity, relayed=relayed)
+        except OSError:
+            self.abort()
+        else:
+            self.connected_s = self._loop.time()
+
+    def opened(self) -> None:
+        self.send(PROBE)
+
+    def _on_answer(self, _body: bytes) -> None:
+        self.answered_s = self._loop.time()
+        self.disconnect()
+
+
+class LinkWatch:
+    """Decides when the link to one peer is probed, and when it is dead. Each check calls `on_input` or `on_silence`."""
+
+    def __init__(self, start_probe: Callable[[], LinkProbe]) -> None:
+        self._start_probe = start_probe
+        self._probe: LinkProbe | None = None
+        self._probe_s = PROBE_S_MIN
+        self._live_checks = 0
+        """How many checks have found input since a link was last found dead."""
+        self._silent_checks = 0
+        """How many checks in a row have found none."""
+        self._silent_checks_max = SILENT_CHECKS
+        """Doubles with each dead link. A proxy that copies one direction at a time holds pulses back behind a large
+        frame, which would otherwise be sent again and cut off for ever.
+        """
+
+    def on_input(self) -> None:
+        """Notes that something has arrived since the last check."""
+        self.reset()
+        self._live_checks += 1
+        if self._live_checks >= SETTLED_CHECKS:
+            self._silent_checks_max = SILENT_CHECKS
+
+    def on_silence(self, now_s: float) -> bool:
+        """Notes that nothing has arrived since the last check. Returns whether the link is dead."""
+        self._silent_checks += 1
+        if self._silent_checks < self._silent_checks_max:
+            return False
+        probe = self._probe
+        if probe is None:
+            self._probe = self._start_probe()
+        elif probe.answered_s is not None:
+            if now_s - probe.answered_s >= GRACE_S:
+                self._live_checks = 0
+                self._silent_checks_max *= 2
+                return True
+        elif probe.closed:
+            self._end_probe()
+        elif probe.connected_s is not None and now_s - probe.connected_s >= self._probe_s:
+            self._probe_s = min(2 * self._probe_s, PROBE_S_MAX)
+            self._end_probe()
+        return False
+
+    def shorten_probe(self) -> None:
+        """The peer is known to be up, so a probe that has long been waiting for its answer is probably lost."""
+        self._probe_s = PROBE_S_MIN
+
+    def reset(self) -> None:
+        """Forgets the present silence and its probe, because it is over or the link has ended."""
+        self._silent_checks = 0
+        self._probe_s = PROBE_S_MIN
+        self._end_probe()
+
+    def _end_probe(self) -> None:
+        if self._probe is not None:
+            self._probe.cancel()
+            self._probe = None
