@@ -15,7 +15,7 @@ from typing import Any, Final
 from dthreading._client.containers.nested_values import copies
 from dthreading.objects import dropped_copies
 from dthreading.objects.attributes import read_only, read_only_classes
-from dthreading.objects.dropped_copies import COLLECTIONS, Copy, Snapshot
+from dthreading.objects.dropped_copies import COLLECTIONS, Baseline, Copy
 from dthreading.wire.classes import arrays
 from dthreading.wire.classes.data import DataCodec, Iterated, NotPlain
 from dthreading.wire.classes.instance_parts import ATOMS, is_immutable
@@ -23,8 +23,8 @@ from dthreading.wire.limits import COMMAND_BYTES_MAX
 
 __all__ = ["protected", "with_protected_items"]
 
-SNAPSHOT_BYTES_MAX: Final = 4 * COMMAND_BYTES_MAX
-"""Where the snapshots of one result end. Only items that refer to each other reach it, as each pickle then has all."""
+BASELINE_BYTES_MAX: Final = 4 * COMMAND_BYTES_MAX
+"""Where the baselines of one result end. Only items that refer to each other reach it, as each pickle then has all."""
 
 
 def protected(item: object, owner: str, codec: DataCodec) -> Any:
@@ -67,16 +67,16 @@ def _copies_in(items: Iterable[object], owner: str, codec: DataCodec) -> Iterato
     for part in dropped_copies.parts_in(items):
         if part.__class__ is list:  # the functions of `heapq` bypass its methods
             yield Copy(part, partial(_has_other_elements, [*map(id, part)]), report)
-        elif size < SNAPSHOT_BYTES_MAX and _needs_snapshot(part):
+        elif size < BASELINE_BYTES_MAX and _needs_baseline(part):
             try:
-                snapshot = Snapshot(part, codec)
+                baseline = Baseline(part, codec)
             except NotPlain:  # a missing warning must not fail the read
                 continue
-            size += len(snapshot.pickle)
-            yield Copy(part, snapshot.differs, report)
+            size += len(baseline.pickle)
+            yield Copy(part, baseline.differs, report)
 
 
-def _needs_snapshot(part: Any) -> bool:
+def _needs_baseline(part: Any) -> bool:
     return not (part.__class__ in COLLECTIONS or is_immutable(part) or arrays.is_numpy(part))
 
 

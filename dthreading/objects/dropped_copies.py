@@ -20,7 +20,7 @@ from dthreading._client.containers.nested_values.parts import is_equal
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.instance_parts import ATOMS, state_of
 
-__all__ = ["COLLECTIONS", "Copy", "Snapshot", "check", "parts_in", "remember", "watched"]
+__all__ = ["COLLECTIONS", "Baseline", "Copy", "check", "parts_in", "remember", "watched"]
 
 RESULTS_MAX: Final = 100
 """The most results that are remembered. Each call of a replicated object looks at all of them."""
@@ -57,7 +57,7 @@ Only this module changes it. Calls test whether it is empty, to save the call of
 """
 
 
-class Snapshot:
+class Baseline:
     """An object as it is now. The constructor raises NotPlain if it cannot be pickled."""
 
     def __init__(self, value: object, codec: DataCodec) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 
 from dthreading._client.process.printed_warnings import warn_once
 from dthreading.objects import dropped_copies
-from dthreading.objects.dropped_copies import Copy, Snapshot
+from dthreading.objects.dropped_copies import Baseline, Copy
 from dthreading.wire.classes.call_marks import ARGUMENT_CHANGED
 from dthreading.wire.classes.data import DataCodec, NotPlain
 from dthreading.wire.classes.instance_parts import is_immutable
@@ -59,7 +59,7 @@ def _watch(values: list[object], message: str, codec: DataCodec, *, is_due: bool
 
     with contextlib.suppress(NotPlain, RecursionError):  # a missing warning must not fail the call
         mutable = [value for value in values if not is_immutable(value)]
-        dropped_copies.remember([Copy(value, Snapshot(value, codec).differs, report, is_due) for value in mutable])
+        dropped_copies.remember([Copy(value, Baseline(value, codec).differs, report, is_due) for value in mutable])
 
 
 @contextlib.contextmanager

@@ -6,15 +6,13 @@ A worker of 0.10.0 takes a mark for a part of the name. So it refuses the call, 
 
 from typing import Final
 
-from dthreading.wire.classes.options import without_version
-
 __all__ = [
     "ARGUMENT_CHANGED",
     "CHECK_SUFFIX",
     "INHERITING_PREFIX",
     "INHERITING_SINCE",
     "is_refusal_of_inheriting",
-    "shown_name",
+    "without_marks",
 ]
 
 INHERITING_PREFIX: Final = "+"
@@ -38,6 +36,6 @@ def is_refusal_of_inheriting(error: Exception) -> bool:
     return type(error) is TypeError and f" has no method '{INHERITING_PREFIX}" in str(error)
 
 
-def shown_name(method: str) -> str:
-    """The name in a call without its version and its marks, for a message."""
-    return without_version(method).removeprefix(INHERITING_PREFIX).removesuffix(CHECK_SUFFIX)
+def without_marks(method: str) -> str:
+    """The name of a method for a message, given that in a call without its version."""
+    return method.removeprefix(INHERITING_PREFIX).removesuffix(CHECK_SUFFIX)
