@@ -6,6 +6,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+from dthreading.wire.versions import MACHINE_VERSION
 from tests.cluster import Cluster, Node
 from tests.system.released import revisions
 from tests.system.released.revisions import ROOT
@@ -33,3 +34,8 @@ def upgraded(cluster: Cluster, node: Node) -> None:
     assert node.stop() == 0
     cluster.terms.environment |= revisions.environment(ROOT)
     node.start()
+
+
+def wait_for_newest_machine_version(cluster: Cluster) -> None:
+    """Wait until every replica has applied the upgrade to today's machine version."""
+    cluster.until(lambda: all(node.ask("status")["group_machine_version"] == MACHINE_VERSION for node in cluster.nodes))
