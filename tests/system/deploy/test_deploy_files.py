@@ -153,9 +153,10 @@ def test_default_quota_fits_memory_limit_and_volume(manifest: str) -> None:
         assert free_mb > SNAPSHOT_SPACE_FACTOR * QUEUED_MB_MAX
 
 
-def documented_pod() -> dict[str, Any]:
-    (text,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "kubernetes.md").read_text(), re.DOTALL)
-    return yaml.safe_load(text)
+def documented_pod(name: str) -> dict[str, Any]:
+    texts = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "kubernetes.md").read_text(), re.DOTALL)
+    (pod,) = [pod for pod in map(yaml.safe_load, texts) if pod["metadata"]["name"] == name]
+    return pod
 
 
 def workload(manifest: str) -> dict[str, Any]:
@@ -171,6 +172,7 @@ def test_statefulset_pod_is_not_ready_while_dns_may_give_its_former_address() ->
 def test_steps_for_lost_volume_turn_off_rolling_updates_first() -> None:
     """A rolling update begins with the last pod, even if another is down."""
     steps = (ROOT / "docs" / "kubernetes.md").read_text().partition("## When a pod has lost its volume")[2]
+    steps = steps.partition("\n1. ")[2]
     (setting,) = re.findall(r"`(updateStrategy: .*?)`", steps.partition("--join")[0])
     assert yaml.safe_load(setting) == {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}
 
@@ -184,7 +186,7 @@ def test_update_command_first_waits_for_every_pod_by_name() -> None:
 
 def test_pods_meet_restricted_security_level() -> None:
     templates = [workload(manifest)["spec"]["template"] for manifest in ("statefulset.yaml", "deployment.yaml")]
-    for pod in (*templates, documented_pod()):
+    for pod in (*templates, documented_pod("worker"), documented_pod("restore")):
         (container,) = pod["spec"]["containers"]
         context = pod["spec"]["securityContext"] | container["securityContext"]
         assert context["runAsNonRoot"] is True
@@ -192,11 +194,28 @@ def test_pods_meet_restricted_security_level() -> None:
         assert context["allowPrivilegeEscalation"] is False
         assert context["capabilities"] == {"drop": ["ALL"]}
         assert context["seccompProfile"] == {"type": "RuntimeDefault"}
-        assert all("secret" in volume for volume in pod["spec"]["volumes"])
+        assert all("secret" in volume or "persistentVolumeClaim" in volume for volume in pod["spec"]["volumes"])
+
+
+def test_documented_pod_has_a_lease_above_the_dns_cache_time() -> None:
+    (container,) = documented_pod("worker")["spec"]["containers"]
+    variables = {variable["name"]: variable["value"] for variable in container["env"]}
+    assert float(variables["DTHREADING_LEASE"]) > DNS_CACHE_S
+
+
+def test_restoring_pod_mounts_the_first_volume_as_the_replica_does() -> None:
+    pod, statefulset = documented_pod("restore"), workload("statefulset.yaml")
+    kubernetes_validate.validate(pod, kubernetes_validate.latest_version(), strict=True)
+    replica = statefulset["spec"]["template"]["spec"]
+    (container,), (volume,) = pod["spec"]["containers"], pod["spec"]["volumes"]
+    (mount,) = container["volumeMounts"]
+    assert pod["spec"]["securityContext"] == replica["securityContext"]
+    assert mount in replica["containers"][0]["volumeMounts"]
+    assert volume["persistentVolumeClaim"]["claimName"] == f"{mount['name']}-{statefulset['metadata']['name']}-0"
 
 
 def test_documented_pod_can_load_its_secret(tmp_path: Path) -> None:
-    pod = documented_pod()
+    pod = documented_pod("worker")
     kubernetes_validate.validate(pod, kubernetes_validate.latest_version(), strict=True)
     (container,), (volume,) = pod["spec"]["containers"], pod["spec"]["volumes"]
     (mount,), (item,) = container["volumeMounts"], volume["secret"]["items"]
