@@ -33,7 +33,6 @@ MODULES = (
     "cost.large_state",
     "cost.many_queues",
     "cost.bounded_growth",
-    "cost.idle_cpu",
     "latency.tls",
     "latency.database",
     "latency.wide_area",
