@@ -44,6 +44,8 @@ class Salvaged(NamedTuple):
     """What was kept and what was lost, as lines for the operator."""
     changed_at_s: float
     """When the directory was last written to."""
+    is_identified: bool
+    """Whether the ids of the replica and its group were read. Otherwise `contents` may have made-up ones."""
 
 
 def salvage_directory(path: Path, address: str) -> Salvaged:
@@ -72,7 +74,7 @@ def salvage_directory(path: Path, address: str) -> Salvaged:
     machine.fence = max(machine.fence, _highest_known_fence(remains, known))
     durable = Durable(promised=remains.promised)
     contents = DirectoryContents(replica, known[0], durable, remains.snapshot, machine, latest, mark)
-    return Salvaged(contents, report, changed_at_s)
+    return Salvaged(contents, report, changed_at_s, is_identified=admission is not None)
 
 
 def _known_configurations(remains: Remains, admission: Admission | None) -> list[Configuration]:

@@ -3,6 +3,7 @@
 
 import contextlib
 import socket
+import subprocess
 import sys
 import sysconfig
 import venv
@@ -10,7 +11,7 @@ import venv
 import psutil
 import pytest
 
-from tests.system.laptops.laptop import ROOT, is_running, kill
+from tests.system.laptops.laptop import ROOT, TIMEOUT_S, is_running, kill
 from tests.system.programs import until
 
 on_windows = pytest.mark.skipif(sys.platform != "win32", reason="concerns Windows")
@@ -312,3 +313,13 @@ def test_daemon_keeps_run_when_its_parent_and_replica_die_together(laptop, tmp_p
         go.touch()
     until(lambda: "size" in parent.output)
     assert "size 1" in parent.output
+
+
+def test_line_of_shell_in_error_recovers_damaged_group(laptop):
+    laptop.run("dthreading.Dict(name='data')['key'] = 'value'")
+    kill(laptop.replica())
+    (laptop.state / "replica/identity").write_bytes(b"")
+    read = laptop.write("print(dthreading.Dict(name='data')['key'])")
+    _, line, _ = laptop.start(read).finish(code=1).splitlines()[-1].split("`")
+    subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True)
+    assert laptop.start(read).finish() == "value"
