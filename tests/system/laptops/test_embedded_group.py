@@ -319,7 +319,7 @@ def test_line_of_shell_in_error_recovers_damaged_group(laptop):
     laptop.run("dthreading.Dict(name='data')['key'] = 'value'")
     kill(laptop.replica())
     (laptop.state / "replica/identity").write_bytes(b"")
-    read = laptop.write("print(dthreading.Dict(name='data')['key'])")
+    read = laptop.write("sys.stderr.reconfigure(encoding='utf-8')\nprint(dthreading.Dict(name='data')['key'])")
     _, line, _ = laptop.start(read).finish(code=1).splitlines()[-1].split("`")
     subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True)
     assert laptop.start(read).finish() == "value"
