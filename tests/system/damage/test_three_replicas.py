@@ -18,6 +18,7 @@ from tests.system.programs import until
 MEMBERS = (1, 2, 3)
 
 WHOLE = "starts with all data"
+LEARNS = "starts, and learns its last write again"
 REFUSES = "refuses, and is to be replaced"
 
 
@@ -68,7 +69,7 @@ def start_damaged(host: Host, number: int, fault: Fault) -> str:
         if check.code == 0:
             return WHOLE
         assert "Start it as before" in check.output
-        return "starts, and learns its last write again"
+        return LEARNS
     assert check.code != 0
     if fault.damage == "unreadable":
         host.run_cure(server.log.read_text())
@@ -81,6 +82,18 @@ def start_damaged(host: Host, number: int, fault: Fault) -> str:
 
 def assert_all_data(host: Host, *numbers: int) -> None:
     assert host.count_keys(host.read(servers(host, *numbers))) == KEYS
+
+
+def assert_third_recovers_all_data(host: Host) -> None:
+    recover = (sys.executable, "-m", "dthreading", "recover-unsafe", host.directory(3), host.directory(4))
+    assert host.run(*recover, "--listen", host.address(3), "--yes").code == 0
+    assert host.serve("--listen", host.address(3), "--data-dir", host.directory(4)).has_started()
+    assert_all_data(host, 3)
+
+
+def has_leader_or_names_cure(host: Host) -> bool:
+    status = host.run(sys.executable, "-m", "dthreading", "status", servers=servers(host, *MEMBERS))
+    return status.code == 0 or "recover-unsafe" in status.output
 
 
 @pytest.mark.parametrize("fault", ALL, ids=str)
@@ -113,10 +126,18 @@ def test_fault_in_one_while_another_lags(
 def test_same_fault_in_two(three: Host, fault: Fault, record_property: Callable[[str, str], None]) -> None:
     with three.cell():
         outcomes = [start_damaged(three, number, fault) for number in (1, 2)]
-        if REFUSES not in outcomes:
+        if REFUSES in outcomes:
+            record_property("outcome", REFUSES)
+        elif outcomes == [LEARNS, LEARNS]:  # only one member has the write, and may not know that it was chosen
+            assert start(three, 3).has_started()
+            until(lambda: has_leader_or_names_cure(three))
+            three.close()
+            assert_third_recovers_all_data(three)
+            record_property("outcome", "may find no leader, says why, and the cure keeps all")
+        else:
             start(three, 3)
             assert_all_data(three, *MEMBERS)
-        record_property("outcome", REFUSES if REFUSES in outcomes else outcomes[0])
+            record_property("outcome", outcomes[0])
 
 
 def test_member_that_refuses_is_replaced_while_another_lags(lagging: Host) -> None:
@@ -132,7 +153,4 @@ def test_member_that_refuses_is_replaced_while_another_lags(lagging: Host) -> No
 def test_group_in_which_two_refuse_is_recovered_from_the_third(three: Host) -> None:
     with three.cell():
         assert [start_damaged(three, number, Fault("last segment", "cut")) for number in (1, 2)] == [REFUSES] * 2
-        recover = (sys.executable, "-m", "dthreading", "recover-unsafe", three.directory(3), three.directory(4))
-        assert three.run(*recover, "--listen", three.address(3), "--yes").code == 0
-        assert three.serve("--listen", three.address(3), "--data-dir", three.directory(4)).has_started()
-        assert_all_data(three, 3)
+        assert_third_recovers_all_data(three)

@@ -50,6 +50,7 @@ def test_healthy_replica_has_no_problems(changes):
             ProblemKind.NO_LEADER,
             "2 of the 3 members are in reach, and have not agreed",
         ),
+        ({"leader": None, "in_reach": 3, "last_write_damaged": True}, ProblemKind.NO_LEADER, "recover-unsafe"),
         (DATABASE | {"database_snapshot_error": "disk full"}, ProblemKind.SNAPSHOTS_FAIL, ": disk full"),
         ({"sought": ("g2", 3)}, ProblemKind.TWO_GROUPS, "--replace 3"),
         ({"certificate_ends": NOW_S}, ProblemKind.CERTIFICATE_ENDS, "2027-01-15 08:00 UTC"),
