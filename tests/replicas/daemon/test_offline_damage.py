@@ -59,7 +59,7 @@ def write(path: Path, entries: list[Entry], genesis: Configuration = ALONE) -> N
     with closing(Storage.open(Directory(path), segment_bytes=256 * SECTOR)) as storage:
         if storage.identity is None:
             storage.format(INCARNATION)
-            storage.form(Admission(1, genesis, seeds=()).encode())
+            storage.form(Admission(1, genesis, seeds=((1, genesis.members[0].address),)).encode())
         for entry in entries:
             storage.sync([entry, ChosenTo(entry.slot)])
 
