@@ -66,7 +66,7 @@ METRICS: Final = (
     _gauge("database_synchronous", "1 if the database's commits wait for a standby"),
     _counter("database_given_back", "times that the leader wrote back commits that the database had lost"),
     _counter("database_renewed", "times that all sessions ended because the database may have lost commits"),
-    _gauge("directory_gone", "1 if the data directory was removed or replaced"),
+    _gauge("directory_gone", "1 if the data directory was removed or replaced, or has lost a file"),
     _gauge("disk_free_bytes", "free space on the file system of the data directory"),
     _gauge("disk_used_bytes", "size of the data directory"),
     _gauge("snapshot_bytes", "size of the newest snapshot"),
