@@ -87,7 +87,7 @@ def test_locked_and_corrupt_data_dirs_have_distinct_exit_codes(tmp_path: Path) -
         data = bytearray(segment.read_bytes())
         data[600:700] = bytes(100)
         segment.write_bytes(data)
-        refused(serve(*options), 5, "takes no part until it is replaced")
+        refused(serve(*options), 5, "is damaged")
 
 
 def test_full_disk_at_first_start_exits_with_disk_error(tmp_path: Path) -> None:
