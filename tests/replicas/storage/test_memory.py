@@ -12,14 +12,14 @@ from replicas.storage import Identity, MemoryStorage, Recovered, SnapshotFileWri
 from replicas.storage.memory import MemorySnapshotWriter
 from tests.replicas.storage.harness import accepted
 
-JOURNAL_METHODS = {"append_chosen", "close_journal", "rewind_journal", "write_journal"}
-"""Only a replica with a disk has a journal."""
+DISK_METHODS = {"append_chosen", "close_journal", "describe_damage", "rewind_journal", "write_journal"}
+"""Only a replica with a disk has a journal, or can be damaged."""
 
 
 @pytest.mark.parametrize(("real", "memory"), [(Storage, MemoryStorage), (SnapshotFileWriter, MemorySnapshotWriter)])
 def test_memory_storage_has_same_interface_as_storage(real: type, memory: type) -> None:
     for name, method in inspect.getmembers(real, inspect.isfunction):
-        if not name.startswith("_") and name not in JOURNAL_METHODS:
+        if not name.startswith("_") and name not in DISK_METHODS:
             theirs = inspect.signature(getattr(memory, name)).parameters
             assert list(theirs) == list(inspect.signature(method).parameters), name
 
