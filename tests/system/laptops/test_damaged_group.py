@@ -47,7 +47,7 @@ def test_damage_is_raised_after_one_start_until_it_is_repaired(killed, name, sai
     path = killed.state / name
     whole = path.read_bytes()
     path.write_bytes(whole[: 30 if said == "identity" else 1024])
-    program = killed.start(killed.write(RETRY))
+    program = killed.start(killed.write(RETRY), PYTHONIOENCODING="utf-8")  # the errors name the home folder
     program.wait_for("waiting")
     errors = program.output.splitlines()[:-1]
     assert len(errors) == 10
