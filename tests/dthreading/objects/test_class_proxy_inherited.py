@@ -54,6 +54,9 @@ class Numbers(array):
 class Form(dict):
     _fields = ()  # with this attribute, earlier releases have accepted a subclass of dict
 
+    def get(self, key):
+        return [key]
+
 
 pytestmark = pytest.mark.usefixtures("group")
 
@@ -85,6 +88,12 @@ def test_error_for_other_method_in_c_names_cure():
     with pytest.raises(TypeError, match="inherited from array, which is written in C: give Numbers a method"):
         numbers.append(1)
     assert numbers.add(1) == [1]
+
+
+def test_dict_that_earlier_releases_accepted_is_no_container():
+    form = private(replicated(Form))
+    form.get(1).append(2)
+    assert (bool(form), {form: 1}[form]) == (True, 1)
 
 
 def test_attribute_does_not_take_the_place_of_inherited_method():
