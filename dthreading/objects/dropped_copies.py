@@ -66,6 +66,12 @@ class Baseline:
 
     def differs(self, value: object) -> bool:
         """Whether the same object has changed since. Filling a cache is no change, if `==` can tell."""
+        try:
+            return self._compare(value)
+        except Exception:  # noqa: BLE001 - a user's code may raise anything, which must not fail an unrelated call
+            return False
+
+    def _compare(self, value: object) -> bool:
         if self._codec.dumps_pickled(value) == self.pickle:
             return False
         original = self._codec.loads(self.pickle)
@@ -138,10 +144,7 @@ def _check_result(result: _Result, *, exiting: bool) -> None:
 
 
 def _has_changed(copy: Copy) -> bool:
-    try:
-        return copy.has_changed(copy.value)
-    except Exception:  # noqa: BLE001 - a missing report must not fail an unrelated call
-        return False
+    return copy.has_changed(copy.value)
 
 
 runtime.exit_hooks.append(lambda: check(exiting=True))
