@@ -80,6 +80,20 @@ def test_servers_can_be_configured_after_the_error(start_alone: Start, group: Gr
     program.ends(says=("refused", "works"))
 
 
+def test_servers_can_be_configured_after_a_refused_pickle(start_alone: Start, group: Group) -> None:
+    text = f"""
+        import pickle
+        event = threading.Event(private=True)
+        event.set()
+        try:
+            pickle.dumps(event)
+        except threading.WrongGroup:
+            threading.configure(servers={group.environment()["DTHREADING_SERVERS"]!r})
+            say(pickle.loads(pickle.dumps(event)).is_set())
+    """
+    start_alone(text, DTHREADING_EMBEDDED="0").ends(says=("True",))
+
+
 def test_other_groups_and_local_test_group_are_not_forbidden(start_alone: Start, group: Group) -> None:
     text = f"""
 import pickle

@@ -193,6 +193,15 @@ def test_suggested_name_has_a_gap_if_each_instance_makes_an_object(monkeypatch, 
     assert ("[{key}]'), where key identifies the instance" in str(caught.value)) == has_gap
 
 
+@pytest.mark.parametrize(
+    "text", ["def make(): return Thing()\nmake()", "[Thing() for _ in range(2)]", "for _ in range(2): jobs = Thing()"]
+)
+def test_fixed_name_is_suggested_only_for_a_line_that_makes_one_object(monkeypatch, text):
+    monkeypatch.setenv("DTHREADING_NAMING", "strict")
+    with pytest.raises(AmbiguousName, match=r"if this line makes only one, and otherwise Thing\(name=f'.*\[{key}\]'"):
+        run_module(text)
+
+
 @pytest.mark.parametrize(("mode", "configured"), [("auto", True), (None, False)])
 def test_no_warning_when_unconfigured_or_disabled(monkeypatch, mode, configured):
     """Without a configured group private objects are as good as any."""

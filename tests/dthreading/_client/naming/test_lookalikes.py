@@ -68,6 +68,13 @@ def test_only_second_process_warns_and_suggests_a_name(run_process, caplog, sour
     assert logged_by(lookalikes, caplog) == [warning]
 
 
+def test_lock_of_an_instance_gets_a_name_with_a_gap_too(run_process, caplog):
+    for _ in range(2):
+        run_process("class Store:\n    def __init__(self):\n        self.guard = Lock()\nstore = Store()")
+    (warning,) = logged_by(lookalikes, caplog)
+    assert "if this line makes only one, and otherwise Lock(name=f'shop.store.guard[{key}]')" in warning
+
+
 @pytest.mark.parametrize("body", ["lock = Lock()", "locks = {}; locks['a'] = Lock()", "locks = [Lock()]"])
 def test_lock_that_no_global_reaches_does_not_look_shared(run_process, body):
     assert run_process(f"def work():\n    {body}\nwork()") == [False]

@@ -6,6 +6,7 @@ import logging
 import os
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -60,6 +61,13 @@ def test_stderr_that_writes_to_a_logger_is_bypassed(capfd, caplog, monkeypatch, 
         warn_once("careful")
     assert capfd.readouterr().err == "dthreading: careful\n"
     assert not caplog.records
+
+
+def test_stderr_whose_class_has_no_write_is_bypassed(capfd, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stderr", SimpleNamespace(write=logging.getLogger("shop").error))
+        warn_once("careful")
+    assert capfd.readouterr().err == "dthreading: careful\n"
 
 
 def test_missing_or_closed_stderr_is_no_error(capfd, monkeypatch):

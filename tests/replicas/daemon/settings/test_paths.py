@@ -69,7 +69,7 @@ def test_variable_in_path_is_reported_and_not_expanded(configured, tmp_path, cap
     assert "variables are not expanded: write the full path, or ~" in line
 
 
-@pytest.mark.parametrize("written", ["~/locks", "share$/locks", "100%/a%20b"])
+@pytest.mark.parametrize("written", ["~/locks", "share$/locks", "100%/a%20b", "caf%C3%A9"])
 def test_path_without_variable_is_not_reported(configured, capfd, written):
     configured(f'data-dir = "{written}"')
     assert not capfd.readouterr().err

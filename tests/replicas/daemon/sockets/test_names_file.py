@@ -41,6 +41,8 @@ def test_keys_and_roles_have_any_letter_case_but_names_do_not() -> None:
     [
         '"intern"',
         "'intern'",
+        "'guest,intern'",
+        '"intern',
         "intern,",
         '"intern",',
         '"int*"',
@@ -71,6 +73,12 @@ def test_limited_name_gets_what_both_lines_allow(limit: str, granted: str, expec
     assert rights_of("intern", f'name="intern" {limit}', f"name=* {granted}") == expected
 
 
+def test_refusal_names_two_lines_without_a_common_namespace() -> None:
+    text = '# names\nname="intern" role=client namespace=shop\nname=* role=client namespace=bank'
+    refusal = NamesFile.parse(text, "names").rights("intern").forbids(ConnectorRole.CLIENT)
+    assert refusal.startswith("the certificate of 'intern' has no namespace that both line 2 and line 3 allow in the")
+
+
 def test_quoted_line_limits_no_equal_or_narrower_pattern() -> None:
     assert rights_of("one", 'name="*" role=client', "name=one role=peer") == ("peer", ())
     assert rights_of("one", 'name="one" role=client', "name=one role=peer") == ("peer", ())
@@ -86,6 +94,17 @@ def test_quoted_line_without_effect_hides_no_later_one() -> None:
 )
 def test_punctuation_of_a_real_name_is_not_reported(logged: list[str], written: str, name: str) -> None:
     assert rights_of(name, f"name={written} role=client") == ("client", ())
+    assert not logged
+
+
+@pytest.mark.parametrize(
+    ("written", "name", "other"),
+    [("students'", "students'", "students"), ("'t*", "'t Hooft", "tom"), ("*s\u2019", "Jones\u2019", "orders")],
+)
+def test_single_apostrophe_limits_no_other_name(logged: list[str], written: str, name: str, other: str) -> None:
+    lines = f"name={written} role=client namespace=sandbox", "name=* role=operator"
+    assert rights_of(name, *lines) == ("client", ("sandbox",))
+    assert rights_of(other, *lines) == ("operator", ())
     assert not logged
 
 
