@@ -26,6 +26,9 @@ __all__ = ["NamesFile"]
 _QUOTES: Final = "\"'`\u201c\u201d\u2018\u2019"
 """Plain quotes, and the typographic ones of a line that was copied from a document."""
 
+_APOSTROPHES: Final = ("'", "\u2019")
+"""One of these belongs to a name, as in `Jones'`, unless the value has another quote."""
+
 _SEPARATOR: Final = re.compile(r",(?!%20)")
 """A comma between values. One before an encoded space belongs to a name, as in `Acme,%20Inc.`."""
 
@@ -119,7 +122,10 @@ def _parse_line(words: list[str], location: str) -> _NameRule:
 
 def _bare_values(value: str) -> list[str]:
     """The values between the quotes and commas, still encoded; none if `value` has neither."""
-    parts = [part.strip(_QUOTES) for part in _SEPARATOR.split(value)]
+    quotes = "".join(character for character in value if character in _QUOTES)
+    parts = _SEPARATOR.split(value)
+    if quotes not in _APOSTROPHES:
+        parts = [part.strip(_QUOTES) for part in parts]
     if parts == [value]:
         return []
     return [part for part in parts if part] or [""]
