@@ -40,11 +40,13 @@ class Rights(NamedTuple):
     """Patterns, in which "*" stands for any characters. Empty: all namespaces."""
     whose: str = "the group's secret"
     """The credential that gives these rights, for error messages."""
+    why_no_role: str = "is in no line of the replica's file of names (--tls-names)"
+    """What the refusal says of that credential if the role is empty."""
 
     def forbids(self, role: ConnectorRole) -> str:
         """Why these rights do not allow connecting in that role; "" if they do."""
         if not self.role:
-            return f"{self.whose} is in no line of the replica's file of names (--tls-names)"
+            return f"{self.whose} {self.why_no_role}"
         if role in ROLES[self.role]:
             return ""
         return f"{self.whose} is for the role {self.role}, which may not {_ACTIONS[role]}"

@@ -36,6 +36,7 @@ _SEPARATOR: Final = re.compile(r",(?!%20)")
 class _NameRule(NamedTuple):
     """One line of the file of names: the rights of certificates whose common name matches the pattern."""
 
+    number: int
     pattern: str
     rights: Rights
     bare_patterns: tuple[str, ...]
@@ -49,14 +50,21 @@ class _NameRule(NamedTuple):
             covers(bare, name) and covers(later_pattern, bare) and later_pattern != bare for bare in self.bare_patterns
         )
 
-    def limit(self, granted: Rights) -> Rights:
-        """The part of `granted` that this line was meant to allow."""
+    def limit(self, later: _NameRule) -> Rights:
+        """The part of a later line's rights that this line was meant to allow."""
+        granted = later.rights
         role = min(granted.role, self.rights.role, key=lambda role: len(ROLES[role]))
         meant = self.rights.namespaces + self.bare_namespaces
         if not granted.namespaces or not meant:  # no namespaces means all
             return Rights(role, granted.namespaces or meant)
         common = tuple(dict.fromkeys(_covered(meant, granted.namespaces) + _covered(granted.namespaces, meant)))
-        return Rights(role if common else "", common)
+        if common:
+            return Rights(role, common)
+        return Rights(
+            role="",
+            why_no_role=f"has no namespace that both line {self.number} and line {later.number} allow in the replica's"
+            f" file of names (--tls-names): remove the quotes or commas from line {self.number}",
+        )
 
 
 def _covered(patterns: tuple[str, ...], by: tuple[str, ...]) -> list[str]:
@@ -81,7 +89,7 @@ class NamesFile(NamedTuple):
         for number, line in enumerate(text.splitlines(), 1):
             content, _, _comment = line.partition("#")
             if words := content.split():
-                lines.append(_parse_line(words, f"{path}, line {number}"))
+                lines.append(_parse_line(words, path, number))
         return cls(tuple(lines))
 
     def rights(self, name: str) -> Rights:
@@ -90,13 +98,14 @@ class NamesFile(NamedTuple):
         for index, line in enumerate(self.lines):
             if covers(line.pattern, name):
                 limiting = next((rule for rule in self.lines[:index] if rule.limits(name, line.pattern)), None)
-                rights = line.rights if limiting is None else limiting.limit(line.rights)
+                rights = line.rights if limiting is None else limiting.limit(line)
                 return rights._replace(whose=whose)
-        return Rights(role="", namespaces=(), whose=whose)
+        return Rights(role="", whose=whose)
 
 
-def _parse_line(words: list[str], location: str) -> _NameRule:
+def _parse_line(words: list[str], path: str, number: int) -> _NameRule:
     """Parses a line with one `name=`, one `role=` and any number of `namespace=`. Values are percent-encoded."""
+    location = f"{path}, line {number}"
     fields: dict[str, list[str]] = {"name": [], "role": [], "namespace": []}
     for word in words:
         key, equals, value = word.partition("=")
@@ -113,6 +122,7 @@ def _parse_line(words: list[str], location: str) -> _NameRule:
             _warn_of_punctuation(location, key, value)
     (name,), namespaces = fields["name"], fields["namespace"]
     return _NameRule(
+        number=number,
         pattern=unquote(name),
         rights=Rights(roles[0], tuple(map(unquote, namespaces))),
         bare_patterns=tuple(map(unquote, _bare_values(name))),
