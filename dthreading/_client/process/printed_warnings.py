@@ -36,7 +36,8 @@ def _write(line: str) -> None:
     stream, original = sys.stderr, sys.__stderr__
     if stream is None:
         return
-    if stream is not original and type(stream).write in (io.TextIOWrapper.write, io.StringIO.write):
+    is_ordinary = getattr(type(stream), "write", None) in (io.TextIOWrapper.write, io.StringIO.write)
+    if is_ordinary and stream is not original:
         stream.write(line)
         stream.flush()
     elif original is not None:
