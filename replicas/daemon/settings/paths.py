@@ -20,8 +20,8 @@ from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["resolve_path"]
 
-_VARIABLE: Final = re.compile(r"\$[{(]?[A-Za-z_]|%[A-Za-z_]\w+%")
-"""Matches `$HOME`, `${HOME}`, `$(HOME)` and `%USERPROFILE%`."""
+_VARIABLE: Final = re.compile(r"\$[{(]?[A-Za-z_]|%[A-Za-z_]\w{2,}%")
+"""Matches `$HOME`, `${HOME}`, `$(HOME)` and `%USERPROFILE%`, but no percent-encoded bytes."""
 
 
 def resolve_path(where: str, written: str, folder: str = "") -> str:
