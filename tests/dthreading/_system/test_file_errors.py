@@ -4,6 +4,7 @@
 import contextlib
 import os
 import tempfile
+import tomllib  # noqa: F401 - the other user may be unable to import it later
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth import tls_channel
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.options import parse
+from replicas.daemon.sockets.ca_certificates import CertificateFiles
 from replicas.daemon.startup.initial_credentials import load_credentials
 
 USER = 12345
@@ -56,7 +58,19 @@ def check_certificate(path):
     tls_channel._check_readable(str(path))
 
 
-@pytest.mark.parametrize("read", [read_key, start_replica, check_certificate])
+def read_names(path):
+    CertificateFiles(certificates=None, names=path, choose=None)
+
+
+def read_server_settings(path):
+    """The Deployment mounts this file with the secret, and reads it first."""
+    parse(["--config", str(path)], {})
+
+
+READERS = [read_key, start_replica, check_certificate, read_names, read_server_settings]
+
+
+@pytest.mark.parametrize("read", READERS)
 def test_unreadable_file_is_reported_with_its_owner_and_mode(secret, read):
     with as_user(), pytest.raises((NotAuthenticated, BadOptions)) as raised:
         read(secret)
@@ -74,7 +88,7 @@ def test_file_is_readable_after_the_advised_change(secret, owner):
         assert read_key(secret).secret == bytes.fromhex("ab" * 32)
 
 
-@pytest.mark.parametrize("read", [read_key, start_replica, check_certificate])
+@pytest.mark.parametrize("read", READERS)
 def test_closed_folder_is_reported_instead_of_the_file(secret, read):
     folder = secret.with_name("data")
     folder.chmod(0o700)
