@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Explains why a file of credentials cannot be opened."""
+"""Explains why a file of credentials or settings cannot be opened."""
 
 # ruff: noqa: PTH116, PTH120 - saves importing pathlib
 

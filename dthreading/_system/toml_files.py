@@ -12,6 +12,7 @@ from collections.abc import Collection
 from io import open
 from typing import Any, Final
 
+from dthreading._system.file_errors import why_inaccessible
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.text import absolute, text_of
@@ -56,7 +57,7 @@ def _load(path: str) -> dict[str, object]:
             data = file.read(FILE_BYTES_MAX + 1)
             hint = _permission_hint(path, os.fstat(file.fileno()))
     except OSError as error:
-        raise ValueError(f"cannot read the configuration {path}: {error.strerror}") from None
+        raise ValueError(f"cannot read the configuration {path}: {why_inaccessible(error)}") from None
     if hint:
         warn_once(f"other users may change the settings in {path}: {hint}")
     if len(data) > FILE_BYTES_MAX:
