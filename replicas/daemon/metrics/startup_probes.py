@@ -29,7 +29,7 @@ class StartupProbes:
 
     def start(self, listening: socket.socket) -> None:
         """Begins to answer on a duplicate of the socket, so that the port stays open after `stop`."""
-        loop = asyncio.new_event_loop()
+        loop = asyncio.SelectorEventLoop()  # Windows' default loop would take over the wakeup descriptor for signals
         thread = threading.Thread(target=self._run, args=(loop, listening.dup()), name="dthreading-probes", daemon=True)
         thread.start()
         self._running = loop, thread
