@@ -76,8 +76,9 @@ def _copies_in(items: Iterable[object], owner: str, codec: DataCodec) -> Iterato
             yield Copy(part, baseline.differs, report)
 
 
-def _needs_baseline(part: Any) -> bool:
-    return not (part.__class__ in COLLECTIONS or is_immutable(part) or arrays.is_numpy(part))
+def _needs_baseline(part: object) -> bool:
+    cls: type = part.__class__
+    return not (cls in COLLECTIONS or is_immutable(part) or arrays.is_numpy(part))
 
 
 def _has_other_elements(ids: list[int], elements: list[object]) -> bool:
