@@ -183,3 +183,38 @@ def test_hosts_without_ipv4_are_looked_up_at_every_name_server(monkeypatch: pyte
         monkeypatch.setenv("DTHREADING_NAMESERVERS", f"{broken},{broken},{good}")
         assert names() == ["[2001:db8::1]:7", "[2001:db8::2]:7", "[2001:db8::3]:7"]
     assert len(failed) == 2
+
+
+@pytest.mark.usefixtures("etc")
+def test_dead_name_server_and_one_lost_aaaa_query_lose_no_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    with name_server(lambda _: b"?") as dead, name_server(failing_aaaa(THREE_IPV4 + THREE_IPV6, [], count=1)) as good:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", f"{dead},{good}")
+        assert len(names()) == 6
+
+
+@pytest.mark.usefixtures("etc")
+def test_hosts_with_ipv4_are_looked_up_at_every_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    with (
+        name_server(failing_aaaa(THREE_IPV4, [])) as first,
+        name_server(failing_aaaa(THREE_IPV4, [])) as second,
+        name_server(failing_aaaa(THREE_IPV4 + THREE_IPV6, [], count=0)) as good,
+    ):
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", f"{first},{second},{good}")
+        assert len(names()) == 6
+
+
+@pytest.mark.usefixtures("etc")
+def test_lost_aaaa_queries_between_answers_lose_no_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    answer = records("locks.example.org", *THREE_SERVICES, *THREE_IPV4, *THREE_IPV6)
+    asked = set()
+
+    def fail_once_for_each_host(packet: bytes) -> bytes | None:
+        (question,) = dns.message.from_wire(packet).question
+        if question.rdtype == dns.rdatatype.AAAA and question.name not in asked:
+            asked.add(question.name)
+            return b"?"
+        return answer(packet)
+
+    with name_server(fail_once_for_each_host) as address:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", address)
+        assert len(names()) == 6

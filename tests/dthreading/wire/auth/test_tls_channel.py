@@ -130,3 +130,21 @@ def test_authority_may_be_root_or_issuer(authorities, trusted):
 def test_issuer_as_authority_admits_nobody_else_under_its_root(authorities, client, server):
     with pytest.raises(ProtocolError, match="its certificate is not trusted"):
         connect_certified(authorities[client], authorities[server], trusted=authorities["ours"])
+
+
+def test_expired_root_is_checked_although_issuer_is_trusted_too(tmp_path_factory):
+    root = Authority(tmp_path_factory.mktemp("root"), days=-1)
+    issuer = Authority(tmp_path_factory.mktemp("issuer"), parent=root)
+    root.file.write_bytes(root.file.read_bytes() + issuer.file.read_bytes())
+    with pytest.raises(ProtocolError, match="certificate has expired"):
+        connect_certified(issuer, issuer, trusted=root)
+
+
+@pytest.mark.parametrize("trusted", ["root", "ours"])
+def test_certificate_of_no_authority_is_not_trusted_by_itself(authorities, tmp_path, trusted):
+    stranger = Authority(tmp_path).issue("one", "127.0.0.1")
+    file = authorities[trusted].file
+    file.write_bytes(file.read_bytes() + stranger.read_bytes())
+    files = Certificates(str(stranger), "", str(file))
+    with pytest.raises(ProtocolError, match="its certificate is not trusted"):
+        connect(dial(files, "127.0.0.1"), certified_context(files, lambda _: None))

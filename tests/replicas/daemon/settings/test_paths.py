@@ -62,14 +62,14 @@ def test_file_accepts_usual_spellings(configured):
     assert (options.linger_s, options.heartbeat_ms, options.election_ms) == (60, 100, 1000)
 
 
-@pytest.mark.parametrize("written", ["$HOME/locks", "${HOME}/locks", "data/$(POD)", "%USERPROFILE%/locks"])
+@pytest.mark.parametrize("written", ["$HOME/locks", "${HOME}/locks", "data/$(POD)", "%USERPROFILE%/locks", "%CD%/a"])
 def test_variable_in_path_is_reported_and_not_expanded(configured, tmp_path, capfd, written):
     assert configured(f'data-dir = "{written}"').data_dir.resolve() == tmp_path / "etc" / written
     (line,) = capfd.readouterr().err.splitlines()
     assert "variables are not expanded: write the full path, or ~" in line
 
 
-@pytest.mark.parametrize("written", ["~/locks", "share$/locks", "100%/a%20b", "caf%C3%A9"])
+@pytest.mark.parametrize("written", ["~/locks", "share$/locks", "100%/a%20b", "caf%C3%A9", "M%C3%BCller%20AG"])
 def test_path_without_variable_is_not_reported(configured, capfd, written):
     configured(f'data-dir = "{written}"')
     assert not capfd.readouterr().err

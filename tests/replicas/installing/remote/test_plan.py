@@ -48,6 +48,17 @@ def test_keys_may_have_any_letter_case(tmp_path: Path) -> None:
     assert host.environment == {"Ab": "c", "De": "f"}
 
 
+@pytest.mark.parametrize("table", ["", 'ssh = "me@one"', 'SSH = "me@one"', 'zone = "a"', 'environment = {A = "b"}'])
+def test_host_may_be_named_environment_in_another_letter_case(table: str, tmp_path: Path) -> None:
+    first, second = plan_of(f"[Environment]\n{table}\n[two]", tmp_path).hosts
+    assert (first.name, second.environment) == ("Environment", {})
+
+
+def test_variables_may_be_named_like_keys_in_upper_case(tmp_path: Path) -> None:
+    (host,) = plan_of(f'[Environment]\nZONE = "a"\nZone = "b"\n{ONE}', tmp_path).hosts
+    assert host.environment == {"ZONE": "a", "Zone": "b"}
+
+
 def test_host_ports_include_metrics_and_page(tmp_path: Path) -> None:
     """A port that is taken is then refused before any host is changed."""
     (host,) = plan_of(f'{ONE}metrics = "10.0.0.1:9450"\npage = "10.0.0.1:8450"', tmp_path).hosts
