@@ -89,7 +89,7 @@ class NameServers:
         self._servers = list(configured or self._system.servers) * ATTEMPTS
         """Each server once for each attempt that it has left. A failure removes one, except for an AAAA query."""
         self._aaaa_failures = 0
-        """How often an AAAA query has gone unanswered. Some name servers and firewalls drop just those (RFC 4074)."""
+        """How many AAAA queries in a row have gone unanswered. Some name servers drop just those (RFC 4074)."""
         self._try_s = CHOSEN_TRY_S if configured else SYSTEM_TRY_S
         self.last_error = ""
         """Why the last query failed to which no name server gave a definite answer."""
@@ -107,7 +107,8 @@ class NameServers:
         for name in self._candidates(host):
             ipv4 = self._ask(name, "A") or ()
             # Each failure takes a timeout, so all attempts are worth making only for a host that has no other address.
-            failures_max = ATTEMPTS if ipv4 else len(self._servers)
+            # For any other host, each server gets one, and one more makes up for a lost packet.
+            failures_max = len(set(self._servers)) + 1 if ipv4 else len(self._servers)
             ipv6 = self._ask(name, "AAAA", aaaa_failures_max=failures_max) or ()
             if ipv4 or ipv6:
                 return [record.address for record in (*ipv4, *ipv6)]
@@ -125,7 +126,7 @@ class NameServers:
     def _ask(self, name: str, kind: str, aaaa_failures_max: float = math.inf) -> dns.rrset.RRset | None:
         """The records from the first name server that gives a definite answer; None if there are none.
 
-        It also gives up once `aaaa_failures_max` AAAA queries of this lookup have gone unanswered.
+        It also gives up once `aaaa_failures_max` AAAA queries in a row have gone unanswered.
         """
         try:
             query = dns.message.make_query(name, kind)
@@ -139,7 +140,10 @@ class NameServers:
                 reply = self._exchange(query, host, port)
                 if reply.rcode() in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
                     assert isinstance(reply, dns.message.QueryMessage)  # a response has the opcode of its query
-                    return reply.resolve_chaining().answer
+                    answer = reply.resolve_chaining().answer
+                    if kind == "AAAA":
+                        self._aaaa_failures = 0
+                    return answer
                 why = dns.rcode.to_text(reply.rcode())
             except (OSError, EOFError, dns.exception.DNSException) as error:
                 self._servers.remove((host, port))
