@@ -45,8 +45,18 @@ class PlanSection(NamedTuple):
 
 def host_tables(document: dict[str, object]) -> dict[str, dict[str, object]]:
     """The table of each host, by name."""
-    tables = {name: value for name, value in document.items() if isinstance(value, dict)}
-    return {name: table for name, table in tables.items() if name.lower() != "environment"}
+    return {name: value for name, value in document.items() if isinstance(value, dict) and _is_host(name, value)}
+
+
+def _is_host(name: str, table: dict[str, object]) -> bool:
+    """Whether the table is a host's, and not the environment. `[Environment]` may be either, so its keys decide."""
+    if name == "environment":
+        return False
+    if name.lower() != "environment" or not table:
+        return True
+    # Variables such as ZONE or PYTHON are common, so only the keys that say where a host is count in any letter case.
+    known = {"environment", *HOST_KEYS, *REPLICA_KEYS}
+    return any(key.replace("-", "_") in known or key.lower() in {"ssh", "address"} for key in table)
 
 
 def parse_top_level(document: dict[str, object], where: str) -> PlanSection:
