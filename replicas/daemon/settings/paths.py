@@ -20,7 +20,7 @@ from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["resolve_path"]
 
-_VARIABLE: Final = re.compile(r"\$[{(]?[A-Za-z_]|%[A-Za-z_]\w{2,}%")
+_VARIABLE: Final = re.compile(r"\$[{(]?[A-Za-z_]|%(?![0-9A-Fa-f]{2}\w*%[0-9A-Fa-f]{2})[A-Za-z_]\w+%")
 """Matches `$HOME`, `${HOME}`, `$(HOME)` and `%USERPROFILE%`, but no percent-encoded bytes."""
 
 
