@@ -174,7 +174,9 @@ def test_keys_of_hosts_file_may_have_any_letter_case(tmp_path: Path) -> None:
     assert read_hosts(path) == [RealHost("A", ("Me@a",), "10.0.0.5", "/Python")]
 
 
-@pytest.mark.parametrize("ssh", ["me@a -p 2222", "ssh -p 2222", "ssh://me@a:2222", "a -J jump:2222", "fd00::1", "-Z a"])
+@pytest.mark.parametrize(
+    "ssh", ["me@a -p 2222", "ssh -p 2222", "ssh://me@a:2222", "a -J jump:2222", "fd00::1", "-Z a", "alias:2222"]
+)
 def test_hosts_file_may_have_any_arguments_that_ssh_may_accept(tmp_path: Path, ssh: str) -> None:
     path = tmp_path / "hosts.toml"
     path.write_text(f'[a]\nssh = "{ssh}"\naddress = "10.0.0.5"')
@@ -191,7 +193,6 @@ def test_hosts_file_may_have_any_arguments_that_ssh_may_accept(tmp_path: Path, s
         ('[[hosts]]\nssh = "me@a"\naddress = "a"', "each host is a table of its own name"),
         ('[a]\nssh = "ssh me@a"\naddress = "a"', r"\[a\] ssh takes the arguments without the command `ssh`"),
         ('[a]\nssh = "ssh -p 2222 me@a"\naddress = "a"', "without the command `ssh`"),
-        ('[a]\nssh = "me@a:2222"\naddress = "a"', 'as "-p 2222 me@one"'),
         ('[a]\nssh = "-p 2222"\naddress = "a"', "ends with the host"),
         ('[a]\nssh = "a"\nSSH = "b"\naddress = "a"', "has the key 'ssh' twice, in different spellings"),
         ("[a", "is not a TOML file: "),

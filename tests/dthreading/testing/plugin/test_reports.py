@@ -28,13 +28,14 @@ real_hosts._send = lambda process, line: (process.wait(), say(process, line))
 
 
 def test_run_fails_when_ssh_host_is_unreachable(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`ssh` exits before anything is written to it."""
+    """`ssh` exits before anything is written to it, as it does for a host with a port."""
     pytester.makeconftest(SLOW_TO_SPEAK)
     pytester.makefile("", ssh="#!/bin/sh\nexit 255").chmod(0o755)
     monkeypatch.setenv("PATH", str(pytester.path), prepend=":")
-    pytester.makefile(".toml", hosts='[a]\nssh = "a.invalid"\naddress = "127.0.0.1"')
+    pytester.makefile(".toml", hosts='[a]\nssh = "a.invalid:2222"\naddress = "127.0.0.1"')
     said = run(pytester, "def test_it(): pass", "--dthreading=1", "--machines=hosts.toml", status=1, skipped=1)
     assert "1 skipped, since a cannot be used" in said
+    assert 'as "-p 2222 me@one"' in said
 
 
 def test_unavailable_machines_skip_tests_and_fail_run(
