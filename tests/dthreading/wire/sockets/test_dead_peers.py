@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import sys
 from typing import Any
@@ -47,6 +48,15 @@ def test_short_tcp_info_tells_nothing() -> None:
     """QEMU's user mode returns only the first four bytes."""
     emulated: Any = Known(retransmits=3, received_ms=5000, acknowledged_ms=5000)
     emulated.info = emulated.info[:4]
+    assert (dead_peers.is_silent(emulated), dead_peers.quiet_ms(emulated)) == (False, 0)
+
+
+def test_unsupported_tcp_info_tells_nothing() -> None:
+    class Emulated:
+        def getsockopt(self, *_: Any) -> bytes:
+            raise OSError(errno.ENOPROTOOPT, "Protocol not available")
+
+    emulated: Any = Emulated()
     assert (dead_peers.is_silent(emulated), dead_peers.quiet_ms(emulated)) == (False, 0)
 
 

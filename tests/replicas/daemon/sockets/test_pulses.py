@@ -21,7 +21,7 @@ from replicas.daemon.sockets import peer_dialer, peers, pulses
 from replicas.daemon.sockets.connections import shared_buffer
 from replicas.daemon.sockets.pulses import PULSE_S, SETTLED_CHECKS, SILENT_CHECKS, LinkWatch
 from replicas.daemon.sockets.streams import Server
-from replicas.replica.peer_messages import ConfirmKeepalive
+from replicas.replica.peer_messages import ConfirmKeepalive, MemberQuery
 from tests.replicas.daemon.sockets.test_peers import FakeReplica, run
 from tests.silent_proxy import SilentProxy
 from tests.system.programs import temporary_home
@@ -42,6 +42,7 @@ class Watched:
 
     def __init__(self) -> None:
         self.now_s = 0.0
+        self.has_large_frames = False
         self.probes: list[Any] = []
         self.watch = LinkWatch(self._start_probe)
 
@@ -52,7 +53,7 @@ class Watched:
     def is_dead_after(self, checks: int) -> bool:
         for _ in range(checks):
             self.now_s += PULSE_S
-            if self.watch.on_silence(self.now_s):
+            if self.watch.on_silence(self.now_s, has_large_frames=self.has_large_frames):
                 self.watch.reset()
                 return True
         return False
@@ -126,8 +127,18 @@ def test_slow_lookup_does_not_count_against_the_probe() -> None:
     assert link.is_dead_after(1)
 
 
-def test_each_dead_link_doubles_the_wait_until_one_has_settled() -> None:
+def test_wait_of_a_link_without_large_frames_never_grows() -> None:
+    """Otherwise a third silence would outlast a default lease."""
     link = Watched()
+    waits = []
+    for link.has_large_frames in False, False, False, True, False, True:
+        waits.append(link.checks_until_dead() - 1)
+    assert waits == [SILENT_CHECKS] * 5 + [2 * SILENT_CHECKS]
+
+
+def test_each_dead_link_with_large_frames_doubles_the_wait_until_one_has_settled() -> None:
+    link = Watched()
+    link.has_large_frames = True
     waits = []
     for live_checks in SETTLED_CHECKS, SETTLED_CHECKS - 1, SETTLED_CHECKS - 1, SETTLED_CHECKS:
         for _ in range(live_checks):
@@ -219,6 +230,19 @@ def test_pulses_keep_an_idle_link_and_do_not_reach_the_replica() -> None:
                 pair.check()
                 assert pair.dialer._watch._probe is None
             assert (pair.first.ups, pair.first.heard) == ([2], [])
+
+    run(scenario)
+
+
+def test_link_notes_a_large_frame_until_it_ends() -> None:
+    async def scenario() -> None:
+        async with linked_pair() as pair:
+            for size, is_large in (100, False), (pulses.LARGE_FRAME_BYTES, True), (100, True):
+                pair.first.peers.send(2, MemberQuery(1, "status", (bytes(size),)))
+                assert pair.dialer.link.has_large_frames == is_large
+            pair.dialer.redial()
+            await until(lambda: pair.first.ups == [2, 2])
+            assert not pair.dialer.link.has_large_frames
 
     run(scenario)
 
