@@ -27,7 +27,7 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.daemon.sockets.peer_dialer import DialerHandler, PeerDialer
-from replicas.daemon.sockets.pulses import PULSE, PULSE_S
+from replicas.daemon.sockets.pulses import LARGE_FRAME_BYTES, PULSE, PULSE_S
 from replicas.paxos.messages import Accept, Accepted
 from replicas.replica.formation import FormationStatus
 from replicas.replica.members.known_peers import LATER, MET_MAX, PeerRefusal
@@ -161,6 +161,8 @@ class Peers:
             if message is not framed_message:
                 framed_message = message
                 framed = frame(codec.encode(message))
+            if len(framed) > LARGE_FRAME_BYTES and dialer.link is not None:
+                dialer.link.has_large_frames = True
             if type(message) is Accept:  # it has all of this iteration's proposals, so buffering saves no write
                 link.send_now(framed)
             else:

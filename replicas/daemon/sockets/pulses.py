@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from replicas.daemon.process.loop import Loop
     from replicas.daemon.settings.address import Address
 
-__all__ = ["PROBE", "PULSE", "PULSE_S", "LinkProbe", "LinkWatch"]
+__all__ = ["LARGE_FRAME_BYTES", "PROBE", "PULSE", "PULSE_S", "LinkProbe", "LinkWatch"]
 
 PULSE: Final = codec.encode(Accepted(NO_BALLOT, upto=0, received=0, heartbeat=0))
 """Release 0.10.0 takes only an `Accepted` on a link that it has dialed, and ignores one without a ballot."""
@@ -43,6 +43,9 @@ PULSE_S: Final = 0.5
 
 SILENT_CHECKS: Final = 4
 """A link is probed after 2 s. With the probe and an election, that must fit into two thirds of a default lease."""
+
+LARGE_FRAME_BYTES: Final = 1 << 16
+"""A smaller frame crosses even a link of 0.3 Mbit/s within SILENT_CHECKS."""
 
 SETTLED_CHECKS: Final = 120
 """After a link has had pulses for a minute, earlier links that went silent no longer lengthen the wait."""
@@ -107,9 +110,9 @@ class LinkWatch:
         """How many checks have found input since a link was last found dead."""
         self._silent_checks = 0
         """How many checks in a row have found none."""
-        self._silent_checks_max = SILENT_CHECKS
-        """Doubles with each dead link. A proxy that copies one direction at a time holds pulses back behind a large
-        frame, which would otherwise be sent again and cut off for ever.
+        self._large_frame_checks = SILENT_CHECKS
+        """The wait of a link that has carried large frames, which doubles when one is found dead. A proxy that copies
+        one direction at a time holds pulses back behind such a frame, which would otherwise be cut off for ever.
         """
 
     def on_input(self) -> None:
@@ -117,12 +120,13 @@ class LinkWatch:
         self.reset()
         self._live_checks += 1
         if self._live_checks >= SETTLED_CHECKS:
-            self._silent_checks_max = SILENT_CHECKS
+            self._large_frame_checks = SILENT_CHECKS
 
-    def on_silence(self, now_s: float) -> bool:
+    def on_silence(self, now_s: float, *, has_large_frames: bool) -> bool:
         """Notes that nothing has arrived since the last check. Returns whether the link is dead."""
         self._silent_checks += 1
-        if self._silent_checks < self._silent_checks_max:
+        checks_max = self._large_frame_checks if has_large_frames else SILENT_CHECKS
+        if self._silent_checks < checks_max:
             return False
         probe = self._probe
         if probe is None:
@@ -130,7 +134,8 @@ class LinkWatch:
         elif probe.answered_s is not None:
             if now_s - probe.answered_s >= GRACE_S:
                 self._live_checks = 0
-                self._silent_checks_max *= 2
+                if has_large_frames:
+                    self._large_frame_checks *= 2
                 return True
         elif probe.closed:
             self._end_probe()
