@@ -69,6 +69,20 @@ class Fifo(deque):
 
 
 @replicated
+class Line(Fifo): ...
+
+
+@replicated
+class Votes(Counter): ...
+
+
+@replicated
+class Poll(Votes):
+    def count(self, other: "Poll"):
+        return type(other) is type(self) and other.total()
+
+
+@replicated
 class Tree(dict):
     def __missing__(self, key):
         node = self[key] = type(self)()
@@ -151,6 +165,13 @@ def test_proxies_compare_by_contents_and_pickle_as_proxies():
         hash(first)
 
 
+def test_proxy_compares_with_view_as_plain_container_does():
+    keys = {"a": 1}.keys()
+    assert private(Tags, "a") == keys
+    assert private(Rows, "a") != keys
+    assert private(Rows, "a") != iter("a")
+
+
 def test_copies_are_local():
     table = private(Table, a=[1])
     shallow, deep = copy.copy(table), copy.deepcopy(table)
@@ -163,6 +184,15 @@ def test_copy_of_subclass_has_items_that_its_overrides_hide():
     multi = private(Multi, a=[1, 2])
     assert (multi["a"], dict.get(multi.copy(), "a")) == (1, [1, 2])
     assert multi == multi.copy()
+
+
+def test_copy_of_subclass_of_replicated_container_is_local():
+    line, poll = private(Line, "ab", 2), private(Poll, "aab")
+    copied = line.copy()
+    copied.append("c")
+    assert (list(copied), list(line)) == (["b", "c"], ["a", "b"])
+    assert copy.deepcopy(poll) == {"a": 2, "b": 1}
+    assert poll.count(poll.copy()) == 3
 
 
 def test_constructor_keywords_may_come_in_any_order():
@@ -296,6 +326,26 @@ def test_change_of_item_in_cycle_warns_at_exit_after_many_reads():
         assert not table["ring"].is_done
     with pytest.warns(RuntimeWarning, match="the Job that was read from Table"):
         dropped_copies.check(exiting=True)
+
+
+def test_change_of_item_warns_although_many_later_results_are_held():
+    table = private(Table, {number: Job(number) for number in range(2 * dropped_copies.RESULTS_MAX)})
+    jobs = dict(table)
+    jobs[0].is_done = jobs[1].is_done = True
+    table[1] = jobs[1]
+    del jobs
+    with pytest.warns(RuntimeWarning, match="was changed and never stored") as warned:
+        len(table)
+    assert len(warned) == 1
+
+
+def test_items_in_cycles_are_not_kept_without_limit(monkeypatch):
+    monkeypatch.setattr(dropped_copies, "OLDER_BYTES_MAX", 2000)
+    table = private(Table)
+    table.add_ring("ring")
+    for _ in range(2 * dropped_copies.RESULTS_MAX):
+        assert not table["ring"].is_done
+    assert 0 < sum(copy.size for copy in dropped_copies.older.values()) <= 2000
 
 
 def test_change_of_nested_node_of_same_class_warns():

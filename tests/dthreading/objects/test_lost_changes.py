@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The printed warnings about changes that reach only a copy, and their cures."""
 
+import array
 import asyncio
 import logging
 import random
@@ -105,6 +106,35 @@ class CountingDice(random.Random):
 
     def __reduce__(self):
         return type(self), (), self.getstate()
+
+
+@replicated
+class SavedDice(random.Random):
+    def __init__(self):
+        super().__init__(1)
+        self.count = 0
+
+    def getstate(self):
+        return super().getstate(), self.count
+
+    def setstate(self, state):
+        super().setstate(state[0])
+        self.count = state[1]
+
+
+@replicated
+class Samples(array.array):
+    def __new__(cls):
+        return super().__new__(cls, "i")
+
+    def __init__(self):
+        self.unit = "ms"
+
+
+@replicated
+class Buffer(bytearray):
+    def __init__(self):
+        self.position = 0
 
 
 pytestmark = [pytest.mark.usefixtures("group"), pytest.mark.filterwarnings("error")]
@@ -222,8 +252,8 @@ def test_library_object_on_self_keeps_attributes(printed):
     assert (raffle.winners, printed()) == (["a"], [])
 
 
-@pytest.mark.parametrize("cls", [Dice, CountingDice])
-def test_subclass_without_attributes_or_with_own_reduce_is_not_reported(cls, printed):
+@pytest.mark.parametrize("cls", [Dice, CountingDice, SavedDice, Samples, Buffer])
+def test_subclass_that_can_lose_no_attribute_is_not_reported(cls, printed):
     private(cls)
     assert printed() == []
 
