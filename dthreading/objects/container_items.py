@@ -7,6 +7,7 @@ once the program has dropped the copy without passing it to a call.
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -66,14 +67,14 @@ def _copies_in(items: Iterable[object], owner: str, codec: DataCodec) -> Iterato
     size = 0
     for part in dropped_copies.parts_in(items):
         if part.__class__ is list:  # the functions of `heapq` bypass its methods
-            yield Copy(part, partial(_has_other_elements, [*map(id, part)]), report)
+            yield Copy(part, partial(_has_other_elements, [*map(id, part)]), report, sys.getsizeof(part))
         elif size < BASELINE_BYTES_MAX and _needs_baseline(part):
             try:
                 baseline = Baseline(part, codec)
             except NotPlain:  # a missing warning must not fail the read
                 continue
             size += len(baseline.pickle)
-            yield Copy(part, baseline.differs, report)
+            yield Copy(part, baseline.differs, report, sys.getsizeof(baseline.pickle))
 
 
 def _needs_baseline(part: object) -> bool:

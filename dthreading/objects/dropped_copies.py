@@ -11,7 +11,6 @@ import os
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading._client.calls import runtime
@@ -20,16 +19,16 @@ from dthreading._client.containers.nested_values.parts import is_equal
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.instance_parts import ATOMS, state_of
 
-__all__ = ["COLLECTIONS", "Baseline", "Copy", "check", "parts_in", "remember", "watched"]
+__all__ = ["COLLECTIONS", "Baseline", "Copy", "check", "older", "parts_in", "remember", "watched"]
 
 RESULTS_MAX: Final = 100
-"""The most results that are remembered. Each call of a replicated object looks at all of them."""
+"""The most results that each call of a replicated object looks at. Copies of earlier ones are checked in turn."""
+
+OLDER_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The total size of those earlier copies. It needs a limit, since a copy in a cycle counts as dropped only at exit."""
 
 _HELD_MAX: Final = 4
 """A check leaves a result after this many copies that are still in use, so that its size does not slow each call."""
-
-_EVICTED: Final = 0
-"""The key of the latest evicted result with a changed copy. One in a cycle counts as dropped only at exit."""
 
 COLLECTIONS: Final = frozenset({tuple, list, set, deque, dict, defaultdict, Counter, OrderedDict})
 """The classes that `parts_in` looks into."""
@@ -43,6 +42,8 @@ class Copy(NamedTuple):
     """Takes the value, to which it must not refer itself."""
     report: Callable[[Any], None]
     """Takes the value, if that was changed and dropped."""
+    size: int = 0
+    """About how many bytes it takes to watch the value; 0 if it is forgotten after `RESULTS_MAX` later results."""
     is_due: bool = False
     """Whether the next check covers it even if it is still referred to, as by a cycle through its own object."""
 
@@ -53,8 +54,13 @@ _Result: TypeAlias = dict[int, Copy]
 watched: Final[dict[int, _Result]] = {}
 """The results by their id, oldest first. Dict operations are atomic, so it needs no lock.
 
-Only this module changes it. Calls test whether it is empty, to save the call of `check`.
+Only this module changes it and `older`. Calls test whether both are empty, to save the call of `check`.
 """
+
+older: Final[OrderedDict[int, Copy]] = OrderedDict()
+"""The copies from earlier results that are still referred to, by the id of their value. The first is checked next."""
+
+_bytes_since_trim = 0
 
 
 class Baseline:
@@ -97,7 +103,7 @@ def parts_in(values: Iterable[object]) -> Iterator[Any]:
 
 
 def remember(found: list[Copy]) -> None:
-    """Watches the copies in one result, in the order of `parts_in`. Beyond `RESULTS_MAX`, the oldest is evicted."""
+    """Watches the copies in one result, in the order of `parts_in`."""
     if not found:
         return
     result = {id(copy.value): copy for copy in reversed(found)}
@@ -106,8 +112,24 @@ def remember(found: list[Copy]) -> None:
         with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
             oldest = watched.pop(next(iter(watched)))
             _check_result(oldest, exiting=False)
-            if any(map(_has_changed, islice(reversed(oldest.values()), _HELD_MAX))):
-                watched[_EVICTED] = oldest
+            watched.pop(id(oldest), None)  # the check may have put it back
+            _keep_as_older([copy for copy in reversed(oldest.values()) if copy.size])
+
+
+def _keep_as_older(held: list[Copy]) -> None:
+    """Adds to `older`. Whenever it has grown by half of its limit, it is trimmed to half."""
+    global _bytes_since_trim  # noqa: PLW0603
+    older.update({id(copy.value): copy for copy in held})
+    _bytes_since_trim += sum(copy.size for copy in held)
+    if _bytes_since_trim <= OLDER_BYTES_MAX // 2:
+        return
+    _bytes_since_trim = 0
+    size = sum(copy.size for copy in [*older.values()])
+    while size > OLDER_BYTES_MAX // 2:
+        _, copy = older.popitem(last=False)
+        size -= copy.size
+        if _has_changed(copy):  # this is the last chance
+            copy.report(copy.value)
 
 
 def check(arguments: Iterable[object] = (), *, exiting: bool = False) -> None:
@@ -122,6 +144,24 @@ def check(arguments: Iterable[object] = (), *, exiting: bool = False) -> None:
         _check_result(result, exiting=exiting)
         if not result:
             watched.pop(result_id, None)
+    if older:
+        for value_id in passed:
+            older.pop(value_id, None)
+        _check_older(exiting=exiting)
+
+
+def _check_older(*, exiting: bool) -> None:
+    held: list[Copy] = []
+    try:
+        while len(held) < _HELD_MAX:
+            try:
+                _, copy = older.popitem(last=False)
+            except KeyError:
+                return
+            if not _is_settled(copy, exiting=exiting):
+                held.append(copy)
+    finally:
+        older.update({id(copy.value): copy for copy in held})
 
 
 def _check_result(result: _Result, *, exiting: bool) -> None:
@@ -132,15 +172,21 @@ def _check_result(result: _Result, *, exiting: bool) -> None:
                 _, copy = result.popitem()  # only one thread gets it
             except KeyError:
                 return
-            is_dropped = exiting or copies.is_dropped(copy)
-            if (is_dropped or copy.is_due) and _has_changed(copy):
-                copy.report(copy.value)
-            elif not is_dropped:
+            if not _is_settled(copy, exiting=exiting):
                 held.append(copy._replace(is_due=False))
     finally:
         result.update({id(copy.value): copy for copy in reversed(held)})
         if held and len(watched) < RESULTS_MAX:  # another thread may have found it empty meanwhile
             watched[id(result)] = result
+
+
+def _is_settled(copy: Copy, *, exiting: bool) -> bool:
+    """Reports the copy if its change is lost. Returns whether it need not be watched any longer."""
+    is_dropped = exiting or copies.is_dropped(copy)
+    if (is_dropped or copy.is_due) and _has_changed(copy):
+        copy.report(copy.value)
+        return True
+    return is_dropped
 
 
 def _has_changed(copy: Copy) -> bool:
@@ -150,3 +196,4 @@ def _has_changed(copy: Copy) -> bool:
 runtime.exit_hooks.append(lambda: check(exiting=True))
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=watched.clear)
+    os.register_at_fork(after_in_child=older.clear)

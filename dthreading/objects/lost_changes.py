@@ -57,9 +57,13 @@ def _watch(values: list[object], message: str, codec: DataCodec, *, is_due: bool
     def report(_: object) -> None:
         warn_once(message)
 
+    def copy_of(value: object) -> Copy:
+        baseline = Baseline(value, codec)
+        size = 0 if is_due else len(baseline.pickle)  # a bound method has had its check by the next call
+        return Copy(value, baseline.differs, report, size, is_due)
+
     with contextlib.suppress(NotPlain, RecursionError):  # a missing warning must not fail the call
-        mutable = [value for value in values if not is_immutable(value)]
-        dropped_copies.remember([Copy(value, Baseline(value, codec).differs, report, is_due) for value in mutable])
+        dropped_copies.remember([copy_of(value) for value in values if not is_immutable(value)])
 
 
 @contextlib.contextmanager

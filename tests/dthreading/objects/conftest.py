@@ -10,6 +10,11 @@ from dthreading.objects import dropped_copies
 @pytest.fixture(autouse=True)
 def _no_earlier_copies(monkeypatch):
     monkeypatch.setattr(printed_warnings, "_printed", {})
-    dropped_copies.watched.clear()
+    _forget_copies()
     yield
+    _forget_copies()
+
+
+def _forget_copies():
     dropped_copies.watched.clear()
+    dropped_copies.older.clear()
