@@ -13,7 +13,18 @@ import copy
 import inspect
 import weakref
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, MutableMapping, MutableSequence, MutableSet
+from collections.abc import (
+    Callable,
+    Collection,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    MappingView,
+    MutableMapping,
+    MutableSequence,
+    MutableSet,
+)
 from typing import Any, Final
 
 from dthreading._client.containers.nested_values import copies
@@ -55,6 +66,10 @@ def _is_equal(proxy: Shared, other: Any) -> object:
         other = _copy(other)
     if is_container(type(other)):  # an instance of a subclass may be impossible to send
         other = stored_contents(other)
+    elif isinstance(other, KeysView | ItemsView) and isinstance(proxy, MutableSet):
+        other = set(other)
+    elif isinstance(other, MappingView | Iterator):  # it would arrive as a list
+        return NotImplemented
     try:
         return proxy._shared_call(_EQUALS, [other])
     except NotPlain:
