@@ -8,12 +8,16 @@ such a pickle runs `__init__` again, and programs rely on what that makes anew.
 from __future__ import annotations
 
 import sys
+from typing import Final
 
 from dthreading.objects.attribute_names import attribute_names
 from dthreading.objects.bundling.own_modules import is_own
 from dthreading.wire.classes.c_bases import is_container
 
 __all__ = ["warning_of_reduce"]
+
+_KEEP_ATTRIBUTES: Final = frozenset({"array", "builtins", "functools"})
+"""The modules whose classes put an instance's `__dict__` into its pickle."""
 
 
 def warning_of_reduce(cls: type, written: list[type]) -> str:
@@ -24,6 +28,12 @@ def warning_of_reduce(cls: type, written: list[type]) -> str:
     own = [base for base in written if is_own(sys.modules.get(base.__module__), names)]
     reducing = [base for base in written if base is not object and {"__reduce__", "__reduce_ex__"} & vars(base).keys()]
     if not reducing or reducing[0] in own:
+        return ""
+    module = reducing[0].__module__
+    own_members = {name for base in own for name in vars(base)}
+    if module in _KEEP_ATTRIBUTES and "__slots__" not in own_members:
+        return ""
+    if module == "random" and {"getstate", "setstate"} <= own_members:  # `Random.__reduce__` leaves it to these
         return ""
     attributes = attribute_names(own) - attribute_names([base for base in written if base not in own])
     if not attributes:
