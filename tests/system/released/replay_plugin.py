@@ -8,6 +8,7 @@ during an upgrade. Each runs in a process of its own, which the test's patches d
 from __future__ import annotations
 
 import contextlib
+import itertools
 import pickle
 import subprocess
 import sys
@@ -20,7 +21,8 @@ from typing import Final
 import pytest
 
 from dthreading.wire.versions import EMBEDDED_VERSION
-from replicas.paxos.values import Entry
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import Entry, EntryKind, decode_configuration
 from tests.replicas.machine.harness import Bench
 from tests.system.released import revisions
 
@@ -56,7 +58,7 @@ class Replay:
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self) -> Generator[None]:
         yield
-        for log in filter(is_replayable, self.logs):
+        for log in filter(is_replayable, map(until_upgrade, self.logs)):
             if self.replayers:
                 compare(log, *self.replayers)
 
@@ -72,6 +74,17 @@ def start_replayer(tree: Path) -> Generator[subprocess.Popen[bytes]]:
             yield process
         finally:
             process.kill()  # a child that a test has forked may still hold its pipe
+
+
+def until_upgrade(log: list[Entry]) -> list[Entry]:
+    """Return the entries before the group adopts a machine version that the previous release refuses."""
+    return list(itertools.takewhile(lambda entry: not is_upgrade(entry), log))
+
+
+def is_upgrade(entry: Entry) -> bool:
+    if entry.kind is not EntryKind.CONFIGURATION:
+        return False
+    return Limits.from_settings(decode_configuration(entry.value).settings).machine_version > EMBEDDED_VERSION
 
 
 def is_replayable(log: list[Entry]) -> bool:
