@@ -19,8 +19,11 @@ import pytest
 from dthreading.wire.messages import Attach, Call, Lifetime, Open
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas import cli
+from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.disk.directory_contents import read_directory
 from replicas.daemon.disk.new_group import SLOT_LEAP
+from replicas.daemon.process.exits import FatalError
+from replicas.daemon.settings.options import parse
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
@@ -208,6 +211,31 @@ def test_bad_sector_is_damage(commands: Commands, monkeypatch: pytest.MonkeyPatc
     assert "recover-unsafe" in commands.check().output
     assert "slots 9 to 12." in commands.recover().output
     assert items(commands.new) == 6
+
+
+def start(path: Path) -> str:
+    """Returns the refusal of a replica's start."""
+    with pytest.raises(FatalError) as refusal, open_storage(parse(["--data-dir", str(path)], {})):
+        pass
+    return str(refusal.value)
+
+
+def test_refusal_for_damaged_last_write_writes_no_data(commands: Commands) -> None:
+    """Programs take any write for a repair, and start the embedded group again."""
+    write(commands.old, queue_log())
+    flip(commands.old / LOG, b"item-%d" % (ITEMS - 1))
+    before = files(commands.old)
+    assert "its last write" in start(commands.old)
+    assert files(commands.old) == before
+
+
+def test_member_whose_log_is_cut_short_is_refused_without_its_mark(commands: Commands) -> None:
+    pair = ALONE._replace(members=(*ALONE.members, Member(2, "unix:/nowhere/2", b"2")))
+    write(commands.old, queue_log(), pair)
+    (commands.old / "end").unlink()
+    os.truncate(commands.old / LOG, 5 * SECTOR)
+    assert commands.check().code == cli.ExitCode.DATA_GONE
+    assert f"{LOG} is cut short" in start(commands.old)
 
 
 def test_confirmation_warns_that_member_without_log_may_only_seem_alone(

@@ -155,6 +155,7 @@ def test_replica_with_emptied_data_dir_refuses_to_vote(three: Cluster) -> None:
     victim.start(wait=False)
     assert victim.wait() == 5
     assert "must not vote again" in victim.log_text()
+    assert "A lost or damaged disk" in victim.log_text()
     assert f"with --join and the address of another member, and --replace {victim.number}" in victim.log_text()
 
 

@@ -117,6 +117,22 @@ def test_lost_promise_is_refused_only_with_peers(tmp_path: Path, has_peers: bool
     assert (recovered(tmp_path).rot is not None) == has_peers
 
 
+@pytest.mark.parametrize("is_stale", [False, True], ids=["no mark", "stale mark"])
+@pytest.mark.parametrize("sector", [2, 4])
+def test_truncated_log_is_reported_without_its_mark(tmp_path: Path, sector: int, is_stale: bool) -> None:
+    """As in a copy that ran out of room, or after a release that keeps no mark."""
+    mark = tmp_path / END_MARK_NAME
+    write(tmp_path, 1)
+    stale = mark.read_bytes()
+    with closing(opened(tmp_path)) as storage:
+        append(storage, range(2, 6))
+    mark.write_bytes(stale if is_stale else b"")
+    cut_at(tmp_path / FIRST, 6)
+    assert_whole(tmp_path, 5)
+    cut_at(tmp_path / FIRST, sector)
+    assert f"{FIRST} is cut short" in (recovered(tmp_path).loss or "")
+
+
 def test_doubtful_last_batch_is_no_lost_end(tmp_path: Path) -> None:
     """Its header is known, so a member can get its slots from the others."""
     write(tmp_path, 5, has_peers=True)

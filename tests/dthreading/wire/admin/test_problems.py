@@ -63,6 +63,8 @@ def test_healthy_replica_has_no_problems(changes):
 )
 def test_each_condition_gives_one_problem(changes, kind, text):
     (problem,) = problems(changes)
+    if kind in {ProblemKind.DISK_LOST, ProblemKind.DIRECTORY_GONE}:
+        assert "A lost or damaged disk" in problem.text
     assert problem.kind is kind
     assert text in problem.text
 
