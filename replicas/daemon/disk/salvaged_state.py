@@ -20,6 +20,7 @@ from replicas.daemon.disk.directory_contents import DirectoryContents, admission
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
+from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -139,6 +140,8 @@ class _Replay:
         """The slots whose entries are lost, in order. They may be a billion, as before a restored group's first."""
         self.orphaned_calls = 0
         """Counts the readable calls for which only a lost entry said which object they were for."""
+        self.stale_objects: dict[int, str] = {}
+        """By number, the names of users' objects whose later changes are patches of a state that is lost."""
         self._reopened: set[int] = set()
 
     def run(self) -> None:
@@ -168,6 +171,17 @@ class _Replay:
             session = machine.sessions.get(command.session)
             if session is None or command.handle not in session.handles:
                 self.orphaned_calls += 1
+        elif isinstance(command, log_commands.Ran):
+            self._note_if_unusable(command)
+
+    def _note_if_unusable(self, ran: log_commands.Ran) -> None:
+        obj = self.machine.registry.numbers.get(ran.object)
+        if not isinstance(obj, UserObject):
+            self.orphaned_calls += len(ran.steps)
+        elif ran.after != obj.state:
+            self.stale_objects[ran.object] = obj.name
+        else:  # any earlier mismatch was due to a change of leaders
+            self.stale_objects.pop(ran.object, None)
 
     def _reopen(self, attach: Attach, entry: Entry) -> None:
         """Opens the session if the entry that opened it is lost, which would otherwise cost all of its calls."""
@@ -197,6 +211,9 @@ def _report(replay: _Replay, remains: Remains) -> list[str]:
         )
     if replay.orphaned_calls:
         lines.append(f"lost as well: {replay.orphaned_calls} later calls, whose objects are no longer known")
+    if replay.stale_objects:
+        names = ", ".join(map(repr, replay.stale_objects.values()))
+        lines.append(f"lost as well: all later changes of {names}, since each depends on the one before")
     end = remains.end
     if end is None or not end.is_closed or end.last_slot < machine.applied:
         lines.append(f"perhaps lost: anything after slot {machine.applied}, since no clean stop is recorded there")
