@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from dthreading.wire.admin.problems import DISK_RUNBOOK
 from replicas.paxos.values import Configuration, Member, decode_configuration, encode_configuration
 
 __all__ = ["Formation", "FormationOutput", "FormationStatus", "Phase", "data_gone", "formed_of"]
@@ -287,8 +288,8 @@ def data_gone(cluster: str, replica: int) -> str:
     """The message for an empty replica that was started in the place of an existing member."""
     return (
         f"The group {cluster} exists already, and this replica's data directory is empty: the data of replica {replica}"
-        " is gone, so it must not vote again, and is to be replaced under a new id: start it with --join and the"
-        f" address of another member, and --replace {replica}."
+        f" is gone, so it must not vote again, and is to be replaced under a new id, as {DISK_RUNBOOK} explains:"
+        f" start it with --join and the address of another member, and --replace {replica}."
     )
 
 

@@ -10,13 +10,14 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from dthreading.wire.admin.problems import DISK_RUNBOOK
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
 from replicas.daemon.settings.options import EMBEDDED_DATA
 from replicas.daemon.settings.placement import EMBEDDED_SOCKET
 
 __all__ = ["RUNBOOK", "access_cure", "embedded_cure", "is_embedded", "server_cure", "shell_line", "unfinished_cure"]
 
-RUNBOOK: Final = 'See "A lost or damaged disk" in the manual (dthreading docs operations).'
+RUNBOOK: Final = f"See {DISK_RUNBOOK}."
 
 _RECOVERED: Final = "recovered-"
 _DAMAGED: Final = "damaged-"
@@ -52,9 +53,8 @@ def embedded_cure(directory: Path) -> str:
     new, old = _unused_names(directory, _RECOVERED, _DAMAGED)
     address = Address("", 0, str(directory.with_name(EMBEDDED_SOCKET)))
     if len(str(address).encode(errors="replace")) > ADDRESS_BYTES_MAX:
-        address = Address(
-            "", 0, f"{directory.anchor}{EMBEDDED_SOCKET}"
-        )  # a group of one takes the address it starts at
+        # Any address will do, since a group of one takes the one that it starts at.
+        address = Address("", 0, f"{directory.anchor}{EMBEDDED_SOCKET}")
     steps = (
         f"{_recover_command(directory, new, address)} --yes",
         shell_line(_MOVE, directory, old),
