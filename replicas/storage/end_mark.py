@@ -85,6 +85,7 @@ class EndMark:
     def __init__(self, disk: Disk, incarnation: bytes, *, has_peers: bool) -> None:
         self.has_peers = has_peers
         """What the next marks say."""
+        self.records_stop = True
         self._disk = disk
         self._incarnation = incarnation
         self._file: File | None = None
@@ -97,7 +98,7 @@ class EndMark:
 
     def record_stop(self) -> None:
         """Records that no batch follows."""
-        if self._latest is not None:
+        if self._latest is not None and self.records_stop:
             self._write(is_closed=True)
 
     def close(self) -> None:

@@ -62,8 +62,9 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
 
     """
     _require_data_directory(path)
-    with refusing_unreadable(path), contextlib.closing(Storage.open(ReadOnlyDirectory(path))) as storage:
-        if damage := damage_of(storage) or storage.recovered.loss:
+    disk = ReadOnlyDirectory(path)
+    with refusing_unreadable(path), contextlib.closing(Storage.open(disk, check=damage_of)) as storage:
+        if damage := storage.recovered.rot or storage.recovered.loss:
             raise DirectoryDamaged(ExitCode.DATA_GONE, damage)
         return _replay(path, storage, include_unchosen=include_unchosen)
 

@@ -18,6 +18,7 @@ from replicas import __version__
 from replicas.daemon.process.log_output import log
 from replicas.storage import Storage, StorageLocked
 from replicas.storage.disk import Directory
+from replicas.storage.store import DamageCheck
 
 __all__ = ["take_over"]
 
@@ -28,14 +29,14 @@ POLL_S: Final = 0.01
 """The pause between attempts to lock the data: far less than another replica takes to start."""
 
 
-def take_over(data_dir: Path) -> Storage:
+def take_over(data_dir: Path, check: DamageCheck) -> Storage:
     """As `Storage.open`, but replaces an older replica instead of raising StorageLocked."""
     directory = str(data_dir.parent)
     socket = data_dir.with_name("socket")
     deadline = time.monotonic()  # no waiting, unless an older replica is asked to stop
     while True:
         try:
-            storage = Storage.open(Directory(data_dir))
+            storage = Storage.open(Directory(data_dir), check=check)
         except StorageLocked:
             # This is false once the socket is removed, so the deadline is set once for each older replica.
             if has_older_replica(directory, __version__):
