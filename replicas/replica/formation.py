@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from dthreading.wire.admin.problems import DISK_RUNBOOK
+from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.paxos.values import Configuration, Member, decode_configuration, encode_configuration
 
 __all__ = ["Formation", "FormationOutput", "FormationStatus", "Phase", "data_gone", "formed_of"]

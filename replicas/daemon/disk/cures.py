@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from dthreading.wire.admin.problems import DISK_RUNBOOK
+from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
 from replicas.daemon.settings.options import EMBEDDED_DATA
 from replicas.daemon.settings.placement import EMBEDDED_SOCKET

@@ -20,7 +20,6 @@ from replicas.daemon.disk.directory_contents import DirectoryContents, admission
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -147,10 +146,14 @@ class _Replay:
     def run(self) -> None:
         machine = self.machine
         for entry in self.entries:
-            if self.gaps and entry.slot > self.gaps[0].start:
+            follows_gap = bool(self.gaps) and entry.slot > self.gaps[0].start
+            if follows_gap:
                 self._make_up_for_gaps(entry)
             machine.applied = entry.slot - 1
-            machine.apply(entry)
+            effects = machine.apply(entry)
+            if follows_gap and effects.ran is not None:
+                ran, took_effect = effects.ran
+                self._note_results(ran, took_effect=took_effect)
         machine.applied = self._last_slot
 
     def _make_up_for_gaps(self, entry: Entry) -> None:
@@ -171,17 +174,16 @@ class _Replay:
             session = machine.sessions.get(command.session)
             if session is None or command.handle not in session.handles:
                 self.orphaned_calls += 1
-        elif isinstance(command, log_commands.Ran):
-            self._note_if_unusable(command)
 
-    def _note_if_unusable(self, ran: log_commands.Ran) -> None:
+    def _note_results(self, ran: log_commands.Ran, *, took_effect: bool) -> None:
+        """Records whether the results of a user's methods could be applied after a gap."""
         obj = self.machine.registry.numbers.get(ran.object)
-        if not isinstance(obj, UserObject):
+        if obj is None:
             self.orphaned_calls += len(ran.steps)
-        elif ran.after != obj.state:
-            self.stale_objects[ran.object] = obj.name
-        else:  # any earlier mismatch was due to a change of leaders
+        elif took_effect:  # so any earlier mismatch was due to a change of leaders
             self.stale_objects.pop(ran.object, None)
+        else:
+            self.stale_objects[ran.object] = obj.name
 
     def _reopen(self, attach: Attach, entry: Entry) -> None:
         """Opens the session if the entry that opened it is lost, which would otherwise cost all of its calls."""

@@ -46,7 +46,7 @@ NOTES = """
         def encoding(self):
             import os
 
-            return os.environ.get("PYTHONIOENCODING")
+            return os.getenv("PYTHONIOENCODING")
 
     notes = named("notes", Notes)
     for number in range(5):
