@@ -339,6 +339,22 @@ def test_change_of_item_warns_although_many_later_results_are_held():
     assert len(warned) == 1
 
 
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_held_change_beyond_limit_warns_only_if_never_stored(monkeypatch, is_stored):
+    monkeypatch.setattr(dropped_copies, "OLDER_BYTES_MAX", 2000)
+    table = private(Table, {number: Job(number) for number in range(2 * dropped_copies.RESULTS_MAX)})
+    with warnings.catch_warnings(record=True, action="always") as warned:
+        first = table[0]
+        first.is_done = True
+        jobs = dict(table)
+        assert not warned
+        if is_stored:
+            table[0] = first
+        del first, jobs
+        len(table)
+    assert len(warned) == (0 if is_stored else 1)
+
+
 def test_items_in_cycles_are_not_kept_without_limit(monkeypatch):
     monkeypatch.setattr(dropped_copies, "OLDER_BYTES_MAX", 2000)
     table = private(Table)

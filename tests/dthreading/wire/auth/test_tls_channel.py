@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two ends of a TLS connection, joined in memory."""
 
+import ssl
+
 import pytest
 
 from dthreading.errors import NotAuthenticated, ProtocolError
@@ -130,6 +132,17 @@ def test_authority_may_be_root_or_issuer(authorities, trusted):
 def test_issuer_as_authority_admits_nobody_else_under_its_root(authorities, client, server):
     with pytest.raises(ProtocolError, match="its certificate is not trusted"):
         connect_certified(authorities[client], authorities[server], trusted=authorities["ours"])
+
+
+def test_root_is_trusted_although_context_cannot_list_certificates(authorities, monkeypatch):
+    """The package `truststore` replaces `ssl.SSLContext` with such a class."""
+
+    def refuse(_context):
+        raise NotImplementedError
+
+    monkeypatch.setattr(ssl.SSLContext, "get_ca_certs", refuse)
+    client, _ = connect_certified(authorities["ours"], authorities["ours"], authorities["root"])
+    assert client.established
 
 
 def test_expired_root_is_checked_although_issuer_is_trusted_too(tmp_path_factory):
