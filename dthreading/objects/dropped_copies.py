@@ -117,7 +117,10 @@ def remember(found: list[Copy]) -> None:
 
 
 def _keep_as_older(held: list[Copy]) -> None:
-    """Adds to `older`. Whenever it has grown by half of its limit, it is trimmed to half."""
+    """Adds to `older`. Whenever it has grown by half of its limit, it is trimmed to half.
+
+    One changed copy stays beyond that. It is too early to report it, since the program may still store it.
+    """
     global _bytes_since_trim  # noqa: PLW0603
     older.update({id(copy.value): copy for copy in held})
     _bytes_since_trim += sum(copy.size for copy in held)
@@ -125,11 +128,13 @@ def _keep_as_older(held: list[Copy]) -> None:
         return
     _bytes_since_trim = 0
     size = sum(copy.size for copy in [*older.values()])
+    changed: dict[int, Copy] = {}
     while size > OLDER_BYTES_MAX // 2:
-        _, copy = older.popitem(last=False)
+        value_id, copy = older.popitem(last=False)
         size -= copy.size
-        if _has_changed(copy):  # this is the last chance
-            copy.report(copy.value)
+        if not _is_settled(copy, exiting=False) and not changed and _has_changed(copy):
+            changed[value_id] = copy
+    older.update(changed)
 
 
 def check(arguments: Iterable[object] = (), *, exiting: bool = False) -> None:
