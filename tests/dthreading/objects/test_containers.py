@@ -355,6 +355,23 @@ def test_held_change_beyond_limit_warns_only_if_never_stored(monkeypatch, is_sto
     assert len(warned) == (0 if is_stored else 1)
 
 
+def test_item_that_is_stored_during_check_by_other_thread_does_not_warn():
+    table = private(Table, {0: Job(0)})
+    jobs = dict(table)
+    jobs[0].is_done = True
+
+    def store_meanwhile(_copy):
+        patch.undo()
+        table.update(jobs)
+        return False
+
+    with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings(action="error"):
+        patch.setattr(dropped_copies.copies, "is_dropped", store_meanwhile)
+        len(table)
+        assert table[0].is_done
+        dropped_copies.check(exiting=True)
+
+
 def test_items_in_cycles_are_not_kept_without_limit(monkeypatch):
     monkeypatch.setattr(dropped_copies, "OLDER_BYTES_MAX", 2000)
     table = private(Table)
