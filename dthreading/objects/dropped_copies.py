@@ -11,6 +11,7 @@ import os
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading._client.calls import runtime
@@ -48,8 +49,11 @@ class Copy(NamedTuple):
     """Whether the next check covers it even if it is still referred to, as by a cycle through its own object."""
 
 
-_Result: TypeAlias = dict[int, Copy]
-"""The copies in one result, by the id of their value. The last is checked first."""
+_Result: TypeAlias = OrderedDict[int, Copy]
+"""The copies in one result, by the id of their value. The first is checked first.
+
+A copy stays in it during a check, so that another thread that stores the value meanwhile can remove it.
+"""
 
 watched: Final[dict[int, _Result]] = {}
 """The results by their id, oldest first. Dict operations are atomic, so it needs no lock.
@@ -57,7 +61,7 @@ watched: Final[dict[int, _Result]] = {}
 Only this module changes it and `older`. Calls test whether both are empty, to save the call of `check`.
 """
 
-older: Final[OrderedDict[int, Copy]] = OrderedDict()
+older: Final[_Result] = OrderedDict()
 """The copies from earlier results that are still referred to, by the id of their value. The first is checked next."""
 
 _bytes_since_trim = 0
@@ -106,35 +110,44 @@ def remember(found: list[Copy]) -> None:
     """Watches the copies in one result, in the order of `parts_in`."""
     if not found:
         return
-    result = {id(copy.value): copy for copy in reversed(found)}
+    result = OrderedDict((id(copy.value), copy) for copy in found)
     watched[id(result)] = result
     if len(watched) > RESULTS_MAX:
         with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
-            oldest = watched.pop(next(iter(watched)))
-            _check_result(oldest, exiting=False)
-            watched.pop(id(oldest), None)  # the check may have put it back
-            _keep_as_older([copy for copy in reversed(oldest.values()) if copy.size])
+            _move_to_older(watched[next(iter(watched))])
 
 
-def _keep_as_older(held: list[Copy]) -> None:
-    """Adds to `older`. Whenever it has grown by half of its limit, it is trimmed to half.
-
-    One changed copy stays beyond that. It is too early to report it, since the program may still store it.
-    """
+def _move_to_older(result: _Result) -> None:
+    """Whenever `older` has grown by half of its limit, it is trimmed to half."""
     global _bytes_since_trim  # noqa: PLW0603
-    older.update({id(copy.value): copy for copy in held})
-    _bytes_since_trim += sum(copy.size for copy in held)
-    if _bytes_since_trim <= OLDER_BYTES_MAX // 2:
-        return
-    _bytes_since_trim = 0
-    size = sum(copy.size for copy in [*older.values()])
-    changed: dict[int, Copy] = {}
-    while size > OLDER_BYTES_MAX // 2:
-        value_id, copy = older.popitem(last=False)
+    _check_result(result, exiting=False)
+    for value_id, copy in [*result.items()]:
+        _bytes_since_trim += copy.size
+        if not copy.size:
+            result.pop(value_id, None)
+    older.update(result)  # first, so that other threads find each copy in one of the two
+    result.clear()
+    del watched[id(result)]
+    if _bytes_since_trim > OLDER_BYTES_MAX // 2:
+        _bytes_since_trim = 0
+        _trim_older()
+
+
+def _trim_older() -> None:
+    """One changed copy stays beyond the limit. It is too early to report it, since the program may still store it."""
+    held = [*older.items()]
+    size = sum(copy.size for _, copy in held)
+    has_kept_one = False
+    for value_id, copy in held:
+        if size <= OLDER_BYTES_MAX // 2:
+            return
         size -= copy.size
-        if not _is_settled(copy, exiting=False) and not changed and _has_changed(copy):
-            changed[value_id] = copy
-    older.update(changed)
+        if _settle(older, value_id, exiting=False):
+            continue
+        if not has_kept_one and _has_changed(copy):
+            has_kept_one = True
+        else:
+            older.pop(value_id, None)
 
 
 def check(arguments: Iterable[object] = (), *, exiting: bool = False) -> None:
@@ -152,46 +165,39 @@ def check(arguments: Iterable[object] = (), *, exiting: bool = False) -> None:
     if older:
         for value_id in passed:
             older.pop(value_id, None)
-        _check_older(exiting=exiting)
+        for value_id in _check_result(older, exiting=exiting):
+            with suppress(KeyError):  # another thread has removed it
+                older.move_to_end(value_id)
 
 
-def _check_older(*, exiting: bool) -> None:
-    held: list[Copy] = []
-    try:
-        while len(held) < _HELD_MAX:
-            try:
-                _, copy = older.popitem(last=False)
-            except KeyError:
-                return
-            if not _is_settled(copy, exiting=exiting):
-                held.append(copy)
-    finally:
-        older.update({id(copy.value): copy for copy in held})
+def _check_result(result: _Result, *, exiting: bool) -> list[int]:
+    """Settles copies until the first `_HELD_MAX` are all in use, and returns their ids."""
+    while True:
+        try:
+            first = [*islice(result, _HELD_MAX)]
+        except RuntimeError:  # another thread has changed it, and a later call checks it
+            return []
+        for value_id in first:
+            if _settle(result, value_id, exiting=exiting):
+                break
+        else:
+            return first
 
 
-def _check_result(result: _Result, *, exiting: bool) -> None:
-    held: list[Copy] = []
-    try:
-        while len(held) < _HELD_MAX:
-            try:
-                _, copy = result.popitem()  # only one thread gets it
-            except KeyError:
-                return
-            if not _is_settled(copy, exiting=exiting):
-                held.append(copy._replace(is_due=False))
-    finally:
-        result.update({id(copy.value): copy for copy in reversed(held)})
-        if held and len(watched) < RESULTS_MAX:  # another thread may have found it empty meanwhile
-            watched[id(result)] = result
-
-
-def _is_settled(copy: Copy, *, exiting: bool) -> bool:
-    """Reports the copy if its change is lost. Returns whether it need not be watched any longer."""
-    is_dropped = exiting or copies.is_dropped(copy)
-    if (is_dropped or copy.is_due) and _has_changed(copy):
-        copy.report(copy.value)
+def _settle(result: _Result, value_id: int, *, exiting: bool) -> bool:
+    """Removes the copy if it need not be watched any longer, and reports a lost change. Returns whether it is gone."""
+    copy = result.get(value_id)
+    if copy is None:
         return True
-    return is_dropped
+    is_dropped = exiting or copies.is_dropped(copy)
+    is_lost = (is_dropped or copy.is_due) and _has_changed(copy)
+    if not is_dropped and not is_lost:
+        if copy.is_due:
+            result[value_id] = copy._replace(is_due=False)
+        return False
+    if result.pop(value_id, None) is not None and is_lost:  # only one thread gets it, and none if it was stored
+        copy.report(copy.value)
+    return True
 
 
 def _has_changed(copy: Copy) -> bool:
