@@ -8,7 +8,7 @@ import json
 import pickle
 import threading
 import warnings
-from collections import Counter, defaultdict, deque
+from collections import Counter, UserDict, defaultdict, deque
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Generic, TypeVar
@@ -17,6 +17,7 @@ import pytest
 from sortedcontainers import SortedDict
 
 from dthreading.objects import awaited, dropped_copies, named, private, replicated, reset, when, within
+from dthreading.objects.bundling.bundler import pack
 from tests.dthreading.objects.container_helpers import restart_workers
 
 T = TypeVar("T")
@@ -46,6 +47,14 @@ class Table(dict[str, T], Generic[T]):
 class Lower(Table):
     def __setitem__(self, key, value):
         super().__setitem__(key.lower(), value)
+
+
+@replicated
+class Jobs(dict[int, Job]): ...
+
+
+@replicated
+class Batches(dict[int, "list[Job] | None"]): ...
 
 
 @replicated
@@ -195,6 +204,23 @@ def test_copy_of_subclass_of_replicated_container_is_local():
     assert poll.count(poll.copy()) == 3
 
 
+@pytest.mark.parametrize(("cls", "item"), [(Jobs, Job(1)), (Batches, [Job(1)])])
+def test_class_in_type_arguments_of_base_can_be_passed(cls, item):
+    container = private(cls)
+    container[1] = item
+    assert container[1] == item
+
+
+def test_type_arguments_of_base_are_ignored_unless_replicated_class_is_container():
+    class Typed(UserDict[int, Job]): ...
+
+    class Holder:
+        def fill(self, jobs: Jobs): ...
+
+    assert Job not in pack(Typed).classes.values()
+    assert Job not in pack(Holder).classes.values()
+
+
 def test_constructor_keywords_may_come_in_any_order():
     named("same", Table, a=1, b=2)["c"] = 3
     assert named("same", Table, b=2, a=1) == {"a": 1, "b": 2, "c": 3}
@@ -301,7 +327,7 @@ def test_change_of_item_that_cannot_raise_warns(change):
     change(table)
     with pytest.warns(RuntimeWarning, match="was changed and never stored") as warned:
         len(table)
-    assert len(warned) == 1
+    assert [warning.filename for warning in warned] == [__file__]
 
 
 def test_item_that_is_only_read_or_is_assigned_back_does_not_warn():
@@ -370,6 +396,14 @@ def test_item_that_is_stored_during_check_by_other_thread_does_not_warn():
         len(table)
         assert table[0].is_done
         dropped_copies.check(exiting=True)
+
+
+def test_results_beyond_limit_are_all_moved_by_next_read(monkeypatch):
+    table = private(Table, {number: Job(number) for number in range(10)})
+    jobs = dict(table)
+    monkeypatch.setattr(dropped_copies, "RESULTS_MAX", 3)  # threads that move the same result leave too many
+    jobs[0] = table[0]
+    assert len(dropped_copies.watched) == 3
 
 
 def test_items_in_cycles_are_not_kept_without_limit(monkeypatch):
