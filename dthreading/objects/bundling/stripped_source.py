@@ -22,7 +22,7 @@ from typing import Final
 from dthreading.objects.bundling.globals_rewriter import GlobalsRewriter, resolve
 from dthreading.objects.bundling.statements import changed_by
 
-__all__ = ["annotation_values", "strip"]
+__all__ = ["annotation_values", "strip", "type_argument_values"]
 
 _NO_OP_BASES: Final = (typing.Generic, typing.Protocol, object)
 """Bases that change nothing in what an instance does."""
@@ -43,6 +43,13 @@ def annotation_values(statement: ast.AST, names: dict[str, object]) -> Iterator[
             yield from _values_in(node.annotation, names)
         elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.returns is not None:
             yield from _values_in(node.returns, names)
+
+
+def type_argument_values(statement: ast.ClassDef, names: dict[str, object]) -> Iterator[object]:
+    """Yields the value of each name in the type arguments of a class's bases, as in `class Jobs(dict[int, Job])`."""
+    for base in statement.bases:
+        if isinstance(base, ast.Subscript):
+            yield from _values_in(base.slice, names)
 
 
 def _values_in(annotation: ast.expr, names: dict[str, object]) -> Iterator[object]:
