@@ -133,10 +133,15 @@ def warn(message: str) -> None:
     """Issues a RuntimeWarning at the innermost line of the program's own code."""
     frame = sys._getframe()  # noqa: SLF001 - `skip_file_prefixes` needs Python 3.12
     level = 1
-    while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith("dthreading."):
+    while frame.f_back is not None and _is_ours(frame.f_globals):
         frame = frame.f_back
         level += 1
     warnings.warn(message, RuntimeWarning, stacklevel=level)
+
+
+def _is_ours(names: dict[str, object]) -> bool:
+    """Whether these are the globals of one of our modules, or of a stub that `objects/stubs.py` has compiled."""
+    return str(names.get("__name__")).startswith("dthreading.") or "__method__" in names
 
 
 runtime.exit_hooks.append(lambda: check(exiting=True))
