@@ -112,8 +112,8 @@ def remember(found: list[Copy]) -> None:
         return
     result = OrderedDict((id(copy.value), copy) for copy in found)
     watched[id(result)] = result
-    if len(watched) > RESULTS_MAX:
-        with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
+    with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster, and a later call catches up
+        while len(watched) > RESULTS_MAX:
             _move_to_older(watched[next(iter(watched))])
 
 
