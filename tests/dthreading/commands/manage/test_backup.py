@@ -19,7 +19,7 @@ WHOLE = b"".join(sealed([b"state"], "g1", 0))
 @pytest.fixture
 def file(tmp_path, fake_group):
     """An earlier backup, alone in its folder."""
-    fake_group.answer("record", None)
+    fake_group.answer("record", True)
     fake_group.answer("backup.begin", 9)
     (tmp_path / "backups").mkdir()
     (tmp_path / "backups" / "last").write_bytes(b"earlier")
@@ -55,7 +55,7 @@ def test_unwritable_file_fails_without_asking_other_replicas(command, fake_group
     result = command("backup", file.parent / folder / "last")
     assert result.code == 1
     assert f"cannot be written: {reason}" in result.err
-    assert {server for server, _ in fake_group.queries} == {LEADER}
+    assert {server for server, *_ in fake_group.queries} == {LEADER}
 
 
 def test_empty_file_name_is_refused(command, fake_group):
