@@ -202,17 +202,18 @@ class _Replay:
 
 def _report(replay: _Replay, remains: Remains) -> list[str]:
     machine = replay.machine
-    source = f"{len(replay.entries)} entries of the log"
+    source = f"{_counted(len(replay.entries), 'entry', 'entries')} of the log"
     if replay.first_slot:
         source = f"the snapshot of slot {replay.first_slot} and {source}"
-    lines = [f"kept: {len(machine.registry.objects)} objects, from {source}"]
+    lines = [f"kept: {_counted(len(machine.registry.objects), 'object', 'objects')}, from {source}"]
     if replay.gaps:
         lines.append(
-            f"lost: whatever was done in slots {_describe_gaps(replay.gaps)}. Changes may be missing from any object,"
+            f"lost: whatever was done in {_describe_gaps(replay.gaps)}. Changes may be missing from any object,"
             " later calls may have had other results, and items that were taken may be there again"
         )
     if replay.orphaned_calls:
-        lines.append(f"lost as well: {replay.orphaned_calls} later calls, whose objects are no longer known")
+        calls = _counted(replay.orphaned_calls, "later call, whose object is", "later calls, whose objects are")
+        lines.append(f"lost as well: {calls} no longer known")
     if replay.stale_objects:
         names = ", ".join(map(repr, replay.stale_objects.values()))
         lines.append(f"lost as well: all later changes of {names}, since each depends on the one before")
@@ -221,12 +222,17 @@ def _report(replay: _Replay, remains: Remains) -> list[str]:
         lines.append(f"perhaps lost: anything after slot {machine.applied}, since no clean stop is recorded there")
     elif not replay.gaps:
         lines.append("lost: none of the entries that this replica had stored")
-    lines.append(f"ended: {len(machine.sessions)} sessions; whatever they held is free")
+    lines.append(f"ended: {_counted(len(machine.sessions), 'session', 'sessions')}; whatever was held is free")
     return lines
 
 
 def _describe_gaps(gaps: list[range]) -> str:
     shown = [str(gap[0]) if len(gap) == 1 else f"{gap[0]} to {gap[-1]}" for gap in gaps[:GAPS_SHOWN_MAX]]
     if len(gaps) > GAPS_SHOWN_MAX:
-        shown.append(f"and {len(gaps) - GAPS_SHOWN_MAX} more ranges up to {gaps[-1][-1]}")
-    return ", ".join(shown)
+        shown.append(f"and {_counted(len(gaps) - GAPS_SHOWN_MAX, 'more range', 'more ranges')} up to {gaps[-1][-1]}")
+    noun = "slot" if sum(map(len, gaps)) == 1 else "slots"
+    return f"{noun} {', '.join(shown)}"
+
+
+def _counted(count: int, singular: str, plural: str) -> str:
+    return f"{count} {singular if count == 1 else plural}"

@@ -171,7 +171,10 @@ def test_bad_byte_costs_one_item_and_is_reported(commands: Commands, lost: int) 
     checked = commands.check()
     assert checked.code == cli.ExitCode.DATA_GONE
     assert "recover-unsafe" in checked.output
-    assert f"lost: whatever was done in slots {lost + 3}." in commands.recover().output
+    report = commands.recover().output
+    assert "kept: 1 object, from" in report
+    assert f"lost: whatever was done in slot {lost + 3}." in report
+    assert "ended: 1 session;" in report
     assert items(commands.new) == ITEMS - 1
     assert not state(commands.new).sessions
 
@@ -236,6 +239,15 @@ def test_member_whose_log_is_cut_short_is_refused_without_its_mark(commands: Com
     os.truncate(commands.old / LOG, 5 * SECTOR)
     assert commands.check().code == cli.ExitCode.DATA_GONE
     assert f"{LOG} is cut short" in start(commands.old)
+
+
+def test_lone_replica_whose_log_is_cut_short_starts_without_its_mark(commands: Commands) -> None:
+    write(commands.old, queue_log())
+    (commands.old / "end").unlink()
+    os.truncate(commands.old / LOG, 5 * SECTOR)
+    assert commands.check().code == cli.ExitCode.DATA_GONE
+    with open_storage(parse(["--data-dir", str(commands.old)], {})) as storage:
+        assert f"{LOG} is cut short" in (storage.recovered.loss or "")
 
 
 def test_confirmation_warns_that_member_without_log_may_only_seem_alone(

@@ -221,7 +221,7 @@ def outcome_of_cure(fault: Fault, check: Result, keys: int, report: str) -> str:
         assert keys >= (KEYS - 1 if fault.damage == "flipped" else KEYS_IN_SNAPSHOT)
     if keys == KEYS:
         return "refuses, and the cure keeps all"
-    assert "lost: whatever was done in slots" in report
+    assert "lost: whatever was done in slot" in report
     return "refuses, and the cure reports a loss"
 
 
