@@ -64,6 +64,7 @@ SIMULATIONS: Final = {
     "private": (),  # simulated clients have only shared objects
     "request_log": (),  # no simulation runs operators' commands
     "page": (),  # no simulation has browsers
+    "damaged_files": (),  # no simulation truncates a file, or copies a directory
     "reused_reads": (),  # no simulation has an embedded group
     "journal": (),  # no simulation has an embedded group
     "long_queues": (),  # no simulation has priorities of several shapes, or an embedded group

@@ -133,6 +133,13 @@ def test_truncated_log_is_reported_without_its_mark(tmp_path: Path, sector: int,
     assert f"{FIRST} is cut short" in (recovered(tmp_path).loss or "")
 
 
+def test_emptied_log_is_reported_without_its_mark(tmp_path: Path) -> None:
+    write(tmp_path, 5)
+    (tmp_path / END_MARK_NAME).unlink()
+    cut_at(tmp_path / FIRST, 0)
+    assert f"{FIRST} is cut short" in (recovered(tmp_path).loss or "")
+
+
 def test_doubtful_last_batch_is_no_lost_end(tmp_path: Path) -> None:
     """Its header is known, so a member can get its slots from the others."""
     write(tmp_path, 5, has_peers=True)
@@ -176,6 +183,25 @@ def test_log_that_is_cut_after_its_last_batch_starts(tmp_path: Path) -> None:
     write(tmp_path, 5, has_peers=True)
     cut_at(tmp_path / FIRST, 5)
     assert_whole(tmp_path, 5)
+
+
+@pytest.mark.parametrize("size", [1, SEGMENT_BYTES], ids=["filled", "enlarged"])
+def test_full_segment_starts_without_its_mark(tmp_path: Path, size: int) -> None:
+    write(tmp_path, 15)
+    with closing(opened(tmp_path)) as storage:
+        storage.sync([accepted(16, b"x" * size)])
+    assert any(max(tmp_path.glob("log-*")).read_bytes()[-SECTOR:])
+    (tmp_path / END_MARK_NAME).unlink()
+    assert_whole(tmp_path, 16)
+
+
+def test_copy_starts_if_clean_stop_was_omitted(tmp_path: Path) -> None:
+    write(tmp_path, 4)
+    with closing(opened(tmp_path)) as storage:
+        append(storage, range(5, 6))
+        storage.omit_clean_stop()
+    zero_from(tmp_path / FIRST, 4)
+    assert "was copied while its replica ran" in (recovered(tmp_path).loss or "")
 
 
 @pytest.mark.parametrize("more", [0, 1, 40])
