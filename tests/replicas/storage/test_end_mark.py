@@ -133,11 +133,12 @@ def test_truncated_log_is_reported_without_its_mark(tmp_path: Path, sector: int,
     assert f"{FIRST} is cut short" in (recovered(tmp_path).loss or "")
 
 
-def test_emptied_log_is_reported_without_its_mark(tmp_path: Path) -> None:
-    write(tmp_path, 5)
+@pytest.mark.parametrize(("slots", "name"), [(5, FIRST), (20, SECOND)], ids=["only segment", "later segment"])
+def test_emptied_log_is_reported_without_its_mark(tmp_path: Path, slots: int, name: str) -> None:
+    write(tmp_path, slots)
     (tmp_path / END_MARK_NAME).unlink()
-    cut_at(tmp_path / FIRST, 0)
-    assert f"{FIRST} is cut short" in (recovered(tmp_path).loss or "")
+    cut_at(tmp_path / name, 0)
+    assert f"{name} is cut short" in (recovered(tmp_path).loss or "")
 
 
 def test_doubtful_last_batch_is_no_lost_end(tmp_path: Path) -> None:
