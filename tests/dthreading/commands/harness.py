@@ -53,7 +53,7 @@ class FakeGroup:
         self.objects: list[dict[str, Any]] = []
         self.queries: list[tuple[Any, ...]] = []
         """(server, name, *arguments) of each query that has got a prepared answer."""
-        self._answers: dict[str, list[Any]] = {}
+        self._answers: dict[str, list[Any]] = {"record": [True]}
 
     def answer(self, name: str, *answers: object) -> None:
         """Prepares the answers to a query, in order. The last one is repeated, and an exception is raised."""

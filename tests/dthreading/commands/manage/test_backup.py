@@ -19,7 +19,6 @@ WHOLE = b"".join(sealed([b"state"], "g1", 0))
 @pytest.fixture
 def file(tmp_path, fake_group):
     """An earlier backup, alone in its folder."""
-    fake_group.answer("record", True)
     fake_group.answer("backup.begin", 9)
     (tmp_path / "backups").mkdir()
     (tmp_path / "backups" / "last").write_bytes(b"earlier")
