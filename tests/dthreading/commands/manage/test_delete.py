@@ -66,7 +66,7 @@ def test_delete_in_other_namespace_needs_confirmation_at_terminal(
     monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
     sys.stdin.isatty = lambda: is_terminal
     assert command("delete", "orders").code == code
-    assert len(fake_group.queries) == (code == 0)
+    assert [query[1] for query in fake_group.queries] == (["record", "delete"] if code == 0 else [])
 
 
 def test_delete_of_object_that_has_just_gone_is_refused(command, fake_group) -> None:
