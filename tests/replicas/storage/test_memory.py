@@ -12,8 +12,15 @@ from replicas.storage import Identity, MemoryStorage, Recovered, SnapshotFileWri
 from replicas.storage.memory import MemorySnapshotWriter
 from tests.replicas.storage.harness import accepted
 
-DISK_METHODS = {"append_chosen", "close_journal", "describe_damage", "rewind_journal", "write_journal"}
-"""Only a replica with a disk has a journal, or can be damaged."""
+DISK_METHODS = {
+    "append_chosen",
+    "close_journal",
+    "describe_damage",
+    "omit_clean_stop",
+    "rewind_journal",
+    "write_journal",
+}
+"""Only a replica with a disk has a journal and an end mark, or can be damaged."""
 
 
 @pytest.mark.parametrize(("real", "memory"), [(Storage, MemoryStorage), (SnapshotFileWriter, MemorySnapshotWriter)])
