@@ -330,3 +330,18 @@ def test_warning_logged_just_before_exit_is_handled(group: Group, start: Program
 
 def test_blocked_log_handler_does_not_prevent_exit(group: Group, start: Programs) -> None:
     start(WARNS_LAST.format(handler_s=600, finish_s=0.1, main="work()")).ends()
+
+
+def test_history_that_is_collected_with_its_module_prints_nothing(group: Group, start: Programs) -> None:
+    """The client's modules outlive those of the harness if one of its threads still runs at the exit."""
+    start("""
+        import gc
+        gc.disable()
+        from dthreading._client.proxies import joint_calls
+        from dthreading.testing.history import History, watcher
+
+        gc.collect(0)  # so that the last collection finds the objects before the functions of their classes
+        history = History()
+        history.watch(threading.Lock(name="x"))
+        sys.survivor = joint_calls
+    """).ends()
