@@ -4,22 +4,27 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, Protocol
 
 from dthreading._client.session.calls import Target
 
 __all__ = ["announce", "is_watched", "observers"]
 
-observers: Final[list[weakref.ref[Callable[[str, Sequence[Target]], None]]]] = []
-"""The functions that `announce` calls. Each `History` that watches objects has one."""
+
+class _Observer(Protocol):
+    def note_joint_call(self, operation: str, targets: Sequence[Target]) -> None: ...
+
+
+observers: Final[list[weakref.ref[_Observer]]] = []
+"""One for each `History` that watches objects. The callback of a `WeakMethod` could fail at the interpreter's exit."""
 
 
 def announce(operation: str, targets: Sequence[Target]) -> None:
     """Tells the observers that an operation on these objects is about to be sent."""
     for reference in observers.copy():
         if (observer := reference()) is not None:
-            observer(operation, targets)
+            observer.note_joint_call(operation, targets)
 
 
 def is_watched(obj: object) -> bool:
