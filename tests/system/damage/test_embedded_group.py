@@ -10,7 +10,15 @@ from pathlib import Path
 import pytest
 
 from tests.system.damage.faults import ALL, END_OF_LOG, Fault, faults_of
-from tests.system.damage.host import KEYS, SMALL_SEGMENTS, Host, new_host, outcome_of_cure, outcome_of_start
+from tests.system.damage.host import (
+    KEYS,
+    KEYS_IN_SNAPSHOT,
+    SMALL_SEGMENTS,
+    Host,
+    new_host,
+    outcome_of_cure,
+    outcome_of_start,
+)
 
 CREATE_FOLDER = """
 from dthreading._client.discovery import embedded
@@ -93,3 +101,15 @@ def test_cure_that_is_interrupted_between_its_moves_leaves_no_empty_group(stoppe
         stopped.run_cure(f"{all_but_last_move}`")
         stopped.run_cure(stopped.read().output.splitlines()[-1])
         assert stopped.count_keys(stopped.read()) == KEYS
+
+
+def test_restore_into_its_directory_advises_no_server(stopped: Host) -> None:
+    with stopped.cell():
+        directory = directory_of(stopped)
+        directory.rename(directory.with_name("old"))
+        options = "--listen", f"unix:{directory.with_name('socket')}", "--data-dir", directory
+        restore = stopped.run(sys.executable, "-m", "replicas.cli", "--restore", stopped.home / "backup", *options)
+        assert restore.code == 0, restore.output
+        assert "dthreading-server --listen" not in restore.output
+        assert "the next program starts it" in restore.output
+        assert stopped.count_keys(stopped.read()) == KEYS_IN_SNAPSHOT
