@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 import logging
 from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +18,7 @@ from replicas.daemon.process.log_output import (
     LogLimiter,
     configure_logging,
     log,
+    say,
 )
 
 
@@ -73,3 +77,13 @@ def test_log_limiter_suppresses_repeats_from_one_host(caplog: pytest.LogCaptureF
     assert "10.0.0.4" in caplog.records[-1].getMessage()
     limiter.warn(1_000, "ended the connection from 10.0.0.3:40000: wrong secret")
     assert "10.0.0.3" in caplog.records[-1].getMessage()
+
+
+@pytest.mark.parametrize("lacking", ["encoding", "fileno"])
+def test_say_writes_to_replaced_stream(tmp_path: Path, lacking: str) -> None:
+    """A `sitecustomize` module may install such a stream."""
+    path = tmp_path / "output"
+    with path.open("wb") as file:
+        stream = codecs.getwriter("utf-8")(file)
+        say("ready", stream if lacking == "encoding" else SimpleNamespace(write=stream.write, flush=stream.flush))
+        assert path.read_bytes() == b"ready\n"
