@@ -112,10 +112,10 @@ _shared_writer: Final = functools.cache(LineWriter)
 
 
 def writer_to(stream: TextIO | None) -> LineWriter | None:
-    """Returns the writer for the stream's descriptor; None if there is no stream or it has no descriptor."""
+    """Returns the writer for the stream's descriptor; None if there is no stream, descriptor or encoding."""
     if stream is None:
         return None
     try:
         return _shared_writer(stream.fileno(), stream.encoding)
-    except (OSError, ValueError):
+    except (AttributeError, OSError, ValueError):  # `sitecustomize` may have replaced it with any writable object
         return None
