@@ -16,7 +16,7 @@ from typing import Any, Final
 import pytest
 
 from tests.faults.mutants import records, search, trial
-from tests.faults.mutants.catalogue import DoesNotApplyError, Mutant, load
+from tests.faults.mutants.catalogue import ROOT, DoesNotApplyError, Mutant, load
 from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.mutants.mutations import FAULTS
 from tests.faults.mutants.records import Recorded, SimulationRun
@@ -53,6 +53,15 @@ def test_mutant_applies_to_current_source(mutant: Mutant) -> None:
     assert set(SIMULATIONS) >= set(mutant.simulations)
     path, tree = mutant.module()
     assert compile(tree, path, "exec") != compile(path.read_bytes(), path, "exec")
+
+
+def test_unit_test_of_every_mutant_exists() -> None:
+    """The deep tests would find a renamed or deleted one only when their part has its turn."""
+    for mutant in MUTANTS.values():
+        if mutant.unit:
+            file, _, test = mutant.unit.partition("::")
+            function, _, _ = test.partition("[")
+            assert f"def {function}(" in (ROOT / file).read_text(encoding="utf-8"), mutant.name
 
 
 def test_every_mutant_has_a_recorded_result() -> None:
