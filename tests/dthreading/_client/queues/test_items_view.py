@@ -11,7 +11,7 @@ from operator import itemgetter, methodcaller
 import pytest
 
 from dthreading import queue
-from dthreading._client.queues import local_backlog
+from dthreading._client.queues import inspection, local_backlog
 from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
 from replicas.objects import KINDS as REPLICATED_KINDS
@@ -147,6 +147,24 @@ def test_shared_queue_beyond_one_answer_has_only_length_and_next_item(size, coun
         list(jobs.queue)
     with jobs.mutex:
         assert (len(jobs.queue), jobs.queue[0]) == (count + 1, bytes(size))
+
+
+def test_listing_of_long_queue_that_shrinks_meanwhile_is_refused(monkeypatch):
+    jobs = queue.Queue(name="jobs")
+    jobs.put_many([bytes(BATCH_BYTES_MAX // 10)] * 10)
+    check = inspection._is_cut_short
+    monkeypatch.setattr(inspection, "_is_cut_short", lambda *arguments: jobs.get() and check(*arguments))
+    with pytest.raises(AttributeError, match="512 KiB"):
+        list(jobs.queue)
+
+
+@pytest.mark.usefixtures("_either_release")
+def test_listing_ignores_put_right_after_its_answer(monkeypatch):
+    jobs = queue.Queue(name="jobs")
+    jobs.put(1)
+    check = inspection._is_cut_short
+    monkeypatch.setattr(inspection, "_is_cut_short", lambda *arguments: jobs.put(2) or check(*arguments))
+    assert list(jobs.queue) == [1]
 
 
 def test_view_inside_put_hook_is_refused():
