@@ -110,7 +110,8 @@ DEADLOCKS = {
         def second():
             c.acquire(), there.wait(), a.acquire()
         def failed(error):
-            sys.excepthook(type(error), error, None)
+            if error is not None:  # the other job goes on, and may be done first
+                sys.excepthook(type(error), error, None)
         pool = ThreadPoolExecutor(2)
         for job in first, second:
             pool.submit(job).add_done_callback(lambda done: failed(done.exception()))
