@@ -32,7 +32,8 @@ LARGE_BYTES = 1_000_000
 HEAD_START_S = 0.2
 """How long the callers get to make their calls. The result must be the same if that is not enough."""
 
-LINK_BYTES_PER_S = 1_250_000
+LINK_BYTES_PER_S = 2_500_000
+"""Both directions share it. Sending and receiving at once needs about 8 Mbit/s each way under the short lease."""
 SLOW_BYTES = 2 * SHORT_LEASE_S * LINK_BYTES_PER_S
 """What is sent over the slow link at once, and then received. Each takes two leases."""
 SLOW_VALUE_BYTES = 200_000
