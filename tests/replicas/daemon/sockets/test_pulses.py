@@ -16,7 +16,6 @@ import pytest
 
 from dthreading._system.platforms import IS_POSIX
 from dthreading.wire.framing import frame
-from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets import peer_dialer, peers, pulses
 from replicas.daemon.sockets.connections import shared_buffer
@@ -325,7 +324,7 @@ def test_tls_handshake_times_out_but_its_lookup_does_not(
             assert attempt.socket.fileno() < 0
             assert not pair.first.peers.absent, "it may only be paused"
             # Checked here, since closing the pair may interrupt an attempt, which is logged too.
-            logged = [(record.levelname, record.args[-1]) for record in caplog.records if record.name == log.name]
+            logged = [(record.levelname, record.args[-1]) for record in caplog.records]
             assert logged == [("INFO", peer_dialer.TLS_TIMED_OUT)]
 
     run(scenario)
