@@ -76,14 +76,15 @@ HANGING = """
 
 
 def test_timeouts_hold_while_the_server_hangs(tmp_path: Path) -> None:
-    """The lease is longer than the test waits. A `spend` that is sent waits for its answer, as any change does."""
+    """The lease is longer than the test waits."""
     pytest.importorskip("django")
     pytest.importorskip("limits")
     outcomes = {
         "cache.get('a')": "failed False",
         "cache.set_many({'a': 1, 'b': 2})": "failed False",
         "storage.incr('a', 60)": "failed False",
-        "asyncio.run(within(0.1, awaited(limiter).spend, 1))": "timed out",  # in the read before a first call
+        "within(0.1, limiter.spend, 1)": "timed out",
+        "asyncio.run(within(0.1, awaited(limiter).spend, 1))": "timed out",
     }
     with Cluster(1, memory=True) as cluster, Programs(cluster.client_environment(), tmp_path) as start:
         site = start(HANGING, DTHREADING_LEASE=600, DTHREADING_PATIENCE=0.1)
