@@ -220,11 +220,16 @@ def test_within_does_not_bypass_a_decorator(tokens):
 # --- older groups and subclasses
 
 
-def test_older_group_takes_amounts_and_keeps_its_calls_when_upgraded(tokens, group):
+def test_older_group_refuses_amounts_and_keeps_its_calls_when_upgraded(tokens, group):
     newer = group.machine.limits
     group.machine.limits = replace(newer, machine_version=SPENDING_SINCE - 1)
     tokens.take()
-    assert tokens.settle(tokens.spend(50), 0)
+    for name, *arguments in ("spend", 1), ("try_spend",), ("retry_after",), ("settle", 1.0, 1):
+        message = rf"RateLimiter.{name}\(\) needs dthreading 0.6.0 or later: upgrade all replicas"
+        with pytest.raises(TypeError, match=message):
+            getattr(tokens, name)(*arguments)
+        with pytest.raises(TypeError, match=message):
+            asyncio.run(getattr(awaited(tokens), name)(*arguments))
     group.machine.limits = newer
     later(group, 3000)
     assert tokens.try_spend(99)

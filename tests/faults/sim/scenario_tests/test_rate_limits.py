@@ -11,13 +11,19 @@ from tests.faults.sim.scenarios.rate_limits import RateLimitsSimulation, plan_of
 from tests.scale import SCALE
 
 
-@pytest.mark.parametrize("seed", [0, 3], ids=["present version", "older version"])
-def test_limit_and_order_are_kept(seed: int) -> None:
-    simulation = RateLimitsSimulation(plan_of(seed))
+def test_limit_and_order_are_kept() -> None:
+    simulation = RateLimitsSimulation(plan_of(0))
     simulation.run()
     seen = simulation.kernel.seen
     assert seen["limiter: a waiter got the whole limit"]
     assert seen["limiter: settled"]
+    assert not seen["limiter: the group is too old"]
+
+
+def test_older_group_stores_only_what_older_leaders_count() -> None:
+    simulation = RateLimitsSimulation(plan_of(3))
+    simulation.run()
+    assert simulation.kernel.seen["limiter: the group is too old"]
 
 
 @pytest.mark.parametrize(

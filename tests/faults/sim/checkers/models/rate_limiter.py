@@ -13,12 +13,13 @@ from typing import Any, Final
 
 from dthreading.wire.classes.program import RATE_LIMITER, Program
 from dthreading.wire.messages import Status
+from dthreading.wire.versions import SPENDING_SINCE
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
 from replicas.classes.worker_messages import CallOutcome, Change, unpack
 from replicas.machine import log_commands
-from tests.faults.sim.checkers.models.base import Waiting
+from tests.faults.sim.checkers.models.base import Caller, Raises, Waiting
 from tests.faults.sim.checkers.models.user_classes import Object
 from tests.faults.sim.classes import DATA
 
@@ -46,6 +47,13 @@ class Limiter(Object):
 
     def _check(self, arguments: tuple[Any, ...]) -> None:
         assert arguments[0] == RATE_LIMITER
+
+    def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if caller.operation != "can_spend":
+            return super().call(caller, arguments)
+        if self.reference.machine_version < SPENDING_SINCE:
+            raise Raises("type")
+        return True
 
     def ran(self, entry: log_commands.Ran) -> None:
         assert entry.now_ms >= self.now_ms, "the object's time went backwards"
@@ -98,18 +106,19 @@ class Limiter(Object):
         return False
 
     def view(self) -> tuple[Any, ...]:
-        return tuple(sorted(grant.amount for grant in self.grants))
+        return tuple([grant.amount for grant in self.grants])
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
-        """Return the stored amounts that the next leader would count."""
+        """Return the stored amounts that the next leader would count. In an older group, it may be of release 0.5.0."""
         if not shown.pickled.image:
             return ()
         image = Image(_loaded())
         image.load(shown.pickled.image, shown.pickled.tables)
         limiter = image.user_object
         stored = [(ends, 1) for ends in limiter._ends]
-        stored += [(receipt + PERIOD_S, amount) for receipt, amount in (limiter._amounts or {}).items()]
-        return tuple(sorted(amount for ends, amount in stored if ends > self.now_ms / 1000))
+        if self.reference.machine_version >= SPENDING_SINCE:
+            stored += [(receipt + PERIOD_S, amount) for receipt, amount in (limiter._amounts or {}).items()]
+        return tuple([amount for ends, amount in stored if ends > self.now_ms / 1000])
 
 
 @cache
