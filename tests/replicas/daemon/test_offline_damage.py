@@ -101,8 +101,8 @@ class Commands:
     def check(self) -> Result:
         return self._run("--check", self.old)
 
-    def recover(self, confirmation: tuple[str, ...] = ("--yes",)) -> Result:
-        return self._run("--recover-unsafe", self.old, "--data-dir", self.new, "--listen", "unix:/new", *confirmation)
+    def recover(self, confirmation: tuple[str, ...] = ("--yes",), address: str = "unix:/new") -> Result:
+        return self._run("--recover-unsafe", self.old, "--data-dir", self.new, "--listen", address, *confirmation)
 
     def continue_in_new(self) -> None:
         shutil.rmtree(self.old)
@@ -230,6 +230,38 @@ def test_refusal_for_damaged_last_write_writes_no_data(commands: Commands) -> No
     before = files(commands.old)
     assert "its last write" in start(commands.old)
     assert files(commands.old) == before
+
+
+@pytest.mark.parametrize(
+    ("version", "address", "is_embedded"),
+    [
+        ("0.10.0 4711\n", "unix:/folder/socket", True),
+        ("0.10.0 4711\n", "127.0.0.1:7450", False),
+        ("0.10.0 4711\n", "unix:/run/locks.sock", False),
+        ("1.2.3\n", "unix:/folder/socket", False),
+        ("shop 12\n", "unix:/folder/socket", False),
+    ],
+)
+def test_recovery_omits_start_command_only_for_embedded_group(
+    commands: Commands, tmp_path: Path, version: str, address: str, *, is_embedded: bool
+) -> None:
+    """A server's directory may have the same name, and the embedded group's data may be moved to a server."""
+    commands.old = tmp_path / "replica"
+    write(commands.old, queue_log())
+    (tmp_path / "version").write_text(version)
+    output = commands.recover(address=address).output
+    assert ("The embedded group uses it" in output) == is_embedded
+    assert (f"dthreading-server --listen {address}" in output) != is_embedded
+
+
+def test_check_takes_no_server_for_embedded_group_beside_another_version_file(
+    commands: Commands, tmp_path: Path
+) -> None:
+    commands.old = tmp_path / "replica"
+    write(commands.old, queue_log())
+    flip(commands.old / LOG, b"item-3")
+    (tmp_path / "version").write_text("1.2.3\n")
+    assert "--join and --replace" in commands.check().output
 
 
 def test_member_whose_log_is_cut_short_is_refused_without_its_mark(commands: Commands) -> None:

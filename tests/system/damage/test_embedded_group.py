@@ -113,3 +113,12 @@ def test_restore_into_its_directory_advises_no_server(stopped: Host) -> None:
         assert "dthreading-server --listen" not in restore.output
         assert "the next program starts it" in restore.output
         assert stopped.count_keys(stopped.read()) == KEYS_IN_SNAPSHOT
+
+
+def test_restore_into_its_directory_for_another_address_advises_a_server(stopped: Host) -> None:
+    with stopped.cell():
+        directory = directory_of(stopped)
+        directory.rename(directory.with_name("old"))
+        options = "--listen", stopped.address(1), "--data-dir", directory
+        restore = stopped.run(sys.executable, "-m", "replicas.cli", "--restore", stopped.home / "backup", *options)
+        assert "dthreading-server --listen" in restore.output
