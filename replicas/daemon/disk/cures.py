@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from dthreading._system.version_file import has_version
 from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
 from replicas.daemon.settings.options import EMBEDDED_DATA
@@ -26,9 +27,14 @@ _DAMAGED: Final = "damaged-"
 _MOVE: Final = "move" if sys.platform == "win32" else "mv"
 
 
-def is_embedded(directory: Path) -> bool:
-    """Whether this is the data directory of an embedded group, whose replica writes the file `version` beside it."""
-    return directory.name == EMBEDDED_DATA and directory.with_name("version").exists()
+def is_embedded(directory: Path, address: str | None = None) -> bool:
+    """Whether this is the data directory of an embedded group, whose replica writes the file `version` beside it.
+
+    `address` is that of a new group. Unless it names the embedded group's socket, the data is meant for a server.
+    """
+    if address is not None and Path(address).name != EMBEDDED_SOCKET:
+        return False
+    return directory.name == EMBEDDED_DATA and has_version(str(directory.parent))
 
 
 def server_cure(directory: Path, address: Address | None = None) -> str:
