@@ -18,7 +18,7 @@ from tests.system.released import revisions
 from tests.system.released.revisions import ROOT
 
 WRITER = """
-    import os, pickle
+    import gc, os, pickle
     from pathlib import Path
     from dthreading import errors
     from dthreading.testing.history import History
@@ -57,6 +57,8 @@ WRITER = """
     lock = history.watch(threading.Lock(name="watched"))
     lock.acquire(), lock.release()
     Path("history").write_text(history.to_json())
+    del history, lock
+    gc.collect()  # in release 0.10.0, a History that lives until the exit may print an error
     say([(type(error).__name__, error.args, vars(error)) for error in raised])  # last, since the reader then starts
     told()
 """
