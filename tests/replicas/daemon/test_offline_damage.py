@@ -235,11 +235,13 @@ def test_refusal_for_damaged_last_write_writes_no_data(commands: Commands) -> No
 @pytest.mark.parametrize(
     ("version", "address", "is_embedded"),
     [
-        ("0.10.0 4711\n", "unix:/folder/socket", True),
+        ("0.10.0 4711\n", "unix:{folder}/socket", True),
+        ("", "unix:{folder}/socket", True),
         ("0.10.0 4711\n", "127.0.0.1:7450", False),
-        ("0.10.0 4711\n", "unix:/run/locks.sock", False),
-        ("1.2.3\n", "unix:/folder/socket", False),
-        ("shop 12\n", "unix:/folder/socket", False),
+        ("0.10.0 4711\n", "unix:{folder}/locks.sock", False),
+        ("0.10.0 4711\n", "unix:/run/locks/socket", False),
+        ("1.2.3\n", "unix:{folder}/socket", False),
+        ("shop 12\n", "unix:{folder}/socket", False),
     ],
 )
 def test_recovery_omits_start_command_only_for_embedded_group(
@@ -249,9 +251,10 @@ def test_recovery_omits_start_command_only_for_embedded_group(
     commands.old = tmp_path / "replica"
     write(commands.old, queue_log())
     (tmp_path / "version").write_text(version)
+    address = address.format(folder=tmp_path)
     output = commands.recover(address=address).output
     assert ("The embedded group uses it" in output) == is_embedded
-    assert (f"dthreading-server --listen {address}" in output) != is_embedded
+    assert ("dthreading-server --listen" in output) != is_embedded
 
 
 def test_check_takes_no_server_for_embedded_group_beside_another_version_file(

@@ -103,6 +103,15 @@ def test_cure_that_is_interrupted_between_its_moves_leaves_no_empty_group(stoppe
         assert stopped.count_keys(stopped.read()) == KEYS
 
 
+def test_cure_of_check_works_for_a_path_through_the_directory_itself(stopped: Host) -> None:
+    """Such a path, as from `--check ../replica`, leads nowhere once the cure has moved the directory."""
+    with stopped.cell():
+        directory = directory_of(stopped)
+        (directory / "identity").unlink()
+        stopped.run_cure(stopped.check(directory / ".." / directory.name).output)
+        assert stopped.count_keys(stopped.read()) == KEYS
+
+
 def test_restore_into_its_directory_advises_no_server(stopped: Host) -> None:
     with stopped.cell():
         directory = directory_of(stopped)
