@@ -32,7 +32,7 @@ def is_embedded(directory: Path, address: str | None = None) -> bool:
 
     `address` is that of a new group. Unless it names the embedded group's socket, the data is meant for a server.
     """
-    if address is not None and Path(address).name != EMBEDDED_SOCKET:
+    if address is not None and address != str(_embedded_address(directory)):
         return False
     return directory.name == EMBEDDED_DATA and has_version(str(directory.parent))
 
@@ -56,13 +56,11 @@ def embedded_cure(directory: Path) -> str:
     The damaged directory stays in its place until the new one is complete. Otherwise a failure, or a program that
     starts meanwhile, would leave an empty group there.
     """
+    if ".." in directory.parts:  # the path may lead through the directory that is moved
+        directory = directory.parent.resolve() / directory.name
     new, old = _unused_names(directory, _RECOVERED, _DAMAGED)
-    address = Address("", 0, str(directory.with_name(EMBEDDED_SOCKET)))
-    if len(str(address).encode(errors="replace")) > ADDRESS_BYTES_MAX:
-        # Any address will do, since a group of one takes the one that it starts at.
-        address = Address("", 0, f"{directory.anchor}{EMBEDDED_SOCKET}")
     steps = (
-        f"{_recover_command(directory, new, address)} --yes",
+        f"{_recover_command(directory, new, _embedded_address(directory))} --yes",
         shell_line(_MOVE, directory, old),
         shell_line(_MOVE, new, directory),
     )
@@ -107,6 +105,15 @@ def shell_line(program: str, *arguments: object) -> str:
     if sys.platform == "win32":
         return " ".join(word if shlex.quote(word) == word else f'"{word}"' for word in words)
     return shlex.join(words)
+
+
+def _embedded_address(directory: Path) -> Address:
+    """The address with which a new group is made for the embedded group's data directory."""
+    address = Address("", 0, str(directory.with_name(EMBEDDED_SOCKET)))
+    if len(str(address).encode(errors="replace")) <= ADDRESS_BYTES_MAX:
+        return address
+    # Any address will do, since a group of one takes the one that it starts at.
+    return Address("", 0, f"{directory.anchor}{EMBEDDED_SOCKET}")
 
 
 def _recover_command(directory: Path, new: Path, address: Address) -> str:
