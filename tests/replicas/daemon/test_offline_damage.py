@@ -236,6 +236,7 @@ def test_refusal_for_damaged_last_write_writes_no_data(commands: Commands) -> No
     ("version", "address", "is_embedded"),
     [
         ("0.10.0 4711\n", "unix:{folder}/socket", True),
+        ("0.10.0 4711\n", "unix:{folder}/link/socket", True),
         ("", "unix:{folder}/socket", True),
         ("0.10.0 4711\n", "127.0.0.1:7450", False),
         ("0.10.0 4711\n", "unix:{folder}/locks.sock", False),
@@ -251,8 +252,8 @@ def test_recovery_omits_start_command_only_for_embedded_group(
     commands.old = tmp_path / "replica"
     write(commands.old, queue_log())
     (tmp_path / "version").write_text(version)
-    address = address.format(folder=tmp_path)
-    output = commands.recover(address=address).output
+    (tmp_path / "link").symlink_to(tmp_path)
+    output = commands.recover(address=address.format(folder=tmp_path)).output
     assert ("The embedded group uses it" in output) == is_embedded
     assert ("dthreading-server --listen" in output) != is_embedded
 
