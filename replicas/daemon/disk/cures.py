@@ -32,9 +32,11 @@ def is_embedded(directory: Path, address: str | None = None) -> bool:
 
     `address` is that of a new group. Unless it names the embedded group's socket, the data is meant for a server.
     """
-    if address is not None and address != str(_embedded_address(directory)):
+    if directory.name != EMBEDDED_DATA or not has_version(str(directory.parent)):
         return False
-    return directory.name == EMBEDDED_DATA and has_version(str(directory.parent))
+    if address is None:
+        return True
+    return os.path.realpath(address.removeprefix("unix:")) == os.path.realpath(_embedded_address(directory).path)
 
 
 def server_cure(directory: Path, address: Address | None = None) -> str:
