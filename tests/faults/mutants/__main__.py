@@ -21,7 +21,7 @@ from tests.faults.mutants import records
 from tests.faults.mutants.catalogue import Mutant, load
 from tests.faults.mutants.records import Recorded
 from tests.faults.mutants.search import Found, search
-from tests.faults.mutants.trial import SIMULATIONS
+from tests.faults.mutants.trial import simulations
 
 SEEDS = 200
 """Every mutant should be caught within this many seeds of a simulation."""
@@ -86,7 +86,7 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=SEEDS, help="seeds of each simulation to try per mutant")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--jobs", type=int, default=2, help="the number of parallel processes")
-    parser.add_argument("--only", choices=SIMULATIONS, help="search only this simulation")
+    parser.add_argument("--only", choices=simulations(), help="search only this simulation")
     parser.add_argument("--record", action="store_true", help="save the results in recorded.json")
     parser.add_argument("--again", action="store_true", help="try each mutant's recorded run first")
     parser.add_argument("--list", action="store_true", help="describe each mutant without running anything")

@@ -20,7 +20,7 @@ from tests.faults.mutants.catalogue import ROOT, DoesNotApplyError, Mutant, load
 from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.mutants.mutations import FAULTS
 from tests.faults.mutants.records import Recorded, SimulationRun
-from tests.faults.mutants.trial import BROKEN, CHANGING, NO_MUTANT, SIMULATIONS
+from tests.faults.mutants.trial import BROKEN, NO_MUTANT
 from tests.faults.mutants.unit_runner import FirstFailure
 from tests.faults.sim.conftest import CONSENSUS_SEEDS, GROUP_SEEDS, PROGRAM_SEEDS
 from tests.faults.sim.scenario_tests import (
@@ -50,7 +50,7 @@ SEARCH_AGAIN = "record it again with: python -m tests.faults.mutants --record "
 def test_mutant_applies_to_current_source(mutant: Mutant) -> None:
     """Exactly one function matches the mutant, and the mutation changes its code."""
     assert mutant.wrong.endswith(".")
-    assert set(SIMULATIONS) >= set(mutant.simulations)
+    assert set(trial.simulations()) >= set(mutant.simulations)
     path, tree = mutant.module()
     assert compile(tree, path, "exec") != compile(path.read_bytes(), path, "exec")
 
@@ -127,7 +127,7 @@ def test_unit_tests_pass_without_mutants() -> None:
 TESTED_ANYWAY: Final = {
     "consensus": CONSENSUS_SEEDS,
     "group": GROUP_SEEDS,
-    "members": CHANGING,
+    "members": GROUP_SEEDS // 10,
     "programs": PROGRAM_SEEDS,
     "containers": test_containers.SEEDS,
     "coroutines": test_coroutines.SEEDS,

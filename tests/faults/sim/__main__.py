@@ -1,58 +1,82 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Long runs on all cores: `python -m tests.faults.sim --minutes 60` (or `--simulations 2000`), then a summary.
+"""Long runs of all scenarios on all cores: `python -m tests.faults.sim --minutes 60`, then a summary.
 
-The first seed, which is new each time, goes to stderr, and so does the progress once a minute. Each failing simulation
-is shrunk and shown with the command that replays it. The exit code is 1 if any failed. Ctrl-C ends the run early and
-prints the summary so far.
+With `--minutes`, each scenario gets its share of the CPU time. With `--simulations` or `--each`, it gets its share of
+the simulations, so that the same command with the same `--first` repeats the run. If both a time and a count are given,
+the run ends at the first that is reached.
+
+Each scenario takes consecutive seeds. The first seed, which is new each time, goes to stderr, and so does the progress
+once a minute. Each failing simulation is shrunk and shown with the command that replays it. The exit code is 1 if any
+failed. SIGINT or SIGTERM ends the run early and prints the summary so far.
 """
 
 from __future__ import annotations
 
 import argparse
+import functools
 import os
 import random
 import signal
 import sys
 import time
-from collections import deque
-from collections.abc import Iterator
-from concurrent.futures import Future, ProcessPoolExecutor
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, as_completed, wait
 
-from tests.faults.sim.batch import simulations
-from tests.faults.sim.runner import DRAWN, PROGRAMS, in_long_run, shrunk
-from tests.faults.sim.summary import NOTHING, Tally
+from tests.faults.sim.batch import Result, simulate
+from tests.faults.sim.runner import Options, shrunk
+from tests.faults.sim.scenario_list import SCENARIOS
+from tests.faults.sim.summary import NOTHING, Tally, table
 
 FIRST_SEEDS = range(10**9)
 """Where a run may start. There are so many that two runs hardly ever try the same seed."""
-SIMULATIONS_PER_TASK = 5
+MINUTES = 5.0
+"""The length of a run that is given neither a time nor a count."""
+GUESSED_CPU_S = 2.0
+"""What a simulation is assumed to cost until the first of its scenario has ended."""
 PROGRESS_S = 60.0
 """The interval between progress reports."""
 SHRINK_AT_MOST = 10
 """How many failures are shrunk. Beyond that, they most likely have the same cause."""
 
 
-def _tasks(options: argparse.Namespace) -> Iterator[range]:
-    end = time.monotonic() + options.minutes * 60
-    first = options.first
-    while (time.monotonic() < end) if options.minutes else (first < options.first + options.simulations):
-        last = first + SIMULATIONS_PER_TASK
-        yield range(first, last if options.minutes else min(last, options.first + options.simulations))
-        first = last
+def _tasks(options: argparse.Namespace, tallies: Mapping[str, Tally]) -> Iterator[tuple[str, int]]:
+    """Yield the scenario and the seed of each simulation. The caller keeps `tallies` up to date."""
+    is_counted = bool(options.simulations or options.each)
+    minutes = options.minutes or (float("inf") if is_counted else MINUTES)
+    end_s = time.monotonic() + minutes * 60
+    begun = Counter[str]()
+
+    def used(name: str) -> float:
+        tally = tallies[name]
+        cpu_s = tally.cpu_s / tally.simulations if tally.simulations else GUESSED_CPU_S
+        return begun[name] * (1.0 if is_counted else cpu_s) / SCENARIOS[name].share
+
+    while time.monotonic() < end_s:
+        wanted = [name for name in tallies if begun[name] < options.each]
+        if is_counted and not wanted and begun.total() >= options.simulations:
+            return
+        name = min(wanted or tallies, key=used)
+        yield name, options.first + begun[name]
+        begun[name] += 1
 
 
-def _results(options: argparse.Namespace) -> Iterator[tuple[Tally, list[tuple[int, str]]]]:
-    """Yield the results of the tasks, submitting only a few ahead so that the time limit is respected."""
-    with ProcessPoolExecutor(options.jobs, initializer=signal.signal, initargs=(signal.SIGINT, signal.SIG_IGN)) as pool:
-        pending = deque[Future[tuple[Tally, list[tuple[int, str]]]]]()
-        try:
-            for task in _tasks(options):
-                pending.append(pool.submit(simulations, task, PROGRAMS if options.programs else DRAWN))
-                if len(pending) > 2 * options.jobs:
-                    yield pending.popleft().result()
-            for result in pending:
-                yield result.result()
-        except KeyboardInterrupt:
-            pool.shutdown(cancel_futures=True)
+def _prepare_worker() -> None:
+    """Leave Ctrl-C to the main process, and do not inherit its handler of SIGTERM."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+def _results(tasks: Iterator[tuple[str, int]], jobs: int) -> Iterator[Result]:
+    """Yield the results of the tasks, taking a task only when a worker is free so that the time limit is respected."""
+    with ProcessPoolExecutor(jobs, initializer=_prepare_worker) as pool:
+        pending = set[Future[Result]]()
+        for task in tasks:
+            pending.add(pool.submit(simulate, *task))
+            if len(pending) == jobs:
+                done, pending = wait(pending, return_when=FIRST_COMPLETED)
+                yield from (future.result() for future in done)
+        yield from (future.result() for future in as_completed(pending))
 
 
 def _error_of(traceback: str) -> str:
@@ -61,40 +85,55 @@ def _error_of(traceback: str) -> str:
     return next((line[:200] for line in lines if line and not line[0].isspace()), "nothing was said")
 
 
-def main(argv: list[str] | None = None) -> int:
-    """Run the command."""
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.sim", description=__doc__)
     parser.add_argument("--minutes", type=float, default=0.0, help="run for this many minutes")
-    parser.add_argument("--simulations", type=int, default=100, help="or run this many simulations")
+    parser.add_argument("--simulations", type=int, default=0, help="run at least this many simulations in all")
+    parser.add_argument("--each", type=int, default=0, help="run at least this many of each scenario")
     parser.add_argument("--first", type=int, default=random.choice(FIRST_SEEDS), help="the first seed; new by default")
-    parser.add_argument("--programs", action="store_true", help="run only the simulations of user programs")
+    parser.add_argument("--only", nargs="+", choices=SCENARIOS, default=SCENARIOS, help="run only these scenarios")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
-    options = parser.parse_args(argv)
-    print(f"starting from seed {options.first}", file=sys.stderr, flush=True)
-    total, failures = NOTHING, []
+    return parser
+
+
+def _search(options: argparse.Namespace, tallies: dict[str, Tally], failures: list[Result]) -> None:
+    """Run the simulations, and add their results to `tallies` and `failures`."""
     told_s = begun_s = time.monotonic()
-    for tally, failed in _results(options):
-        total = total.plus(tally)
-        failures += failed
-        for seed, what in failed:
-            print(f"seed {seed} failed: {_error_of(what)}", file=sys.stderr, flush=True)
+    for result in _results(_tasks(options, tallies), options.jobs):
+        tallies[result.scenario] = tallies[result.scenario].plus(result.tally)
+        if result.failure:
+            failures.append(result)
+            print(f"{result.scenario} {result.seed} failed: {_error_of(result.failure)}", file=sys.stderr, flush=True)
         if time.monotonic() - told_s >= PROGRESS_S:
             told_s = time.monotonic()
-            print(
-                f"after {(told_s - begun_s) / 60:.0f} minutes: {total.simulations} simulations, {len(failures)} failed",
-                file=sys.stderr,
-                flush=True,
-            )
-    chosen = PROGRAMS if options.programs else DRAWN
-    for count, (seed, what) in enumerate(failures):
-        print(f"seed {seed}: {what}")
-        if count < SHRINK_AT_MOST:
-            print("the smallest simulation with this failure:", shrunk(seed, in_long_run(seed, chosen)).command(seed))
-    # The coverage goals do not apply to the simulations of programs.
-    print(*(line for line in total.lines() if not (options.programs and line.endswith("NEVER"))), sep="\n")
-    print(f"{len(failures)} failed" if failures else "none failed")
+            count = sum(tally.simulations for tally in tallies.values())
+            progress = f"after {(told_s - begun_s) / 60:.0f} minutes: {count} simulations, {len(failures)} failed"
+            print(progress, file=sys.stderr, flush=True)
+
+
+def main(argv: list[str] | None = None) -> int:
+    """Run the command."""
+    options = _parser().parse_args(argv)
+    tallies = dict.fromkeys(options.only, NOTHING)
+    failures: list[Result] = []
+    try:
+        print(f"starting from seed {options.first}", file=sys.stderr, flush=True)
+        _search(options, tallies, failures)
+        for scenario, seed, _, _ in failures[:SHRINK_AT_MOST]:
+            print("the smallest simulation with its failure:", shrunk(seed, Options(scenario)).command(seed))
+    except KeyboardInterrupt:
+        print("interrupted", file=sys.stderr, flush=True)
+    for result in failures:
+        print(f"{result.scenario} {result.seed}: {result.failure}")
+    total = functools.reduce(Tally.plus, tallies.values())
+    # The coverage goals apply only to all scenarios together.
+    has_all = tallies.keys() == SCENARIOS.keys()
+    print(*(line for line in total.lines() if has_all or not line.endswith("NEVER")), *table(tallies), sep="\n")
+    print(f"{total.failed or 'none'} of {total.simulations} simulations failed")
     return int(bool(failures))
 
 
 if __name__ == "__main__":
+    for number in signal.SIGINT, signal.SIGTERM:
+        signal.signal(number, signal.default_int_handler)
     sys.exit(main())

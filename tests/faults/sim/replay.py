@@ -11,12 +11,10 @@ import argparse
 import sys
 import traceback
 from collections import deque
-from collections.abc import Callable
-from typing import Any
 
 from tests.faults.sim.consensus.simulation import SIZES, ConsensusSimulation
-from tests.faults.sim.group.simulation import Simulation
-from tests.faults.sim.runner import Options, shrunk, simulation_of
+from tests.faults.sim.runner import Options, shrunk
+from tests.faults.sim.scenario_list import SCENARIOS
 from tests.faults.sim.trace_format import TraceFilter
 
 
@@ -38,28 +36,7 @@ def run(seed: int, replicas: int | None = None) -> ConsensusSimulation:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.sim.replay", description=__doc__)
-    parser.add_argument(
-        "what",
-        choices=(
-            "group",
-            "programs",
-            "coroutines",
-            "read-write",
-            "containers",
-            "queues",
-            "delays",
-            "queue-endings",
-            "deadlocks",
-            "database",
-            "keeping",
-            "partitions",
-            "transactions",
-            "slow-disks",
-            "signals",
-            "pauses",
-            "consensus",
-        ),
-    )
+    parser.add_argument("scenario", choices=SCENARIOS)
     parser.add_argument("seed", type=int)
     parser.add_argument("--replicas", type=int)
     parser.add_argument("--clients", type=int)
@@ -79,15 +56,12 @@ def main(argv: list[str] | None = None) -> int:
     options = _parser().parse_args(argv)
     story: deque[str] = deque(maxlen=options.lines)
     tell = TraceFilter(story.append, options.object, options.session)
-    simulation: Any
-    if options.what == "consensus":
-        simulation = ConsensusSimulation(
-            options.seed, replicas=options.replicas or SIZES[options.seed % len(SIZES)], story=tell
-        )
+    chosen = _chosen(options)
+    plan = chosen.plan(options.seed)
+    print(*plan.clients, *plan.faults, *plan.actions, sep="\n")
+    simulation = chosen.simulation(options.seed, tell)
+    if isinstance(simulation, ConsensusSimulation):
         print(simulation.faults)
-    else:
-        simulation = _group(options, tell)
-        print(*simulation.plan.clients, *simulation.plan.faults, *simulation.plan.actions, sep="\n")
     failed = False
     try:
         simulation.run()
@@ -100,33 +74,19 @@ def main(argv: list[str] | None = None) -> int:
     return int(failed)
 
 
-def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulation:
+def _chosen(options: argparse.Namespace) -> Options:
     chosen = Options(
+        options.scenario,
         replicas=options.replicas,
         clients=options.clients,
         faults_s=options.seconds,
         core_only=options.core_only,
         without=tuple(filter(None, options.without.split(","))),
-        programs=options.what == "programs",
-        coroutines=options.what == "coroutines",
-        containers=options.what == "containers",
-        queues=options.what == "queues",
-        delays=options.what == "delays",
-        queue_endings=options.what == "queue-endings",
-        read_write=options.what == "read-write",
-        deadlocks=options.what == "deadlocks",
-        database=options.what == "database",
-        keeping=options.what == "keeping",
-        partitions=options.what == "partitions",
-        transactions=options.what == "transactions",
-        slow_disks=options.what == "slow-disks",
-        signals=options.what == "signals",
-        pauses=options.what == "pauses",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))
         print(chosen.command(options.seed))
-    return simulation_of(chosen.plan(options.seed), tell)
+    return chosen
 
 
 if __name__ == "__main__":

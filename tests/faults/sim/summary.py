@@ -8,7 +8,7 @@ and those not reached are listed.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from dthreading.wire import messages as wire
@@ -50,6 +50,7 @@ class Tally(NamedTuple):
     """The totals of one or more simulations."""
 
     simulations: int
+    failed: int
     simulated_s: float
     cpu_s: float
     calls: int
@@ -59,6 +60,7 @@ class Tally(NamedTuple):
         """Return the sum of two tallies."""
         return Tally(
             self.simulations + other.simulations,
+            self.failed + other.failed,
             self.simulated_s + other.simulated_s,
             self.cpu_s + other.cpu_s,
             self.calls + other.calls,
@@ -82,4 +84,12 @@ class Tally(NamedTuple):
         return [what for what in expected() if not self.seen[what]]
 
 
-NOTHING = Tally(0, 0.0, 0.0, 0, Counter())
+NOTHING = Tally(0, 0, 0.0, 0.0, 0, Counter())
+
+
+def table(tallies: Mapping[str, Tally]) -> Iterable[str]:
+    """Yield a heading, and a row for each scenario."""
+    width = max(map(len, ["scenario", *tallies]))
+    yield f"{'scenario':{width}}  simulations  failed  s of CPU"
+    for name, tally in tallies.items():
+        yield f"{name:{width}}  {tally.simulations:11}  {tally.failed:6}  {tally.cpu_s:8.0f}"

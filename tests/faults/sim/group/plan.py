@@ -97,31 +97,6 @@ class Plan(NamedTuple):
     """The authenticating clients, if any. All other clients are trusted."""
     brings: tuple[ClassInstall, ...] = ()
     """The installations of user classes, if any."""
-    programs: bool = False
-    """Whether its clients run user programs (see scenarios/user_programs.py)."""
-    keeping: bool = False
-    """Whether those programs keep locks (see scenarios/kept_locks.py)."""
-    coroutines: bool = False
-    containers: bool = False
-    """Whether its programs share containers."""
-    read_write: bool = False
-    """Whether its programs share a ReadWriteLock (see scenarios/read_write_lock.py)."""
-    deadlocks: bool = False
-    """Whether its programs deadlock (see scenarios/deadlocks.py)."""
-    queues: bool = False
-    """Whether its clients use batches and blocks (see scenarios/queue_blocks.py)."""
-    database: bool = False
-    """Whether a database keeps the log (see scenarios/database.py)."""
-    partitions: bool = False
-    """Whether its faults are lasting partitions (see scenarios/partitions.py)."""
-    transactions: bool = False
-    """Whether its programs commit transactions (see scenarios/transactions.py)."""
-    slow_disks: bool = False
-    """Whether all its disks become slow (see scenarios/slow_disks.py)."""
-    signals: bool = False
-    """Whether its programs send signals through semaphores (see scenarios/signals.py)."""
-    pauses: bool = False
-    """Whether its processes are paused between their calls (see scenarios/pauses.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
         """Return the plan without the named parts."""

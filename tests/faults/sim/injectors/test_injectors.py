@@ -17,7 +17,7 @@ from tests.faults.sim.group.replica import PLACES
 from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.injectors import permanent
 from tests.faults.sim.injectors.common import leads
-from tests.faults.sim.runner import MENU
+from tests.faults.sim.scenarios.general import MENU
 
 pytestmark = pytest.mark.deep
 

@@ -11,23 +11,12 @@ import pytest
 from replicas.replica.audits.auditor import Auditor
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import AuditDigests
-from tests.faults.sim.group.simulation import Simulation
-from tests.faults.sim.runner import DRAWN
-from tests.faults.sim.runner import simulation_of as drawn_simulation
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 pytestmark = pytest.mark.deep
 
 SEEDS = range(8 * SCALE)
-AUDIT_MS = 300
-
-
-def simulation_of(seed: int) -> Simulation:
-    """Return a simulation whose leader audits the states several times a second."""
-    simulation = drawn_simulation(DRAWN.plan(seed))
-    for program in simulation.programs.values():
-        program.audit_ms = AUDIT_MS
-    return simulation
 
 
 @pytest.fixture
@@ -47,8 +36,7 @@ def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_audit_reports_no_divergence_among_correct_replicas(seed: int, heard: list[int]) -> None:
     """The states match despite crashes, lost messages, damaged disks and restarts from snapshots."""
-    simulation = simulation_of(seed)
-    simulation.run()  # a reported divergence would fail it
+    simulation = run_group(seed, Options("audits"))  # a reported divergence would fail it
     assert len(set(heard)) > 5
     cores = [host.core for host in simulation.hosts.values() if isinstance(host.core, Replica)]
     assert not any(core._auditor._reported_parts or core._auditor._reported for core in cores)

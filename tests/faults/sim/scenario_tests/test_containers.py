@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import CONTAINERS, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 SEEDS = 12 * SCALE
@@ -14,7 +14,7 @@ SEEDS = 12 * SCALE
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_writes_are_atomic_and_happen_once(seed: int) -> None:
     """The reference checks each log entry, and the programs check their threads' results."""
-    seen = run_group(seed, CONTAINERS).kernel.seen
+    seen = run_group(seed, Options("containers")).kernel.seen
     assert seen["container: a write came too late"]
     assert seen["container: an entry has expired"]
     assert seen["containers: a wait has ended"]

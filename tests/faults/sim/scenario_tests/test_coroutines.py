@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import COROUTINES, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 SEEDS = 16 * SCALE
@@ -14,7 +14,7 @@ SEEDS = 16 * SCALE
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_task_cancellation_leaks_nothing(seed: int) -> None:
     """Each call behaves as docs/failures.md says."""
-    seen = run_group(seed, COROUTINES).kernel.seen
+    seen = run_group(seed, Options("coroutines")).kernel.seen
     if seed % 2 == 0:  # no outage lasts a whole lease, so nearly all rounds count
         assert seen["coroutines: cancelled"] > 50
         assert seen["coroutines: void"] < seen["coroutines: rounds"] / 4
@@ -23,4 +23,4 @@ def test_task_cancellation_leaks_nothing(seed: int) -> None:
 @pytest.mark.deep
 def test_same_seed_gives_same_trace() -> None:
     """Otherwise a failure could not be replayed."""
-    assert run_group(1, COROUTINES).kernel.trace == run_group(1, COROUTINES).kernel.trace
+    assert run_group(1, Options("coroutines")).kernel.trace == run_group(1, Options("coroutines")).kernel.trace

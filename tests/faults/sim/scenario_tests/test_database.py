@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.group.plan import CLASSES_FIRST
-from tests.faults.sim.runner import DATABASE, run_group
+from tests.faults.sim.runner import Options, run_group
 
 MET = (
     "database: a snapshot is saved",
@@ -17,15 +17,15 @@ MET = (
 
 
 def test_database_scenario_reaches_coverage_goals() -> None:
-    met = {what for seed in range(4) for what in run_group(seed, DATABASE).kernel.seen}
+    met = {what for seed in range(4) for what in run_group(seed, Options("database")).kernel.seen}
     assert [what for what in MET if what not in met] == []
 
 
 def test_user_classes_run_on_database_log() -> None:
-    assert run_group(CLASSES_FIRST, DATABASE).kernel.seen["object: another call let one go on"]
+    assert run_group(CLASSES_FIRST, Options("database")).kernel.seen["object: another call let one go on"]
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(4, 20))
 def test_database_scenario_passes(seed: int) -> None:
-    assert run_group(seed, DATABASE).watch.top
+    assert run_group(seed, Options("database")).watch.top

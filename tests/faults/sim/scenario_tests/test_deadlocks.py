@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import DEADLOCKS, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 SEEDS = 24 * SCALE
@@ -14,6 +14,6 @@ SEEDS = 24 * SCALE
 @pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, SEEDS))])
 def test_deadlocks_are_detected_without_false_positives(seed: int) -> None:
     """The simulation does the checking. A fault-free one must produce some deadlocks."""
-    seen = run_group(seed, DEADLOCKS).kernel.seen
+    seen = run_group(seed, Options("deadlocks")).kernel.seen
     if seed % 3 == 0:
         assert seen["deadlocks: warns"] >= seen["deadlocks: raises"] > 0

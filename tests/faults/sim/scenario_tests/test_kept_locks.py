@@ -12,7 +12,7 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.test_checkers import Group
-from tests.faults.sim.runner import KEEPING, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.replicas.machine.random_log import check
 from tests.scale import SCALE
 
@@ -22,7 +22,7 @@ SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in ran
 @pytest.mark.parametrize("seed", SEEDS)
 def test_kept_lock_or_semaphore_never_has_too_many_holders(seed: int) -> None:
     """Also, fences increase, a free lock is granted, and no hold is lost in a live session or leaked."""
-    assert run_group(seed, KEEPING).kernel.seen["keeping: a local hold"]
+    assert run_group(seed, Options("keeping")).kernel.seen["keeping: a local hold"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -15,7 +15,8 @@ from tests.faults.sim.checkers.invariants.members import MembersMonitor
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.group.plan import Action, Fault, Menu, Plan, drawn
-from tests.faults.sim.runner import MENU, Options, simulation_of
+from tests.faults.sim.runner import Options
+from tests.faults.sim.scenarios.general import MENU, simulation_of
 from tests.faults.sim.scenarios.membership import MembershipSimulation
 
 FAULTS_US = 12_000_000

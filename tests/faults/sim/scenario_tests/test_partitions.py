@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import PARTITIONS, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 SEEDS = 6 * SCALE
@@ -14,6 +14,6 @@ SEEDS = 6 * SCALE
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_client_with_path_to_leader_is_served_during_partition(seed: int) -> None:
-    simulation = run_group(seed, PARTITIONS)
+    simulation = run_group(seed, Options("partitions"))
     for fault in simulation.plan.faults:
         assert simulation.kernel.seen[f"served in a partition: {fault.kind}"]

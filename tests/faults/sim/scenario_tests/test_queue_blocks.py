@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import DELAYS, QUEUE_ENDINGS, QUEUES, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 SEEDS = 18 * SCALE
@@ -15,23 +15,23 @@ SEEDS = 18 * SCALE
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_blocks_acknowledge_exactly_their_items(seed: int) -> None:
     """The reference checks each log entry, and the history checker what the clients saw."""
-    assert run_group(seed, QUEUES).kernel.seen["jobs: a block was done"]
+    assert run_group(seed, Options("queues")).kernel.seen["jobs: a block was done"]
 
 
 def test_queue_scenario_uses_up_deliveries() -> None:
     """Most seeds do, but a change to the product can change which."""
-    assert any(run_group(seed, QUEUES).kernel.seen["jobs: an item has failed"] for seed in range(SEEDS))
+    assert any(run_group(seed, Options("queues")).kernel.seen["jobs: an item has failed"] for seed in range(SEEDS))
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 6))])
 def test_delayed_items_are_neither_early_nor_lost(seed: int) -> None:
-    seen = run_group(seed, DELAYS).kernel.seen
+    seen = run_group(seed, Options("delays")).kernel.seen
     assert seen["jobs: a delayed item has come"]
     assert seen["jobs: a block was done"]
 
 
 def test_queues_are_cleared_retried_and_shut_down() -> None:
-    seen = run_group(0, QUEUE_ENDINGS).kernel.seen
+    seen = run_group(0, Options("queue-endings")).kernel.seen
     assert seen["rounds: a round has ended"]
     assert seen["rounds: clear found items"]
     assert seen["rounds: retry_failed found items"]

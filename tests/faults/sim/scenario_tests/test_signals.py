@@ -6,14 +6,14 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.replay import main as replay
-from tests.faults.sim.scenarios.signals import MEMORY, Variant, simulation_of
+from tests.faults.sim.runner import Options, run_group
+from tests.faults.sim.scenarios.signals import MEMORY, Variant
 from tests.scale import SCALE
 
 
 @pytest.mark.parametrize("variant", Variant, ids=lambda variant: variant.name.lower())
 def test_signals_are_neither_lost_nor_doubled(variant: Variant) -> None:
-    simulation = simulation_of(variant.value)
-    simulation.run()
+    simulation = run_group(variant.value, Options("signals"))
     seen = simulation.kernel.seen
     assert bool(seen["signals: refused by an old group"]) == (variant is Variant.UPGRADE)
     if variant is Variant.PAUSES:
@@ -29,4 +29,4 @@ def test_permits_of_a_silently_killed_holder_return_when_they_are_wanted() -> No
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(100, 100 + 8 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
-    simulation_of(seed).run()
+    run_group(seed, Options("signals"))

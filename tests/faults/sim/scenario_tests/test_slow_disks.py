@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import DRAWN, SLOW_DISKS, in_long_run, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.faults.sim.scenarios.slow_disks import KINDS
 from tests.scale import SCALE
 
@@ -17,7 +17,7 @@ SEEDS = 40 * SCALE
     "seed", [pytest.param(seed, marks=[pytest.mark.deep] if seed >= len(KINDS) else []) for seed in range(SEEDS)]
 )
 def test_group_makes_progress_on_slow_disks(seed: int) -> None:
-    simulation = run_group(seed, SLOW_DISKS)
+    simulation = run_group(seed, Options("slow-disks"))
     (fault,) = simulation.plan.faults
     assert simulation.kernel.seen[f"slow disks: {fault.kind}"]
     if fault.kind == "follower returns":
@@ -27,24 +27,19 @@ def test_group_makes_progress_on_slow_disks(seed: int) -> None:
 @pytest.mark.parametrize("seed", [2357, 530064794])
 def test_candidate_that_waits_for_several_syncs_is_not_outbid(seed: int) -> None:
     """Five replicas take up to two seconds for a sync. Some promise long before the candidate can lead."""
-    run_group(seed, SLOW_DISKS)
+    run_group(seed, Options("slow-disks"))
 
 
 def test_slow_leader_hands_over_to_quickest_follower() -> None:
     """Several followers have every entry, and the first of them has a slow disk too."""
-    run_group(700621, SLOW_DISKS)
+    run_group(700621, Options("slow-disks"))
 
 
 def test_election_ends_after_two_replicas_have_won_one_round() -> None:
     """The successor's promise takes longer than another follower's timeout. Each winner then outbids the other once."""
-    run_group(464496830, SLOW_DISKS)
+    run_group(464496830, Options("slow-disks"))
 
 
 @pytest.mark.parametrize("seed", [700297, 700337])
 def test_read_that_shares_a_slow_sync_with_a_later_write_is_not_late(seed: int) -> None:
-    run_group(seed, SLOW_DISKS)
-
-
-def test_long_run_includes_every_kind_of_slow_disks() -> None:
-    plans = [in_long_run(seed, DRAWN).plan(seed) for seed in range(40)]
-    assert {plan.faults[0].kind for plan in plans if plan.slow_disks} == set(KINDS)
+    run_group(seed, Options("slow-disks"))

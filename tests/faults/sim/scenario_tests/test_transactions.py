@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from tests.faults.sim.runner import TRANSACTIONS, run_group
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 SEEDS = 8 * SCALE
@@ -24,12 +24,12 @@ EVENTS = {
 
 
 def test_bank_keeps_its_total_and_each_job_counts_once() -> None:
-    seen = run_group(0, TRANSACTIONS).kernel.seen
+    seen = run_group(0, Options("transactions")).kernel.seen
     assert seen["bank: audited"]
     assert seen["pipeline: checked"]
 
 
 @pytest.mark.deep
 def test_invariants_hold_for_each_way_to_wait_or_fail() -> None:
-    seen = sum((run_group(seed, TRANSACTIONS).kernel.seen for seed in range(1, SEEDS)), Counter())
+    seen = sum((run_group(seed, Options("transactions")).kernel.seen for seed in range(1, SEEDS)), Counter())
     assert not EVENTS - seen.keys()

@@ -5,19 +5,17 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.scenarios.uploads import simulation_of
+from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
 
 def test_session_and_reads_outlast_uploads() -> None:
-    simulation = simulation_of(0)
-    simulation.run()
+    simulation = run_group(0, Options("uploads"))
     assert simulation.kernel.seen["uploads: a read waited for more than a lease"]
 
 
 def test_put_reports_its_outcome_despite_reconnections_and_a_quota() -> None:
-    simulation = simulation_of(1)
-    simulation.run()
+    simulation = run_group(1, Options("uploads"))
     assert simulation.kernel.seen["uploads: resent a call"]
     assert simulation.kernel.seen["uploads: refused by the quota"]
 
@@ -25,4 +23,4 @@ def test_put_reports_its_outcome_despite_reconnections_and_a_quota() -> None:
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(100, 100 + 4 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
-    simulation_of(seed).run()
+    run_group(seed, Options("uploads"))

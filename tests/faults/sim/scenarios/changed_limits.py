@@ -42,7 +42,6 @@ def plan_of(seed: int) -> Plan:
         clients=tuple(Part(name, ("semaphores", "queues"), 0.1) for name in kept_locks.PARTS),
         faults=strikes,
         moments=tuple(strike.at_us for strike in strikes),
-        keeping=True,
     )
 
 

@@ -32,7 +32,7 @@ def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: that of user programs, with the programs below."""
     plan = user_programs.plan_of(seed)
     uses = tuple(ContainersSimulation.kinds)
-    return plan._replace(clients=tuple(part._replace(uses=uses) for part in plan.clients), containers=True)
+    return plan._replace(clients=tuple(part._replace(uses=uses) for part in plan.clients))
 
 
 @contextmanager

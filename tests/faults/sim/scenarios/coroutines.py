@@ -50,7 +50,6 @@ def plan_of(seed: int) -> Plan:
         delay_us=rng.choice(((100, 3_000), (1_000, 10_000))),
         clients=tuple(Part(f"c{number}", ("cancelling",), 0.0) for number in (1, 2)),
         faults=tuple(strikes),
-        coroutines=True,
     )
 
 

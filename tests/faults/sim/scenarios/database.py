@@ -44,8 +44,7 @@ LAG_MAX: Final = 40
 def plan_of(seed: int) -> Plan:
     weights = {kind: injectors.FAULT_WEIGHTS[kind] for kind in OF_ALL_SIMULATIONS} | OWN
     menu = Menu(weights, workloads.OBJECTS, classes=workloads.CLASSES, versions=len(VERSIONS))
-    plan = drawn(seed, menu, replicas=(2, 3, 2, 1)[seed % 4], faults_us=FAULTS_US, core_only=False)
-    return plan._replace(database=True)
+    return drawn(seed, menu, replicas=(2, 3, 2, 1)[seed % 4], faults_us=FAULTS_US, core_only=False)
 
 
 class Server(GroupProgram):

@@ -62,7 +62,6 @@ def plan_of(seed: int) -> Plan:
         delay_us=(100, 3_000),
         clients=tuple(Part(f"c{number}", (), 0.0) for number in (1, 2, 3)),
         faults=((), brief, plan.faults)[seed % 3],
-        deadlocks=True,
     )
 
 

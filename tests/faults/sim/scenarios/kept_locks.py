@@ -58,7 +58,6 @@ def plan_of(seed: int) -> Plan:
         clients=tuple(Part(name, ("permits" if seed % 4 > 1 else "locks",), 0.02) for name in PARTS),
         faults=strikes,
         moments=tuple(strike.at_us for strike in strikes),
-        keeping=True,
     )
 
 

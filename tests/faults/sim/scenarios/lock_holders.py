@@ -54,7 +54,6 @@ def plan_of(seed: int, program: str) -> Plan:
         clients=tuple(Part(name, (program,), 0.05) for name in kept_locks.PARTS),
         faults=strikes,
         moments=tuple(strike.at_us for strike in strikes),
-        keeping=True,
     )
 
 

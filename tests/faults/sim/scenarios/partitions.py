@@ -104,9 +104,7 @@ def plan_of(seed: int) -> Plan:
         Fault(f"m{n}", CALM_US + n * every_us + rng.randrange(STALE_US), shapes[seed % 3 * 2 + n], rng.getrandbits(32))
         for n in range(2)
     )
-    return plan._replace(
-        faults_us=2 * every_us + STALE_US + LOOK_US, core_only=False, straggle=0.0, faults=faults, partitions=True
-    )
+    return plan._replace(faults_us=2 * every_us + STALE_US + LOOK_US, core_only=False, straggle=0.0, faults=faults)
 
 
 class _Client(MonitoredClient):

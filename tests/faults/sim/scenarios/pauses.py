@@ -173,6 +173,4 @@ class PausesSimulation(Standing, CoroutinesSimulation):
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed."""
     clients = (Part("c1", ("requesting",), 0.5), Part("c2", ("requesting",), 0.5), Part("c3", ("holding",), 0.5))
-    return user_programs.plan_of(seed)._replace(
-        faults_us=FAULTS_US, clients=clients, faults=(), moments=(), pauses=True
-    )
+    return user_programs.plan_of(seed)._replace(faults_us=FAULTS_US, clients=clients, faults=(), moments=())

@@ -30,7 +30,7 @@ __all__ = ["ReadWriteSimulation", "plan_of"]
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: that of user programs, with only this program."""
     plan = user_programs.plan_of(seed)
-    return plan._replace(clients=tuple(part._replace(uses=("sharing",)) for part in plan.clients), read_write=True)
+    return plan._replace(clients=tuple(part._replace(uses=("sharing",)) for part in plan.clients))
 
 
 class Sharing(Program):

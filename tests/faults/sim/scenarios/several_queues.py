@@ -39,7 +39,7 @@ def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: the faults of the scenario of transactions, with the programs below."""
     plan = transactions.plan_of(seed)
     clients = tuple(part._replace(uses=tuple(SeveralQueuesSimulation.kinds), think_s=0.05) for part in plan.clients)
-    return plan._replace(clients=clients, snapshot_every=50, transactions=False)
+    return plan._replace(clients=clients, snapshot_every=50)
 
 
 class _JobFailed(Exception):

@@ -87,7 +87,6 @@ def plan_of(seed: int) -> Plan:
         straggle=0.0,
         snapshot_every=1_000_000 if kind == "follower returns" else plan.snapshot_every,
         faults=(Fault("m0", CALM_US, kind, rng.getrandbits(32)),),
-        slow_disks=True,
     )
 
 

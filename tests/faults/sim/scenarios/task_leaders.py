@@ -31,7 +31,7 @@ STALE_POLLS_MAX: Final = 12
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: that of user programs, with only this program."""
     clients = tuple(Part(f"c{number}", ("leading",), 0.0) for number in (1, 2, 3))
-    return user_programs.plan_of(seed)._replace(clients=clients, coroutines=True)
+    return user_programs.plan_of(seed)._replace(clients=clients)
 
 
 class Leading(Program):

@@ -49,7 +49,6 @@ def plan_of(seed: int) -> Plan:
         clients=tuple(part._replace(uses=tuple(TransactionsSimulation.kinds)) for part in plan.clients),
         faults=tuple(faults),
         moments=tuple(sorted(fault.at_us for fault in faults)),
-        transactions=True,
     )
 
 

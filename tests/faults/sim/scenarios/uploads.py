@@ -28,7 +28,7 @@ from tests.faults.sim.group.simulation import TTL_MS
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.coroutines import CoroutinesSimulation, run_loop
 
-__all__ = ["simulation_of"]
+__all__ = ["plan_of"]
 
 FAULTS_US: Final = 8 * TTL_MS * 1000
 ITEM_BYTES: Final = 30_000
@@ -200,7 +200,8 @@ class UploadsSimulation(CoroutinesSimulation):
             assert consuming.received[number] in allowed, f"item {number} came {consuming.received[number]} times"
 
 
-def _plan_of(seed: int) -> Plan:
+def plan_of(seed: int) -> Plan:
+    """Return the plan of a seed. Odd seeds have reconnections, and a quota from the first of them on."""
     rng = random.Random(f"{seed}/uploads")
     count = 8 if seed % 2 else 0
     faults = tuple(Fault(f"m{n}", rng.randrange(FAULTS_US), "reconnect", rng.getrandbits(32)) for n in range(count))
@@ -212,8 +213,3 @@ def _plan_of(seed: int) -> Plan:
         faults=faults,
         moments=tuple(sorted(fault.at_us for fault in faults)),
     )
-
-
-def simulation_of(seed: int, story: Callable[[str], None] | None = None) -> UploadsSimulation:
-    """Return the simulation of a seed. Odd seeds have reconnections, and a quota from the first of them on."""
-    return UploadsSimulation(_plan_of(seed), story)

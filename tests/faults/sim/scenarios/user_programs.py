@@ -43,7 +43,6 @@ def plan_of(seed: int) -> Plan:
         clients=tuple(Part(f"c{number}", tuple(PROGRAMS), rng.choice((0.1, 0.5))) for number in range(1, 4)),
         faults=tuple(strikes),
         moments=tuple(strike.at_us for strike in strikes),
-        programs=True,
     )
 
 

@@ -10,6 +10,7 @@ only two restarts later is found without a whole group that happens to crash twi
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Final
 
 from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryKind, Member, Promised, Record
@@ -18,6 +19,7 @@ from replicas.storage.files import SECTOR
 from replicas.storage.segments import SEGMENT_BYTES_MIN
 from tests.faults.sim.checkers.invariants.durability import DurabilityChecker
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
+from tests.faults.sim.core.kernel import Kernel
 
 __all__ = ["Directory"]
 
@@ -33,7 +35,9 @@ _CONFIGURATION: Final = Configuration("simulated", 1, (Member(1, "r1", b"1"),), 
 class Directory:
     """The simulation of one seed."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, story: Callable[[str], None] | None = None) -> None:
+        self.kernel = Kernel(seed, story)
+        """No time passes here, so the kernel only keeps the trace."""
         self._rng = rng = random.Random(f"{seed}/directory")
         self.disk = SimulatedDisk(random.Random(rng.random()))
         self.kept = DurabilityChecker()
@@ -55,6 +59,13 @@ class Directory:
         except Exception as error:
             error.add_note(", ".join(self._story[-40:]))
             raise
+        finally:
+            for step in self._story:
+                self.kernel.note(step)
+
+    def describe(self) -> str:
+        """Describe the log, for a failure message."""
+        return f"the log has the slots after {self._floor} up to {self._last}, and is chosen up to {self._chosen}"
 
     def _live(self) -> bool:
         """Run one process until it dies, and check the recovery. Return False if the directory may be given up."""

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The list of all scenarios. `make sim`, the replay and the mutants' trials know a scenario once it is listed here."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from tests.faults.sim.consensus.simulation import SIZES, ConsensusSimulation
+from tests.faults.sim.group.plan import Plan
+from tests.faults.sim.scenarios import (
+    audits,
+    changed_limits,
+    colocated_clients,
+    containers,
+    coroutines,
+    database,
+    deadlocks,
+    deploys,
+    elections,
+    followers,
+    general,
+    kept_locks,
+    lock_holders,
+    many_keys,
+    partitions,
+    paused_clients,
+    pauses,
+    priorities,
+    queue_blocks,
+    rate_limits,
+    read_write_lock,
+    retry_options,
+    runs,
+    several_queues,
+    signals,
+    slow_disks,
+    task_leaders,
+    transactions,
+    uploads,
+    user_programs,
+)
+from tests.faults.sim.storage.simulation import Directory
+
+Story = Callable[[str], None] | None
+
+
+class Scenario(NamedTuple):
+    """A kind of simulation."""
+
+    plan_of: Callable[[int], Plan]
+    """Draws the plan of a seed."""
+    simulation_of: Callable[[Plan, Story], Any]
+    """Creates the simulation of a plan, which has `run()`, `describe()` and a `kernel`."""
+    share: int = 1
+    """Its weight in a long run."""
+
+
+def _empty_plan(seed: int) -> Plan:
+    """Return a plan for a simulation that draws its faults while it runs. It has no parts that could be omitted."""
+    return Plan(
+        seed,
+        replicas=1,
+        faults_us=0,
+        core_only=False,
+        delay_us=(0, 0),
+        straggle=0.0,
+        snapshot_every=0,
+        clients=(),
+        faults=(),
+    )
+
+
+def _consensus_plan(seed: int) -> Plan:
+    return _empty_plan(seed)._replace(replicas=SIZES[seed % len(SIZES)])
+
+
+def _consensus(plan: Plan, story: Story) -> ConsensusSimulation:
+    return ConsensusSimulation(plan.seed, replicas=plan.replicas, story=story)
+
+
+def _storage(plan: Plan, story: Story) -> Directory:
+    return Directory(plan.seed, story)
+
+
+SCENARIOS: Final = {
+    # Only some of its seeds have membership changes, guests or user classes, so it needs more of them.
+    "group": Scenario(general.plan_of, general.simulation_of, share=5),
+    "audits": Scenario(general.plan_of, audits.simulation_of),
+    "colocated-clients": Scenario(colocated_clients.plan_of, colocated_clients.Neighbourhood),
+    "consensus": Scenario(_consensus_plan, _consensus),
+    "containers": Scenario(containers.plan_of, containers.ContainersSimulation),
+    "coroutines": Scenario(coroutines.plan_of, coroutines.CoroutinesSimulation),
+    "database": Scenario(database.plan_of, database.DatabaseSimulation),
+    "deadlocks": Scenario(deadlocks.plan_of, deadlocks.DeadlocksSimulation),
+    "delays": Scenario(partial(queue_blocks.plan_of, workload="delayed:j"), queue_blocks.QueuesSimulation),
+    "deploys": Scenario(deploys.plan_of, deploys.DeploysSimulation),
+    "elections": Scenario(elections.plan_of, elections.ElectionsSimulation),
+    "fenced-changes": Scenario(partial(lock_holders.plan_of, program="fenced"), lock_holders.HoldersSimulation),
+    "followers": Scenario(followers.plan_of, followers.FollowersSimulation),
+    "keeping": Scenario(kept_locks.plan_of, kept_locks.KeepingSimulation),
+    "limits": Scenario(changed_limits.plan_of, changed_limits.LimitsSimulation),
+    "many-keys": Scenario(many_keys.plan_of, many_keys.ManyKeysSimulation),
+    "nested-locks": Scenario(partial(lock_holders.plan_of, program="jobs"), lock_holders.HoldersSimulation),
+    "partitions": Scenario(partitions.plan_of, partitions.PartitionsSimulation),
+    "paused-clients": Scenario(paused_clients.plan_of, paused_clients.PausedHoldersSimulation),
+    "pauses": Scenario(pauses.plan_of, pauses.PausesSimulation),
+    "priorities": Scenario(priorities.plan_of, priorities.PrioritiesSimulation),
+    "programs": Scenario(user_programs.plan_of, user_programs.ProgramsSimulation),
+    "queue-endings": Scenario(partial(queue_blocks.plan_of, workload="ending:j"), queue_blocks.QueuesSimulation),
+    "queues": Scenario(queue_blocks.plan_of, queue_blocks.QueuesSimulation),
+    "rate-limits": Scenario(rate_limits.plan_of, rate_limits.RateLimitsSimulation),
+    "read-write": Scenario(read_write_lock.plan_of, read_write_lock.ReadWriteSimulation),
+    "retry-options": Scenario(retry_options.plan_of, retry_options.RetryOptionsSimulation),
+    "runs": Scenario(runs.plan_of, runs.RunsSimulation),
+    "several-queues": Scenario(several_queues.plan_of, several_queues.SeveralQueuesSimulation),
+    "signal-handlers": Scenario(partial(lock_holders.plan_of, program="signalled"), lock_holders.HoldersSimulation),
+    "signals": Scenario(signals.plan_of, signals.simulation_of),
+    "slow-disks": Scenario(slow_disks.plan_of, slow_disks.SlowDisksSimulation),
+    "storage": Scenario(_empty_plan, _storage),
+    "task-leaders": Scenario(task_leaders.plan_of, task_leaders.LeadersSimulation),
+    "transactions": Scenario(transactions.plan_of, transactions.TransactionsSimulation),
+    "uploads": Scenario(uploads.plan_of, uploads.UploadsSimulation),
+}
