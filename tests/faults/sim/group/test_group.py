@@ -22,3 +22,8 @@ def test_same_seed_gives_same_trace() -> None:
 @pytest.mark.deep
 def test_lost_session_may_last_while_its_successor_resumes_it_without_hearing_the_answers() -> None:
     run_group(142427538)
+
+
+@pytest.mark.deep
+def test_late_answer_to_relayed_query_does_not_reach_another_operator_after_restart() -> None:
+    run_group(770853368)
