@@ -30,6 +30,8 @@ class _WaitingQuery(NamedTuple):
     connection: int
     number: int
     deadline_s: float
+    own_fields: ReplicaStatus
+    """The part of the answer that depends on the asker."""
 
 
 class StatusService:
@@ -44,7 +46,9 @@ class StatusService:
 
     def on_query(self, connection: int, query: Query) -> None:
         """Answers at once, unless a quota is nearly used up in a state with many objects."""
-        self._waiting.append(_WaitingQuery(connection, query.number, self._loop.time() + WAIT_S_MAX))
+        namespaces = self._daemon.clients.rights(connection).namespaces
+        own_fields: ReplicaStatus = {"granted": list(namespaces)} if namespaces else {}
+        self._waiting.append(_WaitingQuery(connection, query.number, self._loop.time() + WAIT_S_MAX, own_fields))
         if len(self._waiting) == 1:
             # Only one slice is done now, so that the other queries of this iteration can share a search.
             self._run_in_slices(self._answer_all(), for_s=0)
@@ -63,7 +67,7 @@ class StatusService:
                 status = self._health.status()
                 yield from self._add_names(status, queries[0].deadline_s)
                 for query in queries:
-                    self._daemon.clients.send(query.connection, QueryAnswer(query.number, status))
+                    self._daemon.clients.send(query.connection, QueryAnswer(query.number, status | query.own_fields))
                 del self._waiting[: len(queries)]
         finally:
             self._waiting.clear()  # after an error, the next query has to start this again

@@ -1,19 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Applies `Attach` and `Detach`, which bind a session's handles to objects, and `Delete`, which ends an object."""
+"""Applies `Attach` and `Detach`, which bind a session's handles to objects."""
 
 from __future__ import annotations
 
 from dthreading.wire import messages
 from replicas.machine import lifetimes
-from replicas.machine.effects import Deletion
-from replicas.machine.quarantine import evict, note_fault
+from replicas.machine.quarantine import note_fault
 from replicas.machine.refused_handles import attach_to_retry, stored_refusal
 from replicas.machine.sessions import Session
 from replicas.machine.state import MachineState
 from replicas.objects.base import Refused, Replicated
 from replicas.objects.registry import GONE
 
-__all__ = ["delete", "on_attach", "on_detach", "release", "retry_if_refused"]
+__all__ = ["on_attach", "on_detach", "release", "retry_if_refused"]
 
 
 def on_attach(state: MachineState, session: Session, attach: messages.Attach) -> None:
@@ -73,17 +72,3 @@ def release(state: MachineState, handle: int, target: Replicated | Refused | Non
     if isinstance(target, Replicated) and target.fault is not GONE:
         target.count_handle(handle, -1)
         state.registry.release(target)
-
-
-def delete(state: MachineState, namespace: str, name: str) -> None:
-    """Drops an object whatever its state, and refuses its waiters."""
-    obj = state.registry.find(namespace, name)
-    state.effects.deleted = [Deletion(namespace, name, existed=obj is not None)]
-    if obj is None:
-        return
-    state.touch(obj)
-    obj.fault = GONE  # first, or an evicted waiter's notify could move another waiter into this queue
-    evict(state, obj, GONE)
-    # With a reason, the loss is reported to the absent processes for which the object was kept.
-    reason = "" if obj.lifetime == messages.Lifetime.NAMED else "it was deleted"
-    state.registry.drop(obj, reason)

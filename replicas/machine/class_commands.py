@@ -24,8 +24,8 @@ def change_classes(state: MachineState, command: Define | Forget) -> None:
     """Updates the catalogue, and then the attachments and objects of the class if that has changed."""
     if isinstance(command, Forget):
         _forget(state, command)
-    elif reason := _define(state, command):
-        state.classes.note_refusal(command.namespace, command.version, command.program, reason)
+    else:
+        _define(state, command)
 
 
 def why_refused(state: MachineState, new: Definition, change: ClassChange, *, replaces: bool) -> str | None:
@@ -40,24 +40,24 @@ def why_refused(state: MachineState, new: Definition, change: ClassChange, *, re
     return state.classes.why_refused(new, replaces=replaces)
 
 
-def _define(state: MachineState, command: Define) -> str | None:
-    """Adds or replaces the class. Returns the reason for a refusal, or None on success."""
+def _define(state: MachineState, command: Define) -> None:
+    """Adds or replaces the class, unless it is refused. The leader gives the reason when the request is repeated."""
     if len(command.program) > PROGRAM_BYTES_MAX:
-        return f"a class of {len(command.program)} bytes; PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX} are the most"
+        return
     # The leader has checked the depth of the trees, through which the digest recurses.
     try:
         new = Definition(command.namespace, command.version, command.program)
-    except ProtocolError as error:
-        return str(error)
+    except ProtocolError:
+        return
     old = state.classes.find(*new.key)
     if old is not None and old.identity == new.identity:
-        return None  # the group has this class already
+        return  # the group has this class already
     change = ClassChange(state, new.key, new)
-    if reason := why_refused(state, new, change, replaces=command.replaces):
-        return reason
+    if why_refused(state, new, change, replaces=command.replaces):
+        return
     if _keeps_former(state, command):
         if change.keeps_too_many:
-            return change.why_too_many()
+            return
         _keep_former(state, change)
     if change.undoes_failed_upgrade:
         for obj in change.newer_objects():  # they are in their initial state, which the earlier class makes anew
@@ -67,7 +67,6 @@ def _define(state: MachineState, command: Define) -> str | None:
     if old is not None and (refusal := refusal_after(old, new, state.limits.machine_version)):
         _detach_outdated(state, old, refusal, spares_private=new.version == old.version)
     _update_objects(state, change)
-    return None
 
 
 def _forget(state: MachineState, command: Forget) -> None:

@@ -31,9 +31,6 @@ __all__ = [
 CLASSES_MAX: Final = 10_000
 """The most classes of one group. Each is some 20 KB in every snapshot."""
 
-REFUSALS_MAX: Final = 8
-"""The most refusals that are remembered until their senders ask."""
-
 _PACKED_AT: Final = b"\xa2at"
 """The name of the decorator `@at`, as msgpack encodes it."""
 
@@ -82,10 +79,6 @@ class Catalogue:
         """The classes, including those of reserved namespaces."""
         self.former: dict[ClassKey, Former] = {}
         """An index of the classes in reserved namespaces, by their original keys."""
-        self.refusals: dict[tuple[str, int, bytes], str] = {}
-        """Why the latest definitions were refused, by namespace, version and program. The replica that received one
-        pops the reason to answer its client. Not part of the replicated state.
-        """
 
     def find(self, namespace: str, name: str, *, ready: bool = False) -> Definition | None:
         """Returns the class with this name, or None. With `ready`, the ready-made classes are found too."""
@@ -107,12 +100,6 @@ class Catalogue:
         if len(self.definitions) >= CLASSES_MAX:
             return f"the group has {CLASSES_MAX} classes (CLASSES_MAX)"
         return None
-
-    def note_refusal(self, namespace: str, version: int, data: bytes, reason: str) -> None:
-        """Adds an entry to `refusals`."""
-        self.refusals[namespace, version, data] = reason
-        if len(self.refusals) > REFUSALS_MAX:
-            del self.refusals[next(iter(self.refusals))]
 
     def add(self, definition: Definition) -> None:
         """Adds or replaces a class."""

@@ -14,7 +14,7 @@ from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.printing import print_error
 from dthreading.commands.queries import NoAnswer, ask_one, configured_servers
-from dthreading.wire.admin.requests import RequestAnswer
+from dthreading.wire.admin.requests import WITH_TICKET, RequestAnswer
 from dthreading.wire.admin.status import ReplicaStatus
 
 __all__ = ["GroupClient"]
@@ -52,6 +52,7 @@ class GroupClient:
         self._is_change = is_change
         self._last_progress = ""
         """The message that was printed last, which polling must not repeat."""
+        self._ticket: tuple[int, ...] | None = None  # that of the last answer
 
     def request(self, verb: str, *arguments: object) -> RequestAnswer:
         """Repeats the request until the group has done it. That may take any time, as long as the group answers."""
@@ -102,6 +103,8 @@ class GroupClient:
         """Asks the servers in turn, until one answers for the group. Raises CommandRefused if that one refuses."""
         reason = ""
         denials = []
+        if self._ticket is not None and f"members.{verb}" in WITH_TICKET:
+            arguments = (*arguments, self._ticket)
         for server in list(self._servers):  # a copy, since answers may add servers for the next round
             try:
                 answer: RequestAnswer = ask_one(self._settings, server, f"members.{verb}", *arguments)
@@ -114,6 +117,7 @@ class GroupClient:
             if answer.get("refused"):
                 raise CommandRefused(answer["say"])
             if not answer.get("elsewhere"):
+                self._ticket = answer.get("ticket", self._ticket)
                 return answer
             reason = f"{server}: {answer['say']}"
         return _Unanswered(reason, denials)

@@ -84,7 +84,7 @@ class LocalLeader:
         from replicas.machine.log_commands import codec  # noqa: PLC0415
         from replicas.replica.admin.operator_commands import plan_delete  # noqa: PLC0415
 
-        commands = plan_delete(namespace, name, self.machine).commands
+        commands = plan_delete(namespace, name, self.machine)
         has_failed_items = len(commands) > 1
         exists = self.machine.registry.find(namespace, name) is not None
         for command in commands:

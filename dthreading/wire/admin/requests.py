@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answers to the requests "members.*" and "objects.*", which are repeated until they are done or refused."""
 
-from typing import NotRequired, Required, TypedDict
+from typing import Final, NotRequired, Required, TypedDict
 
-__all__ = ["RequestAnswer", "ShownClass", "ShownMember"]
+__all__ = ["WITH_TICKET", "RequestAnswer", "ShownClass", "ShownMember"]
+
+WITH_TICKET: Final = frozenset({"members.add", "members.replace", "objects.add", "objects.remove"})
+"""The requests of which a late copy could undo a later request."""
 
 
 class ShownMember(TypedDict):
@@ -43,6 +46,8 @@ class RequestAnswer(TypedDict, total=False):
     """The request will not be carried out, and nothing was changed."""
     elsewhere: bool
     """This replica cannot answer for the group, but another may."""
+    ticket: tuple[int, ...]
+    """The last argument of the next request in `WITH_TICKET`. It keeps a late copy of that from having an effect."""
 
     # "members.*"
     servers: list[str]

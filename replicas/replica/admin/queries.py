@@ -4,13 +4,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
 
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
 from dthreading.wire.versions import REQUEST_LOG_SINCE
 from replicas.machine.core import Machine
-from replicas.machine.log_commands import Logged, Requested
+from replicas.machine.log_commands import Requested
 from replicas.objects.clock import HostClocks
 from replicas.replica.admin import operator_commands
 from replicas.replica.admin.delayed_queries import DelayedQueries
@@ -22,6 +21,7 @@ from replicas.replica.clients.early_releases import EarlyReleases
 from replicas.replica.members import class_requests
 from replicas.replica.members.membership import Membership
 from replicas.replica.output import ReplicaOutput
+from replicas.replica.own_commands import OwnCommands
 
 __all__ = ["Queries", "needs_leader"]
 
@@ -29,11 +29,6 @@ __all__ = ["Queries", "needs_leader"]
 def needs_leader(query: Query) -> bool:
     """Whether the query can be answered only while this replica is in touch with a leader, or is the leader."""
     return query.name in operator_commands.QUERIES or query.name.startswith(class_requests.PREFIX)
-
-
-class _Submit(Protocol):
-    def __call__(self, *commands: Logged) -> None:
-        """Puts the commands into the log."""
 
 
 class Queries:
@@ -46,17 +41,17 @@ class Queries:
         self,
         clients: ClientTable,
         members: Membership,
-        submit: _Submit,
+        own_commands: OwnCommands,
         read_status: Callable[[], ReplicaStatus],
         observer: Callable[[], Observer],
         *,
         clocks: Callable[[], HostClocks],
     ) -> None:
         self._members = members
-        self._submit = submit
+        self._submit = own_commands.submit
         self._read_status = read_status
         self._observer = observer
-        self.commands = operator_commands.OperatorCommands()
+        self.commands = operator_commands.OperatorCommands(own_commands)
         self.delayed = DelayedQueries(clients)
         self.searches = Searches(observer, clocks)
 
@@ -76,7 +71,7 @@ class Queries:
         if self._members.is_query(query.name):
             self._members.asked(connection, query, now_ms, output)
         elif query.name in operator_commands.QUERIES:
-            self._submit(*self.commands.ask(connection, query, machine))
+            self.commands.ask(connection, query, machine, now_ms)
         elif query.name == "record":
             self._record(connection, query, machine, output)
         elif query.name == "status":

@@ -17,7 +17,10 @@ from replicas.replica.peer_messages import Forward, Missed
 __all__ = ["Forwarding", "Streams"]
 
 RETRY_MS: Final = 1000
-"""A new stream begins when commands are pending and none has been applied for this long. Duplicates are harmless."""
+"""A new stream begins when commands are pending and none has been applied for this long.
+
+So a command may be logged twice. A session recognises its duplicates; for other commands, see `log_commands.REPEATS`.
+"""
 
 FORWARD_BYTES_MAX: Final = 1024 * 1024
 """The most bytes of commands in one `Forward`, so that its frame stays well below FRAME_BYTES_MAX."""
@@ -57,6 +60,12 @@ class Forwarding:
     def add(self, body: bytes) -> None:
         """Queues a client's command, which must be pending in the `ClientTable`."""
         self.unsent.append(body)
+
+    def cancel(self, body: bytes) -> None:
+        """Drops a pending command, so that it is not sent from now on."""
+        self._clients.pop_applied(body)
+        if body in self.unsent:
+            self.unsent.remove(body)
 
     def clear(self) -> None:
         """Drops the unsent commands when the leader changes. `begin` resends all that are pending."""

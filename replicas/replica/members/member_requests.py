@@ -48,7 +48,7 @@ def _longest_length(arguments: tuple[object, ...]) -> int:
 
 
 class MemberRequests:
-    """Answers requests during one leadership.
+    """Answers requests from a leader's state.
 
     Args:
         genesis: the configuration that the group was formed with.
@@ -65,7 +65,6 @@ class MemberRequests:
         submit: Callable[[log_commands.Logged], None],
     ) -> None:
         self._paxos = paxos
-        # An `Adopt` replaces the machine's roster, but the upgrade that follows it begins a new leadership.
         self._roster = machine.roster
         self._reconfiguration = reconfiguration
         self._genesis = genesis
@@ -98,7 +97,7 @@ class MemberRequests:
             case "transfer", (str(target), int(former)):
                 answer = self._transfer(target, former, now_ms)
             case "join", (str(address), bytes(incarnation), str(old), int(claimed_id)) if incarnation:
-                answer = self._join(address, incarnation, old, claimed_id)
+                answer = self._join(address, incarnation, old, claimed_id, now_ms)
             case _:
                 raise unknown_query(query_name, arguments)
         return {**answer, "servers": list(self._paxos.configuration.addresses.values()), "leader": self._paxos.replica}
@@ -177,6 +176,8 @@ class MemberRequests:
             return refuse(why)
         if why := self._why_not_replaceable(replaces, new_id):
             return refuse(why)
+        if learner is None and (why := self._why_address_in_use(address, now_ms)):
+            return wait(why)
         # The log has this request already if the learner is asked, and the request names no other member to replace.
         is_logged = learner is not None and learner.asked and replaces in {NO_REPLICA, learner.replaces}
         if is_logged:
@@ -210,6 +211,16 @@ class MemberRequests:
             )
         return None
 
+    def _why_address_in_use(self, address: str, now_ms: int) -> str | None:
+        """The reason to wait if a learner at that address may still be running; else None.
+
+        An admission dismisses that learner. The request may be a late one from an earlier replica at the address.
+        """
+        for learner in self._roster.learners.values():
+            if learner.address == address and self._reconfiguration.may_be_running(learner.id, now_ms):
+                return f"replica {learner.id} may still be running at {address}"
+        return None
+
     def _why_not_replaceable(self, old_id: int, new_id: int) -> str | None:
         """The reason against replacing the member `old_id` if an earlier learner is to replace it; else None.
 
@@ -226,7 +237,7 @@ class MemberRequests:
                 )
         return None
 
-    def _join(self, address: str, incarnation: bytes, old: str, claimed_id: int) -> RequestAnswer:
+    def _join(self, address: str, incarnation: bytes, old: str, claimed_id: int, now_ms: int) -> RequestAnswer:
         """Answers a starting replica, which asks to be admitted or, if it has an id, where the members are.
 
         `old` is the id or address of the member that it is to replace, or empty. `claimed_id` is the id that it has
@@ -242,19 +253,19 @@ class MemberRequests:
                 f" {address}: to move it, let a learner on an empty data directory take its place"
             )
         if new_id == NO_REPLICA:
-            return self._admit_joiner(address, incarnation, old)
+            return self._admit_joiner(address, incarnation, old, now_ms)
         seeds = tuple(self._paxos.configuration.addresses.items())
         admission = Admission(new_id, self._genesis, seeds).encode()
         return {**done(f"this is replica {new_id}"), "admission": admission, "epoch": self._paxos.configuration.epoch}
 
-    def _admit_joiner(self, address: str, incarnation: bytes, old: str) -> RequestAnswer:
+    def _admit_joiner(self, address: str, incarnation: bytes, old: str, now_ms: int) -> RequestAnswer:
         """Admits a replica at its own request. If that is not possible, it waits for an operator to clear the way."""
         old_id = self._find(old) if old else NO_REPLICA
         if old_id is None and old == address:  # a new pod has the same options as one that has lost its volume
             old_id = NO_REPLICA
         if old_id is None:
             return wait(self._no_such_replica(old) + " (--replace)")
-        why = self._why_no_room(address, old_id)
+        why = self._why_no_room(address, old_id) or self._why_address_in_use(address, now_ms)
         if why is not None:
             return wait(why)
         # `--replace` counts as an operator's request.

@@ -13,7 +13,7 @@ from dthreading.wire.versions import FORMER_CLASSES_SINCE
 from replicas.machine.class_commands import change_classes
 from replicas.machine.log_commands import Define
 from replicas.objects import class_catalogue
-from replicas.objects.class_catalogue import REFUSALS_MAX, Catalogue, Definition, other_constants
+from replicas.objects.class_catalogue import Catalogue, Definition, other_constants
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench
 
@@ -55,30 +55,25 @@ def test_ready_made_class_is_found_in_any_namespace_on_request(catalogue: Catalo
 def test_higher_version_or_replaces_flag_replaces_class(catalogue: Catalogue, version: int, replaces: bool) -> None:
     define(catalogue, "n", version, NEW, replaces=replaces)
     assert catalogue.dump() == [("n", version, NEW)]
-    assert not catalogue.refusals
 
 
 def test_same_code_on_other_lines_keeps_definition(catalogue: Catalogue) -> None:
     before = catalogue.find("n", "shop.Cart")
     define(catalogue, "n", 2, program("\n\nclass Cart: pass"), replaces=False)
     assert catalogue.find("n", "shop.Cart") is before
-    assert not catalogue.refusals
 
 
 @pytest.mark.parametrize(
-    ("version", "data", "replaces", "reason"),
+    ("version", "data", "replaces"),
     [
-        pytest.param(1, NEW, True, "has version 2 of shop.Cart", id="older version"),
-        pytest.param(2, NEW, False, "@replicated(version=3)", id="changed code"),
-        pytest.param(3, b"\x01", True, "no program", id="invalid bytes"),
-        pytest.param(3, bytes(PROGRAM_BYTES_MAX + 1), True, "PROGRAM_BYTES_MAX", id="too large"),
+        pytest.param(1, NEW, True, id="older version"),
+        pytest.param(2, NEW, False, id="changed code"),
+        pytest.param(3, b"\x01", True, id="invalid bytes"),
+        pytest.param(3, bytes(PROGRAM_BYTES_MAX + 1), True, id="too large"),
     ],
 )
-def test_refused_definition_changes_nothing(
-    catalogue: Catalogue, version: int, data: bytes, replaces: bool, reason: str
-) -> None:
+def test_refused_definition_changes_nothing(catalogue: Catalogue, version: int, data: bytes, replaces: bool) -> None:
     define(catalogue, "n", version, data, replaces=replaces)
-    assert reason in catalogue.refusals["n", version, data]
     assert catalogue.dump() == [("n", 2, OLD)]
 
 
@@ -86,14 +81,8 @@ def test_full_catalogue_accepts_only_new_versions(catalogue: Catalogue, monkeypa
     monkeypatch.setattr(class_catalogue, "CLASSES_MAX", 1)
     define(catalogue, "other", 1, OLD, replaces=False)
     define(catalogue, "n", 3, NEW, replaces=False)
-    assert "CLASSES_MAX" in catalogue.refusals["other", 1, OLD]
+    assert "CLASSES_MAX" in catalogue.why_refused(Definition("other", 1, OLD), replaces=False)
     assert catalogue.dump() == [("n", 3, NEW)]
-
-
-def test_only_latest_refusals_are_remembered(catalogue: Catalogue) -> None:
-    for version in range(REFUSALS_MAX + 1):
-        define(catalogue, "n", version, b"\x01", replaces=False)
-    assert [version for _, version, _ in catalogue.refusals] == list(range(1, REFUSALS_MAX + 1))
 
 
 def test_load_restores_dumped_definition(catalogue: Catalogue) -> None:

@@ -277,8 +277,10 @@ def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
 
 
 @pytest.mark.parametrize("by", ["an operator", "another directory at its address"])
-def test_learner_with_pending_dismissal_is_not_promoted(by: str) -> None:
+def test_learner_with_pending_dismissal_is_not_promoted(by: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It would exit on hearing of its removal, and leave a member that never votes."""
+    # A leader admits another directory only while the learner is silent, but that may report again at any moment.
+    monkeypatch.setattr("replicas.replica.members.reconfiguration.Reconfiguration.may_be_running", lambda *_: False)
     made, leader = group(3)
     new = made.join("new")
     made.pass_ms(PARTNER_MS - 200)

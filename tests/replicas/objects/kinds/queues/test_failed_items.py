@@ -9,9 +9,8 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ObjectMismatch, ShutDown
 from dthreading.wire.kinds.batches import joined
-from dthreading.wire.messages import Query
 from replicas.objects.clock import WORK_AT_ONCE, Time
-from replicas.replica.admin.operator_commands import OperatorCommands
+from replicas.replica.admin.operator_commands import plan_delete
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.machine.random_log import check
 from tests.replicas.objects.kinds.queues.test_queue_batches import BLOCK, THREAD, batch, put
@@ -155,8 +154,7 @@ def test_delete_takes_along_the_failed_items_but_no_queue_that_only_has_their_na
     bench = bench_of(served_version)
     for arguments in (("q", 0, False, *most), ("q.failed", 0, False)):
         bench.open().attach("Queue", *arguments)
-    query = Query(1, "delete", (bench.object("q").namespace, "q"))
-    assert [command.name for command in OperatorCommands().ask(1, query, bench.machine)] == deleted
+    assert [command.name for command in plan_delete(bench.object("q").namespace, "q", bench.machine)] == deleted
 
 
 def test_client_of_previous_release_does_not_wait_for_its_own_block_after_shutdown(served_version: int) -> None:

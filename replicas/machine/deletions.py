@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Deletes objects: for a session's call, and for the entry `Delete`, which the query "delete" logs."""
+
+from __future__ import annotations
+
+from dthreading.wire.kinds.deletions import Deletion, Outcome
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from dthreading.wire.messages import Lifetime
+from replicas.machine.effects import Deleted
+from replicas.machine.log_commands import Delete, Forced
+from replicas.machine.quarantine import evict
+from replicas.machine.state import MachineState
+from replicas.objects.base import Replicated
+from replicas.objects.kinds.queues.queue import Queue
+from replicas.objects.registry import GONE
+
+__all__ = ["failed_queue", "on_call", "on_delete"]
+
+
+def on_call(state: MachineState, deletion: Deletion) -> Outcome:
+    """Deletes an object and its failed items in one step, so that no item can move between them meanwhile."""
+    namespace, name = deletion.namespace, deletion.name
+    candidates = state.registry.find(namespace, name), failed_queue(state, namespace, name)
+    objects = [obj for obj in candidates if obj is not None]
+    if not objects:
+        return Outcome.ABSENT
+    if deletion.only_unused and any(obj.attached or any(obj.shown_holders()) for obj in objects):
+        return Outcome.IN_USE
+    state.effects.is_plain = False
+    for obj in objects:
+        _drop(state, obj)
+    if deletion.forced_by:
+        state.effects.forced = Forced(session=0, namespace=namespace, name=name, fence=0, by=deletion.forced_by)
+    return Outcome.DELETED
+
+
+def on_delete(state: MachineState, command: Delete) -> None:
+    """Deletes whichever object has that name now."""
+    obj = state.registry.find(command.namespace, command.name)
+    state.effects.deleted = [Deleted(command.namespace, command.name, existed=obj is not None)]
+    if obj is not None:
+        _drop(state, obj)
+
+
+def _drop(state: MachineState, obj: Replicated) -> None:
+    """Drops an object whatever its state, and refuses its waiters."""
+    state.touch(obj)
+    obj.fault = GONE  # first, or an evicted waiter's notify could move another waiter into this queue
+    evict(state, obj, GONE)
+    # With a reason, the loss is reported to the absent processes for which the object was kept.
+    reason = "" if obj.lifetime == Lifetime.NAMED else "it was deleted"
+    state.registry.drop(obj, reason)
+
+
+def failed_queue(state: MachineState, namespace: str, name: str) -> Queue | None:
+    """Returns the queue with the failed items of the object of that name, if there is one."""
+    failed = state.registry.find(namespace, name + FAILED_SUFFIX)
+    if isinstance(failed, Queue) and _has_failed_items_of(failed, state.registry.find(namespace, name)):
+        return failed
+    return None
+
+
+def _has_failed_items_of(failed: Queue, origin: Replicated | None) -> bool:
+    """Whether `failed` holds the failed items of `origin`, and is not merely named like such a queue.
+
+    `origin` is None if the original queue no longer exists.
+    """
+    if origin is None:
+        return bool(failed.contents.origin)
+    if not isinstance(origin, Queue):
+        return False
+    if origin.contents.options.max_deliveries:
+        return True
+    # The queue may have limited its deliveries earlier. Its own lookup ignores a broken queue, or one of another kind.
+    found = origin.failed.find()
+    return found is not None and bool(found.contents.origin)
