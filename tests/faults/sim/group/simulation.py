@@ -12,7 +12,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.consensus import Timing
 from replicas.paxos.values import Configuration, Member
 from replicas.replica.core import Replica
@@ -36,6 +38,11 @@ NOBODY = 999
 """A nonexistent replica that is in some clients' server lists."""
 CLIENTS_MAX = 12
 """Clients stop forking at this number, which keeps simulations cheap."""
+CURRENT_SEEDS = range(10**9, 2 * 10**9)
+"""The seeds whose groups start at today's machine version, unless their scenario sets one. Long runs draw from these.
+
+Other seeds start at version 1, on which the seeds of tests and mutants were found.
+"""
 RATES = (0.995, 1.005)
 """Clocks run within one percent of each other (`CLOCK_RATE_MARGIN`)."""
 
@@ -54,6 +61,8 @@ class Simulation:
         link_conditions = LinkConditions(delay_us=plan.delay_us, straggle=plan.straggle)
         self.network = Network(kernel, link_conditions, kernel.rng("network"))
         members = tuple(Member(i, f"r{i}", bytes([i])) for i in range(1, plan.replicas + 1))
+        if not self.settings and plan.seed in CURRENT_SEEDS:
+            self.settings = Limits(machine_version=MACHINE_VERSION).to_settings()
         configuration = Configuration("simulated", 1, members, self.settings)
         self.configuration = configuration
         """The group's initial configuration."""
