@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -22,6 +23,7 @@ from tests.replicas.replica.harness import Group, other_than
 
 SECOND = 1_000_000
 HOUR = 3600 * SECOND
+DAY = 24 * HOUR
 
 
 class Delay(Replicated):
@@ -35,7 +37,7 @@ class Delay(Replicated):
 
     @operation
     def put(self, call: Caller, delay_us: int, items: int) -> None:
-        self.delay_us, self.left = delay_us, items
+        self.delay_us, self.due_us, self.left = delay_us, 0, items
         self.machine.clock.set_alarm(self.number, SOON)
 
     @operation(reads=True)
@@ -71,7 +73,7 @@ class Delayed(Group):
     def __init__(self, delay_ms: int, items: int = 1) -> None:
         super().__init__(version=MACHINE_VERSION)
         for n, replica in self.replicas.items():
-            replica._time._read = lambda n=n: HostClocks(n, self.now_ms * 1000 + n * SECOND, -n, n * HOUR)  # type: ignore[misc]
+            replica._time._read_clocks = lambda n=n: HostClocks(n, self.now_ms * 1000 + n * SECOND, -n, n * HOUR)  # type: ignore[misc]
         self.at = self.leader()
         self.session = self.open(self.at, 1)
         self.attach(self.at, 1, self.session, Delay.kind)
@@ -164,6 +166,80 @@ def test_followers_log_their_clocks_once_for_each_leader() -> None:
     group = Delayed(6000)
     group.pass_ms(500)
     assert set(group.replicas[group.at].machine.clock.offsets) == {1, 2, 3, -1, -2, -3}
+
+
+class Drifting(Group):
+    """A group whose followers' clocks gain on the leader's, which has logged the time once."""
+
+    def __init__(self, version: int, drift: float) -> None:
+        super().__init__(version=version)
+        self.at = self.leader()
+        self.drift = drift
+        self.skipped_us = 0
+        """Time that has passed for the hosts' clocks, but without ticks, which would take too long."""
+        for number, replica in self.replicas.items():
+            replica.upgrading.tick = lambda *_: None  # type: ignore[method-assign]
+            replica._time._read_clocks = partial(self.clocks_of, number)
+        self.session = self.open(self.at, 1)
+        self.attach(self.at, 1, self.session, Delay.kind)
+        self.calls = 0
+        self.begin_delay(1)
+        self.pass_ms(100)
+
+    def clocks_of(self, number: int) -> HostClocks:
+        rate = 1 if number == self.at else 1 + self.drift
+        steady_us = int((self.now_ms * 1000 + self.skipped_us) * rate)
+        return HostClocks(number, steady_us, -number, steady_us + number * HOUR)
+
+    def begin_delay(self, delay_us: int) -> None:
+        self.calls += 1
+        self.send(self.at, 1, wire.Call(self.session, 0, self.calls, 1, "put", (delay_us, 1), False))
+
+    def passed_after_restart(self, number: int, down_us: int, *, reboots: bool) -> int:
+        """Stops all replicas. Returns by how much that one advances the group's clock if it comes back and leads."""
+        machine = Machine.restore([self.replicas[number].machine.dump()])
+        self.skipped_us += down_us
+        host = self.clocks_of(number)
+        if reboots:
+            host = host._replace(boot=99, steady_us=SECOND)
+        keeper = Timekeeper(lambda: host, lambda _: None)
+        keeper.start_leading(machine)
+        return keeper.now_us - machine.clock.now_us
+
+
+BOTH_VERSIONS = pytest.mark.parametrize("version", [9, MACHINE_VERSION], ids=["of 0.11.0", "current"])
+REBOOTS = pytest.mark.parametrize("reboots", [False, True])
+
+
+@BOTH_VERSIONS
+@pytest.mark.parametrize("heartbeats", [0, 5])
+def test_delay_is_on_time_after_the_failover_of_a_leader_of_thirty_days(version: int, heartbeats: int) -> None:
+    group = Drifting(version, drift=50e-6)
+    group.skipped_us += 30 * DAY
+    group.begin_delay(6 * SECOND)
+    due_ms = group.now_ms + 6000
+    group.pass_ms(20 * heartbeats)
+    group.isolate(group.at)
+    group.pass_ms(due_ms - group.now_ms - 20)
+    assert group.leader() != group.at
+    delay: Any = group.replicas[group.leader()].machine.registry.find("test", "x")
+    assert delay.left == 1
+    group.pass_ms(200 if heartbeats else 1000)
+    assert delay.left == 0
+
+
+@BOTH_VERSIONS
+@REBOOTS
+@pytest.mark.parametrize("led_us", [50 * SECOND, 30 * DAY])
+def test_restarted_follower_does_not_add_the_drift_since_its_reading(version: int, reboots: bool, led_us: int) -> None:
+    """The group stops before the follower can log another reading."""
+    group = Drifting(version, drift=0.009)
+    group.skipped_us += led_us
+    follower = group.replicas[other_than(group.at)]
+    follower._time.follow = lambda *_: []  # type: ignore[method-assign]
+    group.begin_delay(HOUR)
+    group.pass_ms(100)
+    assert group.passed_after_restart(other_than(group.at), SECOND, reboots=reboots) <= 1.1 * SECOND * 1.009
 
 
 def at(bench: Bench, now_us: int, *, round: int = 1) -> None:

@@ -35,3 +35,8 @@ def test_queues_are_cleared_retried_and_shut_down() -> None:
     assert seen["rounds: a round has ended"]
     assert seen["rounds: clear found items"]
     assert seen["rounds: retry_failed found items"]
+
+
+@pytest.mark.deep
+def test_delayed_item_is_not_early_under_a_successor_with_a_faster_clock() -> None:
+    run_group(4439464, Options("delays"))
