@@ -9,7 +9,7 @@ from replicas.machine import lifetimes
 from replicas.machine.quarantine import run_hook
 from replicas.machine.state import MachineState
 from replicas.objects.base import Replicated
-from replicas.objects.clock import WORK_AT_ONCE, Time
+from replicas.objects.clock import READING_AGES_SINCE, WORK_AT_ONCE, Time
 
 __all__ = ["on_time"]
 
@@ -26,6 +26,8 @@ def on_time(state: MachineState, time: Time) -> None:
     """
     clock = state.clock
     clock.set(time, state.applied)
+    if state.limits.machine_version >= READING_AGES_SINCE:
+        clock.note_reading(time)
     if not time.is_leaders:
         return  # a follower has only recorded its clock's reading
     lifetimes.drop_overdue(state)

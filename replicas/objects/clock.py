@@ -12,7 +12,10 @@ from typing import Any, Final, NamedTuple
 
 from replicas.objects.timers import Timers
 
-__all__ = ["SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "Time"]
+__all__ = ["READING_AGES_SINCE", "SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "Time"]
+
+READING_AGES_SINCE: Final = 10
+"""The machine version from which the clock keeps the time of each reading."""
 
 SOON: Final = 0
 """The time of an alarm that is due at the next `Time` entry."""
@@ -68,6 +71,8 @@ class GroupClock:
         """By the id of a host's clock, a lower bound on how far the group's clock is ahead of it. A new leader uses the
         offsets of its own clocks to continue the group's time.
         """
+        self.read_at: dict[int, int] = {}
+        """By the same ids, the group's time at the reading that gave the offset. Empty below READING_AGES_SINCE."""
         self.alarms = Timers()
         """When each object's `on_time` is due. Call `Services.touch` on an object before changing its alarm."""
 
@@ -82,6 +87,7 @@ class GroupClock:
         if time.is_leaders:
             if not self.is_current:
                 self.offsets.clear()  # a new leader may have lost time, which must not be made up later
+                self.read_at.clear()
             self.now_us = max(self.now_us, time.now_us)
             self.wall_us = time.wall_us
             self.slot = slot
@@ -89,11 +95,26 @@ class GroupClock:
         self.offsets[time.boot] = time.now_us - time.steady_us
         self.offsets[time.host] = time.now_us - time.wall_us
 
+    def note_reading(self, time: Time) -> None:
+        """Records when the offsets of that entry's clocks were read."""
+        self.read_at[time.boot] = self.read_at[time.host] = time.now_us
+
+    def age_us(self, clock_id: int, host: HostClocks) -> int | None:
+        """How long before `now_us` the offset of that clock of `host` was read; None if that is unknown."""
+        if clock_id in self.read_at:
+            return max(0, self.now_us - self.read_at[clock_id])
+        has_set_now = self.offsets.get(host.host) == self.now_us - self.wall_us
+        if has_set_now and clock_id in self.offsets:
+            return 0
+        return None
+
     def dump(self) -> tuple[object, ...]:
         """Its state as plain values. Each alarm is saved with its object."""
-        return self.now_us, self.wall_us, self.slot, self.is_current, tuple(self.offsets.items())
+        state = self.now_us, self.wall_us, self.slot, self.is_current, tuple(self.offsets.items())
+        return *state, *self.read_at.items()
 
     def load(self, state: tuple[Any, ...]) -> None:
         """The inverse of `dump`."""
-        self.now_us, self.wall_us, self.slot, self.is_current, offsets = state
+        self.now_us, self.wall_us, self.slot, self.is_current, offsets, *read_at = state
         self.offsets = dict(offsets)
+        self.read_at = dict(read_at)

@@ -14,10 +14,10 @@ from replicas.machine.core import Machine
 from replicas.machine.log_commands import Time, codec
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Caller, Replicated, Services
-from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
+from replicas.objects.clock import READING_AGES_SINCE, SOON, WORK_AT_ONCE, HostClocks
 from replicas.objects.operations import operation
 from replicas.paxos.messages import Accepted
-from replicas.replica.timekeeper import Timekeeper
+from replicas.replica.timekeeper import DRIFT_MAX, RENEW_US, Timekeeper
 from tests.replicas.machine.harness import Bench, bench_of
 from tests.replicas.replica.harness import Group, other_than
 
@@ -175,6 +175,8 @@ class Drifting(Group):
         super().__init__(version=version)
         self.at = self.leader()
         self.drift = drift
+        self.jumped_us = 0
+        """How far the followers' clocks have jumped."""
         self.skipped_us = 0
         """Time that has passed for the hosts' clocks, but without ticks, which would take too long."""
         for number, replica in self.replicas.items():
@@ -187,8 +189,9 @@ class Drifting(Group):
         self.pass_ms(100)
 
     def clocks_of(self, number: int) -> HostClocks:
-        rate = 1 if number == self.at else 1 + self.drift
-        steady_us = int((self.now_ms * 1000 + self.skipped_us) * rate)
+        steady_us = self.now_ms * 1000 + self.skipped_us
+        if number != self.at:
+            steady_us += int(steady_us * self.drift) + self.jumped_us
         return HostClocks(number, steady_us, -number, steady_us + number * HOUR)
 
     def begin_delay(self, delay_us: int) -> None:
@@ -207,7 +210,9 @@ class Drifting(Group):
         return keeper.now_us - machine.clock.now_us
 
 
-BOTH_VERSIONS = pytest.mark.parametrize("version", [9, MACHINE_VERSION], ids=["of 0.11.0", "current"])
+BOTH_VERSIONS = pytest.mark.parametrize(
+    "version", [READING_AGES_SINCE - 1, MACHINE_VERSION], ids=["of 0.11.0", "current"]
+)
 REBOOTS = pytest.mark.parametrize("reboots", [False, True])
 
 
@@ -240,6 +245,44 @@ def test_restarted_follower_does_not_add_the_drift_since_its_reading(version: in
     group.begin_delay(HOUR)
     group.pass_ms(100)
     assert group.passed_after_restart(other_than(group.at), SECOND, reboots=reboots) <= 1.1 * SECOND * 1.009
+
+
+@REBOOTS
+def test_restarted_follower_of_a_leader_of_thirty_days_counts_the_outage(reboots: bool) -> None:
+    group = Drifting(READING_AGES_SINCE, drift=50e-6)
+    for led_us in 30 * DAY, RENEW_US // 2:
+        group.skipped_us += led_us
+        group.begin_delay(DAY)
+        group.pass_ms(200)
+    passed_us = group.passed_after_restart(other_than(group.at), HOUR, reboots=reboots)
+    assert HOUR - RENEW_US * DRIFT_MAX < passed_us < HOUR + SECOND
+
+
+@BOTH_VERSIONS
+@REBOOTS
+def test_restarted_leader_of_thirty_days_counts_the_outage(version: int, reboots: bool) -> None:
+    group = Drifting(version, drift=50e-6)
+    group.skipped_us += 30 * DAY
+    group.begin_delay(DAY)
+    assert group.passed_after_restart(group.at, HOUR, reboots=reboots) == HOUR
+
+
+@BOTH_VERSIONS
+def test_successor_does_not_add_an_earlier_jump_of_its_clock(version: int) -> None:
+    group = Drifting(version, drift=0)
+    group.jumped_us = HOUR
+    group.begin_delay(60 * SECOND)
+    group.pass_ms(100)
+    group.isolate(group.at)
+    group.pass_ms(3000)
+    assert group.leader() != group.at
+    assert group.replicas[group.leader()].machine.registry.find("test", "x").left == 1
+
+
+def test_snapshot_of_an_older_version_has_no_ages() -> None:
+    """Replicas of 0.11.0 must be able to load it."""
+    group = Drifting(READING_AGES_SINCE - 1, drift=0)
+    assert len(group.replicas[group.at].machine.clock.dump()) == 5
 
 
 def at(bench: Bench, now_us: int, *, round: int = 1) -> None:
