@@ -30,3 +30,8 @@ def test_permits_of_a_silently_killed_holder_return_when_they_are_wanted() -> No
 @pytest.mark.parametrize("seed", range(100, 100 + 8 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
     run_group(seed, Options("signals"))
+
+
+@pytest.mark.deep
+def test_waiter_that_is_paused_again_while_it_gives_a_permit_back_logs_the_loss() -> None:
+    assert run_group(4439910, Options("signals")).kernel.seen["signals: a permit could not be given back"]

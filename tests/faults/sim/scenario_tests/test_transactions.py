@@ -33,3 +33,8 @@ def test_bank_keeps_its_total_and_each_job_counts_once() -> None:
 def test_invariants_hold_for_each_way_to_wait_or_fail() -> None:
     seen = sum((run_group(seed, Options("transactions")).kernel.seen for seed in range(1, SEEDS)), Counter())
     assert not EVENTS - seen.keys()
+
+
+@pytest.mark.deep
+def test_turn_for_a_whole_container_stays_behind_a_waiting_transaction() -> None:
+    run_group(652418703, Options("transactions"))
