@@ -2,7 +2,8 @@
 """Scenario in which partial partitions last longer than a lease, and progress is checked while they do.
 
 In every partition some replica can talk with a majority, so there must be a leader. A client that reaches the leader,
-or a replica that does, must keep its session, and only the call that the partition catches may be slow.
+or a replica that does, must keep its session, and only the call that the partition catches may be slow. The
+session is promised for groups of up to five replicas, so a client of a larger one may lose it if it has more to try.
 """
 
 from __future__ import annotations
@@ -34,6 +35,8 @@ ELECTED_US: Final = 4_000_000
 """From this time after the start of a partition on, there must be a leader."""
 SLOW_US: Final = 1_000_000
 LOOK_US: Final = 100_000
+LEADERLESS_MAX: Final = 2
+"""The most replicas without a leader in a group of five. Each that a client reaches costs it a sixth of its lease."""
 
 Cuts = list[tuple[int, int]]
 """Links that lose everything, as (source, target)."""
@@ -170,6 +173,11 @@ class PartitionsSimulation(Simulation):
         serving = [number for number in self.hosts if partition.joins(number, leaders[0])]
         for client, session in list(partition.sessions.items()):
             if not any(partition.joins(client.node, number) for number in serving):
+                del partition.sessions[client]
+                continue
+            leaderless = [one for one in self.hosts if one not in serving and partition.joins(client.node, one)]
+            if session.over and len(leaderless) > LEADERLESS_MAX:
+                self.kernel.seen["partition: too many replicas to try within a lease"] += 1
                 del partition.sessions[client]
                 continue
             assert not session.over, f"{client.name} has lost its session in the partition {shape!r}"
