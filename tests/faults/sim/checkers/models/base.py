@@ -181,6 +181,9 @@ class Model:
     def ended(self, session: int) -> None:
         """Handle the end of a session, whose waiters have already been removed."""
 
+    def before_time(self) -> None:
+        """Prepare for `time_passed`, before any object has handled the new time."""
+
     def time_passed(self) -> None:
         """Handle a new value of the reference's `now_us`."""
 

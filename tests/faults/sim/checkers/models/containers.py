@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import copy
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, dropwhile
 from typing import Any
 
 from dthreading.wire.kinds import transactions as verbs
@@ -51,6 +51,8 @@ class Dict(Transactional):
         """By key, the ticks that are left, and the version with which the turn began."""
         self.rewriter = self.tick_us = 0
         self.is_replaying = False
+        self.held_back: list[Caller] = []
+        """The calls that the current `Time` entry leaves in `deferred`, although this container is not busy."""
         self.admits(self.arguments)
         self.arguments = ()
 
@@ -225,6 +227,14 @@ class Dict(Transactional):
             found.ttl_us, found.due_us = ttl_us, None
         return found is not None
 
+    def before_time(self) -> None:
+        """A turn for the whole container stays behind a transaction that waits for another container.
+
+        If this entry runs the transaction, that only sets this container's alarm for the next one.
+        """
+        behind = dropwhile(lambda waiting: waiting.owner is self, self.deferred)
+        self.held_back = [waiting.caller for waiting in behind if waiting.caller.operation == "whole_turn"]
+
     def time_passed(self) -> None:
         now_us = self.reference.now_us
         self.reference.touched.add(self.key)
@@ -243,7 +253,8 @@ class Dict(Transactional):
             self.tick_us = now_us + TICK_US if self.turns else 0
         self.is_replaying = True
         for waiting in [*self.deferred]:
-            if waiting.owner is self and not self._defers(waiting.caller, waiting.data):
+            is_next = waiting.owner is self and waiting.caller not in self.held_back
+            if is_next and not self._defers(waiting.caller, waiting.data):
                 waiting.leave()
                 self.replay([waiting])
         self.is_replaying = False
