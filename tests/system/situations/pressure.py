@@ -32,16 +32,22 @@ LARGE_BYTES = 1_000_000
 HEAD_START_S = 0.2
 """How long the callers get to make their calls. The result must be the same if that is not enough."""
 
-LINK_BYTES_PER_S = 2_500_000
-"""Both directions share it. Sending and receiving at once needs about 8 Mbit/s each way under the short lease."""
+LINK_BYTES_PER_S = 1_250_000
+"""The rate in each direction."""
 SLOW_BYTES = 2 * SHORT_LEASE_S * LINK_BYTES_PER_S
 """What is sent over the slow link at once, and then received. Each takes two leases."""
 SLOW_VALUE_BYTES = 200_000
 SLOWING_SCRIPT = f"""
 ip link set lo up mtu 1500
-tc qdisc add dev lo root tbf rate {LINK_BYTES_PER_S}bps burst 32kb latency 50ms
+tc qdisc add dev lo root handle 1: htb default 1
+for class in 1:1 1:2; do
+    tc class add dev lo parent 1: classid $class htb rate 1gbit quantum 1500
+    tc qdisc add dev lo parent $class tbf rate {LINK_BYTES_PER_S}bps burst 32kb latency 50ms
+done
 exec "$@"
 """
+FILTER = "tc filter add dev lo parent 1: protocol ip u32 match ip sport {port} 0xffff flowid 1:2"
+"""Gives the packets from the server's port a queue of their own. All others use the first."""
 SLOW_LOOPBACK = ["unshare", "--map-root-user", "--net", "sh", "-ec", SLOWING_SCRIPT, "sh"]
 """Runs a command in a network namespace of its own."""
 
@@ -60,7 +66,7 @@ def why_no_transfer(subject: Subject) -> str:
 def why_no_slow_link() -> str:
     if not shutil.which("unshare"):
         return "a slow link needs unshare"
-    tried = subprocess.run([*SLOW_LOOPBACK, "true"], check=False, capture_output=True)
+    tried = subprocess.run([*SLOW_LOOPBACK, *FILTER.format(port=0).split()], check=False, capture_output=True)
     return "a slow link needs network namespaces, ip and tc" if tried.returncode else ""
 
 
@@ -148,8 +154,11 @@ async def _with_many_large_answers(cluster: Cluster, pairs: list[tuple[Subject, 
             await receiving
 
 
-async def _with_slow_link(_: Cluster, pairs: list[tuple[Subject, Transfer]], failures: Failures) -> None:
+async def _with_slow_link(cluster: Cluster, pairs: list[tuple[Subject, Transfer]], failures: Failures) -> None:
     """All transfers share the link, and each kind has a call near the end of the line."""
+    (server,) = cluster.nodes
+    _, _, port = server.address.rpartition(":")
+    await asyncio.to_thread(subprocess.run, FILTER.format(port=port).split(), check=True)
     repeats = SLOW_BYTES // SLOW_VALUE_BYTES // len(pairs) + 1
     trials = [Trial(subject, transfer, SLOW_VALUE_BYTES) for subject, transfer in pairs * repeats]
 
