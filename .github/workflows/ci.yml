@@ -69,7 +69,7 @@ jobs:
         with:
           fetch-depth: 0 # the tests take the earlier releases from the history
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2 # .ci/run fetches the other interpreters with it
+      - uses: mamba-org/setup-micromamba@v3 # .ci/run fetches the other interpreters with it
         with:
           init-shell: none
       - run: .ci/run ${{ matrix.target }}
