@@ -14,7 +14,8 @@ from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.printing import print_error
 from dthreading.commands.queries import NoAnswer, ask_one, configured_servers
-from dthreading.wire.admin.requests import WITH_TICKET, RequestAnswer
+from dthreading.wire.admin.query_table import Repeat, row_of
+from dthreading.wire.admin.requests import RequestAnswer
 from dthreading.wire.admin.status import ReplicaStatus
 
 __all__ = ["GroupClient"]
@@ -103,7 +104,7 @@ class GroupClient:
         """Asks the servers in turn, until one answers for the group. Raises CommandRefused if that one refuses."""
         reason = ""
         denials = []
-        if self._ticket is not None and f"members.{verb}" in WITH_TICKET:
+        if self._ticket is not None and row_of(f"members.{verb}").repeat is Repeat.WITH_TICKET:
             arguments = (*arguments, self._ticket)
         for server in list(self._servers):  # a copy, since answers may add servers for the next round
             try:

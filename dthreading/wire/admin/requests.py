@@ -1,12 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answers to the requests "members.*" and "objects.*", which are repeated until they are done or refused."""
 
-from typing import Final, NotRequired, Required, TypedDict
+from typing import NotRequired, Required, TypedDict
 
-__all__ = ["WITH_TICKET", "RequestAnswer", "ShownClass", "ShownMember"]
-
-WITH_TICKET: Final = frozenset({"members.add", "members.replace", "objects.add", "objects.remove"})
-"""The requests of which a late copy could undo a later request."""
+__all__ = ["RequestAnswer", "ShownClass", "ShownMember"]
 
 
 class ShownMember(TypedDict):
@@ -47,7 +44,7 @@ class RequestAnswer(TypedDict, total=False):
     elsewhere: bool
     """This replica cannot answer for the group, but another may."""
     ticket: tuple[int, ...]
-    """The last argument of the next request in `WITH_TICKET`. It keeps a late copy of that from having an effect."""
+    """The last argument of the next request that takes one. It keeps a late copy of that from having an effect."""
 
     # "members.*"
     servers: list[str]

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dthreading.errors import ProtocolError
+from dthreading.wire.admin.query_table import check_arguments
 from dthreading.wire.messages import Attach, Query, QueryAnswer
 from replicas.daemon.embedded import legacy_projects
 from replicas.daemon.embedded.legacy_names import LegacyNames
@@ -41,10 +41,8 @@ class LegacyMoves:
 
     def answer_home(self, core: Replica, query: Query) -> QueryAnswer:
         """Answers the query "home", which asks for the present namespace of an object that version 0.1.0 pickled."""
-        match query.arguments:
-            case str(script), str(name), str(kind), str(project):
-                return QueryAnswer(query.number, self._names_in(core).namespace_of_pickled(script, name, kind, project))
-        raise ProtocolError("the query 'home' takes a path, a name, a kind and a project")
+        check_arguments(query.name, query.arguments)
+        return QueryAnswer(query.number, self._names_in(core).namespace_of_pickled(*query.arguments))
 
     def _names_in(self, core: Replica) -> LegacyNames:
         """The names of version 0.1.0. They are collected at first use, when the log has been replayed.

@@ -12,7 +12,6 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dthreading.errors import ProtocolError
 from dthreading.wire.admin.overview import PageAddress
 from dthreading.wire.admin.timeouts import KEEPALIVE_INTERVAL_S, query_keepalive
 from dthreading.wire.auth.certificates import NEEDED
@@ -102,21 +101,13 @@ class PageService:
         return _OpenPage(server, url, certificate, opening)
 
     def on_query(self, connection: int, query: Query) -> None:
-        """Answers the query `page` or `overview`.
-
-        Raises:
-            ProtocolError: the arguments are invalid.
-
-        """
+        """Answers the query `page` or `overview`."""
         clients = self._daemon.clients
-        match query.name, query.arguments:
-            case "page", patterns if all(type(pattern) is str for pattern in patterns):
-                clients.send(connection, QueryAnswer(query.number, self._issue_address(connection, patterns)))
-            case "overview", (str(part),):
-                view = PageQuery(part, clients.rights(connection).namespaces)
-                self._loop.spawn(self._send_overview(connection, query.number, view), "make an overview")
-            case _:
-                raise ProtocolError(f"{query.name} does not take these arguments")
+        if query.name == "page":
+            clients.send(connection, QueryAnswer(query.number, self._issue_address(connection, query.arguments)))
+        else:
+            view = PageQuery(query.arguments[0], clients.rights(connection).namespaces)
+            self._loop.spawn(self._send_overview(connection, query.number, view), "make an overview")
 
     def _issue_address(self, connection: int, patterns: tuple[str, ...]) -> PageAddress:
         """Returns the page's address with a new key, for these namespaces or for all that the operator may see.

@@ -11,7 +11,6 @@ import functools
 import time
 from typing import Final
 
-from dthreading.errors import ProtocolError
 from dthreading.wire.admin.traces import TracePart, is_start
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon.server import Daemon
@@ -33,19 +32,11 @@ class TraceService:
         """By the operator's connection."""
 
     def on_query(self, connection: int, query: Query, core: Replica) -> None:
-        """Answers the query `trace`, whose arguments are the object's namespace and name.
-
-        Raises:
-            ProtocolError: the arguments are invalid.
-
-        """
-        match query.arguments:
-            case (str(), str()) if connection in self._recordings:  # the first query has chosen the object
-                part = _take_changes(self._recordings[connection], core)
-            case (str(namespace), str(name)):
-                part = self._start_recording(connection, core, namespace, name)
-            case _:
-                raise ProtocolError(f"{query.name} does not take these arguments")
+        """Answers the query `trace`, whose arguments are the object's namespace and name."""
+        if connection in self._recordings:  # the first query has chosen the object
+            part = _take_changes(self._recordings[connection], core)
+        else:
+            part = self._start_recording(connection, core, *query.arguments)
         self._daemon.clients.send(connection, QueryAnswer(query.number, part))
 
     def on_disconnected(self, connection: int) -> None:
@@ -58,8 +49,6 @@ class TraceService:
 
     def _start_recording(self, connection: int, core: Replica, namespace: str, name: str) -> TracePart:
         """Returns the object's present holders and waiters as the first part of the trace, or a refusal."""
-        if reason := self._daemon.clients.rights(connection).forbids_namespace(namespace):
-            return {"refused": reason}
         if len(self._recordings) >= RECORDINGS_MAX:
             return {"refused": f"{RECORDINGS_MAX} objects are being recorded already (RECORDINGS_MAX)"}
         recording = Recording(namespace, name)

@@ -66,7 +66,7 @@ class Observer(NamedTuple):
     """Returns (object, method name, seconds so far) for each method of a user's class that is running for long."""
 
     def answer(self, machine: Machine, query: Query) -> QueryAnswer:
-        """Answers a query about the replicated state. It must have passed `check_report_query`."""
+        """Answers a query about the replicated state. It must have passed `check_arguments`."""
         report = self._run_query(machine, query)
         if query.name == OBJECTS_QUERY:
             self.complete_objects(machine, report)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from dthreading.wire.admin.query_table import Part, check_arguments, row_of, unknown_query
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
 from dthreading.wire.versions import REQUEST_LOG_SINCE
@@ -14,21 +15,15 @@ from replicas.objects.clock import HostClocks
 from replicas.replica.admin import operator_commands
 from replicas.replica.admin.delayed_queries import DelayedQueries
 from replicas.replica.admin.observer import Observer
-from replicas.replica.admin.report_errors import check_report_query, containing_bugs
+from replicas.replica.admin.report_errors import containing_bugs
 from replicas.replica.admin.searches import Searches, needs_slices
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.early_releases import EarlyReleases
-from replicas.replica.members import class_requests
 from replicas.replica.members.membership import Membership
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.own_commands import OwnCommands
 
-__all__ = ["Queries", "needs_leader"]
-
-
-def needs_leader(query: Query) -> bool:
-    """Whether the query can be answered only while this replica is in touch with a leader, or is the leader."""
-    return query.name in operator_commands.QUERIES or query.name.startswith(class_requests.PREFIX)
+__all__ = ["Queries"]
 
 
 class Queries:
@@ -68,19 +63,21 @@ class Queries:
 
         Raises ProtocolError if the query is unknown, or its arguments are wrong.
         """
-        if self._members.is_query(query.name):
+        part = row_of(query.name).part
+        if part in {Part.MEMBERS, Part.CLASSES}:
             self._members.asked(connection, query, now_ms, output)
-        elif query.name in operator_commands.QUERIES:
+            return
+        check_arguments(query.name, query.arguments)
+        if part is Part.ORDER:
             self.commands.ask(connection, query, machine, now_ms)
-        elif query.name == "record":
+        elif part is Part.RECORD:
             self._record(connection, query, machine, output)
-        elif query.name == "status":
+        elif part is Part.STATUS:
             output.to_clients.append((connection, QueryAnswer(query.number, self._read_status())))
-        else:
-            check_report_query(query)
-            is_delayed = releases is not None and self.delayed.delay(connection, query, releases)
-            if not is_delayed:
-                self._inspect(connection, query, machine, output)
+        elif part is not Part.REPORT:
+            raise unknown_query(query.name, query.arguments)
+        elif releases is None or not self.delayed.delay(connection, query, releases):
+            self._inspect(connection, query, machine, output)
 
     def gone(self, connection: int) -> None:
         """Forgets the commands and searches of a connection that has ended."""

@@ -3,11 +3,9 @@
 
 from __future__ import annotations
 
-from dthreading.errors import ProtocolError
 from dthreading.wire.admin.requests import RequestAnswer
-from dthreading.wire.limits import OP_BYTES_MAX
 
-__all__ = ["done", "refuse", "unknown_query", "wait"]
+__all__ = ["done", "refuse", "wait"]
 
 
 def done(say: str) -> RequestAnswer:
@@ -23,8 +21,3 @@ def wait(say: str) -> RequestAnswer:
 def refuse(say: str) -> RequestAnswer:
     """The answer to a request that will not be carried out, and has changed nothing."""
     return {"done": False, "refused": True, "say": say}
-
-
-def unknown_query(query_name: str, arguments: tuple[object, ...]) -> ProtocolError:
-    """The error for a query whose name or arguments are wrong."""
-    return ProtocolError(f"no question {query_name[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")

@@ -12,8 +12,9 @@ admission, and *unasked* if it has joined by itself.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
+from dthreading.wire.admin.query_table import unknown_query
 from dthreading.wire.admin.requests import RequestAnswer, ShownMember
 from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
@@ -21,14 +22,11 @@ from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
 from replicas.paxos.values import Configuration
 from replicas.replica.members.admission import Admission
-from replicas.replica.members.answers import done, refuse, unknown_query, wait
+from replicas.replica.members.answers import done, refuse, wait
 from replicas.replica.members.known_peers import removed
 from replicas.replica.members.reconfiguration import MEMBERS_MAX, Reconfiguration
 
-__all__ = ["BEGUN", "PREFIX", "MemberRequests"]
-
-PREFIX: Final = "members."
-"""The names of all queries about members begin with this."""
+__all__ = ["BEGUN", "MemberRequests"]
 
 NO_REPLICA: Final = 0
 """Stands for no replica in requests, in the log and in the roster. Ids start at 1."""
@@ -70,14 +68,9 @@ class MemberRequests:
         self._genesis = genesis
         self._submit = submit
 
-    def answer(self, query_name: str, arguments: tuple[object, ...], now_ms: int) -> RequestAnswer:
-        """The answer to `members.<something>`.
-
-        Raises:
-            ProtocolError: the query or its arguments are unknown.
-
-        """
-        match query_name.removeprefix(PREFIX), arguments:
+    def answer(self, query_name: str, arguments: tuple[Any, ...], now_ms: int) -> RequestAnswer:
+        """The answer to `members.<something>`. Raises ProtocolError for an empty incarnation."""
+        match query_name.removeprefix("members."), arguments:
             case "add" | "replace" | "join" | "remove", _ if not self._paxos.has_peers:
                 answer = refuse(
                     "a database keeps this group's log, and its members are the servers that run: start one with the"
@@ -88,15 +81,15 @@ class MemberRequests:
                 answer = refuse(f"an argument of {longest} characters exceeds NAME_BYTES_MAX = {NAME_BYTES_MAX}")
             case "list", ():
                 answer = self._list(now_ms)
-            case "add", (str(address), bytes(incarnation)) if incarnation:
+            case "add", (address, incarnation) if incarnation:
                 answer = self._add(address, incarnation, now_ms)
-            case "replace", (str(old), str(address), bytes(incarnation)) if incarnation:
+            case "replace", (old, address, incarnation) if incarnation:
                 answer = self._replace(old, address, incarnation, now_ms)
-            case "remove", (str(target),):
+            case "remove", (target,):
                 answer = self._remove(target, now_ms)
-            case "transfer", (str(target), int(former)):
+            case "transfer", (target, former):
                 answer = self._transfer(target, former, now_ms)
-            case "join", (str(address), bytes(incarnation), str(old), int(claimed_id)) if incarnation:
+            case "join", (address, incarnation, old, claimed_id) if incarnation:
                 answer = self._join(address, incarnation, old, claimed_id, now_ms)
             case _:
                 raise unknown_query(query_name, arguments)

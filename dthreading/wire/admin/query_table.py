@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The table of operators' queries: who answers each, its arguments, who may ask, and whether it may be repeated."""
+
+from enum import Enum
+from itertools import chain, repeat
+from typing import Final, NamedTuple
+
+from dthreading.errors import ProtocolError
+from dthreading.wire.limits import OP_BYTES_MAX
+
+__all__ = ["QUERIES", "Part", "Repeat", "Row", "check_arguments", "row_of", "unknown_query"]
+
+Part = Enum("Part", "STATUS PAGE TRACE STACKS BACKUP EMBEDDED REPORT RECORD ORDER MEMBERS CLASSES")
+"""The part of a replica that answers a query. For MEMBERS and CLASSES, a follower relays the query to the leader."""
+
+Repeat = Enum("Repeat", "READS SAFE WITH_TICKET UNSAFE")
+"""Whether a late copy of a query does harm. For WITH_TICKET, it does unless it has a `RequestAnswer`'s ticket."""
+
+
+class Row(NamedTuple):
+    """One query. Only operators may send any."""
+
+    part: Part
+    arguments: tuple[type, ...] = ()
+    """Their types. `list` stands for a list of strings."""
+    repeat: Repeat = Repeat.READS
+    optional: int = 0
+    """How many of the last arguments may be left out."""
+    more: type | None = None
+    """The type of any further arguments. With `object`, those of a newer client are ignored."""
+    needs_leader: bool = False
+    needs_namespace: bool = False
+    """Whether the operator's credential must cover the namespace that is the first argument."""
+    address_at: int | None = None
+    """The position of an address. The daemon validates that, before it becomes permanent in the log."""
+    is_signed: bool = False
+    """Whether the last of `arguments` names the operator for the replicas' logs. The daemon adds the credential."""
+
+
+QUERIES: Final = {
+    "status": Row(Part.STATUS, more=object),
+    "page": Row(Part.PAGE, more=str),
+    "overview": Row(Part.PAGE, (str,)),
+    "trace": Row(Part.TRACE, (str, str), needs_namespace=True),
+    "where": Row(Part.STACKS, more=object),
+    "backup.begin": Row(Part.BACKUP),
+    "backup.next": Row(Part.BACKUP),
+    "ends": Row(Part.EMBEDDED, more=object),
+    "home": Row(Part.EMBEDDED, (str, str, str, str)),
+    "locks": Row(Part.REPORT, (str, int, list), optional=3, more=object),
+    "sessions": Row(Part.REPORT, (int,), optional=1, more=object),
+    "endangered": Row(Part.REPORT, (int, list)),
+    "holds": Row(Part.REPORT, (int,), more=object),
+    "contents": Row(Part.REPORT, (str, str, int, tuple, int), optional=2, needs_namespace=True),
+    "record": Row(Part.RECORD, (str, str, str, str), Repeat.SAFE, is_signed=True),
+    "delete": Row(Part.ORDER, (str, str, str), Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True),
+    "release": Row(Part.ORDER, (str, str, int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
+    "end": Row(Part.ORDER, (int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
+    "members.list": Row(Part.MEMBERS),
+    "members.add": Row(Part.MEMBERS, (str, bytes), Repeat.WITH_TICKET, address_at=0),
+    "members.replace": Row(Part.MEMBERS, (str, str, bytes), Repeat.WITH_TICKET, address_at=1),
+    "members.join": Row(Part.MEMBERS, (str, bytes, str, int), Repeat.SAFE, address_at=0),
+    "members.remove": Row(Part.MEMBERS, (str,), Repeat.SAFE),  # if it names an id, as the command does
+    "members.transfer": Row(Part.MEMBERS, (str, int), Repeat.SAFE),
+    "objects.list": Row(Part.CLASSES, needs_leader=True),
+    "objects.constants": Row(Part.CLASSES, (str, bytes), needs_leader=True),
+    "objects.add": Row(Part.CLASSES, (str, int, bytes, bool), Repeat.WITH_TICKET, more=object, needs_leader=True),
+    "objects.remove": Row(Part.CLASSES, (str, str), Repeat.WITH_TICKET, needs_leader=True),
+}
+
+
+def row_of(query_name: str) -> Row:
+    """Returns the query's row. An unknown request goes the way of its relatives, since a newer leader may know it."""
+    return QUERIES.get(query_name) or QUERIES.get(f"{query_name.partition('.')[0]}.list") or Row(Part.REPORT)
+
+
+def check_arguments(query_name: str, arguments: tuple[object, ...]) -> None:
+    """Raises ProtocolError unless the query is in the table, and has the arguments of its row."""
+    row = QUERIES.get(query_name)
+    if row is None or len(arguments) < len(row.arguments) - row.optional:
+        raise unknown_query(query_name, arguments)
+    if not all(map(_has_type, arguments, chain(row.arguments, repeat(row.more)))):
+        raise unknown_query(query_name, arguments)
+
+
+def _has_type(argument: object, kind: type | None) -> bool:
+    if kind is list:
+        return isinstance(argument, list | tuple) and all(isinstance(text, str) for text in argument)
+    return kind is not None and isinstance(argument, kind)
+
+
+def unknown_query(query_name: str, arguments: tuple[object, ...]) -> ProtocolError:
+    """Returns the error for a query whose name or arguments are wrong."""
+    return ProtocolError(f"no question {query_name[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")
