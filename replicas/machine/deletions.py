@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dthreading.wire.kinds.deletions import Deletion, Outcome
+from dthreading.wire.kinds.deletions import Deletion, DeletionOutcome
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from replicas.machine.effects import Deleted
@@ -17,21 +17,21 @@ from replicas.objects.registry import GONE
 __all__ = ["failed_queue", "on_call", "on_delete"]
 
 
-def on_call(state: MachineState, deletion: Deletion) -> Outcome:
+def on_call(state: MachineState, deletion: Deletion) -> DeletionOutcome:
     """Deletes an object and its failed items in one step, so that no item can move between them meanwhile."""
     namespace, name = deletion.namespace, deletion.name
     candidates = state.registry.find(namespace, name), failed_queue(state, namespace, name)
     objects = [obj for obj in candidates if obj is not None]
     if not objects:
-        return Outcome.ABSENT
+        return DeletionOutcome.ABSENT
     if deletion.only_unused and any(obj.attached or any(obj.shown_holders()) for obj in objects):
-        return Outcome.IN_USE
+        return DeletionOutcome.IN_USE
     state.effects.is_plain = False
     for obj in objects:
         _drop(state, obj)
     if deletion.forced_by:
         state.effects.forced = Forced(session=0, namespace=namespace, name=name, fence=0, by=deletion.forced_by)
-    return Outcome.DELETED
+    return DeletionOutcome.DELETED
 
 
 def on_delete(state: MachineState, command: Delete) -> None:

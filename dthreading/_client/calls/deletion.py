@@ -15,7 +15,7 @@ from dthreading._client.discovery.admin_client import ask_any
 from dthreading._client.session.calls import ANY_KIND, CALL, Target
 from dthreading.errors import GroupUnreachable, LimitExceeded, NotAllowed, OutcomeUnknown, is_too_old
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.kinds.deletions import DELETE, Deletion, Outcome
+from dthreading.wire.kinds.deletions import DELETE, Deletion, DeletionOutcome
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.versions import DELETE_ONCE_SINCE
 
@@ -40,11 +40,11 @@ def delete_object(settings: Settings, namespace: str, name: str) -> bool:
         outcome = try_delete(settings, status, Deletion(namespace, name))
         if outcome is not None:
             _upgraded[settings] = status
-            return outcome is Outcome.DELETED
+            return outcome is DeletionOutcome.DELETED
     return bool(ask_any(settings, "delete", (namespace, name)))
 
 
-def try_delete(settings: Settings, status: ReplicaStatus, deletion: Deletion) -> Outcome | None:
+def try_delete(settings: Settings, status: ReplicaStatus, deletion: Deletion) -> DeletionOutcome | None:
     """Makes the call, and returns its outcome. Returns None if the query has to be sent instead.
 
     `status` is that of any replica.
@@ -64,11 +64,11 @@ def try_delete(settings: Settings, status: ReplicaStatus, deletion: Deletion) ->
         client.close()
 
 
-def _call(client: Client, deletion: Deletion) -> Outcome | None:
+def _call(client: Client, deletion: Deletion) -> DeletionOutcome | None:
     """Returns the outcome of the call; None if it is refused, or the group has no room for a session."""
     target = Target(deletion.namespace, deletion.name, ANY_KIND, (), Lifetime.NAMED, client.settings.key)
     try:
-        return Outcome(client.call(target, DELETE, tuple(deletion), CALL).value)
+        return DeletionOutcome(client.call(target, DELETE, tuple(deletion), CALL).value)
     except OutcomeUnknown as error:
         raise _DeletionUnknown(str(error)) from None
     except (LimitExceeded, NotAllowed):

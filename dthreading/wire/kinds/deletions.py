@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from dthreading.wire.messages import Call
 
-__all__ = ["DELETE", "NO_HANDLE", "Deletion", "Outcome", "deletion_in"]
+__all__ = ["DELETE", "NO_HANDLE", "Deletion", "DeletionOutcome", "deletion_in"]
 
 DELETE: Final = "delete_object"
 """The call's operation."""
@@ -26,7 +26,7 @@ class Deletion(NamedTuple):
     """Whether an object that a session holds or has attached is left alone."""
 
 
-class Outcome(IntEnum):
+class DeletionOutcome(IntEnum):
     """The call's answer."""
 
     ABSENT = 0

@@ -13,7 +13,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.admin.timeouts import COMMAND_TIMEOUT_S
 from dthreading.wire.auth.rights import CLIENT, OPERATOR, Rights
 from dthreading.wire.classes.program import Program
-from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion, Outcome
+from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion, DeletionOutcome
 from dthreading.wire.versions import DELETE_ONCE_SINCE, MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.paxos.messages import Accept, Accepted
@@ -74,7 +74,7 @@ def test_copy_of_deletion_repeats_its_answer_and_spares_the_next_object(group: G
     assert not exists(group, leader)
     hold(group, leader, user, 2)
     group.send(other_than(leader), DELETER, deletion(deleter))
-    assert [reply.value for reply in group.replies(DELETER)] == [Outcome.DELETED] * 2
+    assert [reply.value for reply in group.replies(DELETER)] == [DeletionOutcome.DELETED] * 2
     assert exists(group, leader)
 
 
@@ -85,7 +85,7 @@ def test_deletion_without_force_spares_object_that_was_opened_meanwhile(group: G
     group.send(leader, DELETER, deletion(deleter, 1, only_unused=True))
     group.send(leader, USER, wire.Detach(user, 1))  # it still holds the lock
     group.send(leader, DELETER, deletion(deleter, 2, only_unused=True))
-    assert [reply.value for reply in group.replies(DELETER)] == [Outcome.IN_USE] * 2
+    assert [reply.value for reply in group.replies(DELETER)] == [DeletionOutcome.IN_USE] * 2
     assert exists(group, leader)
 
 
