@@ -32,7 +32,7 @@ from dthreading.objects import named, within
 from dthreading.objects.ready import Counter, Election, Stack
 from dthreading.testing.history import History
 from dthreading.testing.resource import Outdated, Resource
-from tests.faults.nemesis import coroutines, transactions
+from tests.faults.nemesis import coroutines, deletions, transactions
 
 ROUND_S: Final = 9.0
 """How long all clients use the same objects: three leases, so that others meet what a lost session leaves behind."""
@@ -108,6 +108,7 @@ class Client:
         workers = [plain.Thread(target=self.guarded, args=(self.work,), name=f"worker {n}") for n in range(THREADS)]
         workers.append(plain.Thread(target=self.guarded, args=(self.transact,), name="transactions"))
         workers.append(plain.Thread(target=self.guarded, args=(self.run_tasks,), name="coroutines"))
+        workers.append(plain.Thread(target=self.guarded, args=(self.delete,), name="deletions"))
         waiter = plain.Thread(target=self.guarded, args=(self.wait_for_rounds,), name="waiter")
         sweeper = plain.Thread(target=self.guarded, args=(self.sweep,), name="sweeper", daemon=True)
         for thread in (*workers, waiter, sweeper):
@@ -166,6 +167,9 @@ class Client:
 
     def transact(self) -> None:
         transactions.run(self.label, self.folder, random.Random(f"{self.seed} {self.label}"), self.ending)
+
+    def delete(self) -> None:
+        deletions.run(self.label, random.Random(f"{self.seed} {self.label} deletions"), self.ending)
 
     def run_tasks(self) -> None:
         rng = random.Random(f"{self.seed} {self.label} tasks")
