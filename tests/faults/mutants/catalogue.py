@@ -56,13 +56,14 @@ SIMULATIONS: Final = {
     "pauses": ("pauses",),
     "uploads": ("uploads",),
     "keeping": ("keeping",),
+    "operators": ("operators", "members"),
     "partitions": ("partitions",),
     "slow_disks": ("slow-disks",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no simulation has name servers
     "private": (),  # simulated clients have only shared objects
-    "request_log": (),  # no simulation runs operators' commands
+    "request_log": (),  # no simulation reads the replicas' logs
     "page": (),  # no simulation has browsers
     "damaged_files": (),  # no simulation truncates a file, or copies a directory
     "reused_reads": (),  # no simulation has an embedded group

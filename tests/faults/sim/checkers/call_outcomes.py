@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading._client.session.calls import PendingCall
 from dthreading._client.session.endings import OnLost
+from dthreading.wire.kinds.deletions import DELETE
 from dthreading.wire.messages import Status
 from tests.faults.sim.checkers.models.base import Model
 from tests.faults.sim.checkers.models.locks import Lock
@@ -207,7 +208,9 @@ class CallChecker:
         value = call.value[0] if call.status == Status.ERROR else call.value
         name = (session.id, call.call_slot.index, call.number)
         decided = self.calls.get(name)
-        if decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
+        if ask.operation == DELETE:
+            assert decided is not None, f"{ask} was answered, and is not in the log"
+        elif decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
             self._read(ask, value, since)
             return False
         outcome = decided.status, decided.value

@@ -65,11 +65,13 @@ class Mark(NamedTuple):
 class LogMonitor:
     """The checks on the log side."""
 
+    call_checker_class = CallChecker
+
     def __init__(self, kernel: Kernel) -> None:
         self.kernel = kernel
         self.reference = Reference()
         self.reference.invented = False
-        self.told = CallChecker(kernel, self.reference)
+        self.told = self.call_checker_class(kernel, self.reference)
         self.early = EarlyReplyChecker(self.told)
         self.probe = Probe(kernel, self.reference)
         self.streams = OrderChecker(self.applied_by, self.told.stands)
@@ -181,6 +183,8 @@ class LogMonitor:
         self.early.decided(entry.slot, given)
         self._check_leases()
         self.kernel.seen.update(reference.seen)
+        if command is not None:
+            self.kernel.seen[f"entry: {type(command).__name__}"] += 1
 
     # --- leases
 

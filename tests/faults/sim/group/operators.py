@@ -11,6 +11,7 @@ import random
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dthreading.wire.admin.query_table import QUERIES, Repeat
 from tests.faults.sim.group.join_requests import ENDED, Queries
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 
@@ -34,12 +35,17 @@ class Command(NamedTuple):
     """An operator's command."""
 
     verb: str
+    """A verb of `dthreading members`, or the name of any other query."""
     about: Callable[[], tuple[Any, ...] | None]
     """Returns the arguments, once they are known."""
     once: bool = False
     """Whether to stop after the first answer, whatever it is."""
     pointless: Callable[[], bool] = lambda: False
     """Returns whether to give up, because the machine concerned is permanently gone."""
+
+    @property
+    def query_name(self) -> str:
+        return self.verb if self.verb in QUERIES else f"members.{self.verb}"
 
 
 OperatorOutcome = dict[str, Any]
@@ -54,6 +60,7 @@ class OperatorTask:
         node: the operator's node in the network.
         steps: the commands to run.
         servers: returns the current addresses of the members.
+        check_answer: is called with the name, the arguments and the final answer of each request.
 
     """
 
@@ -66,6 +73,7 @@ class OperatorTask:
         steps: Steps,
         servers: Callable[[], Iterable[str]],
         rng: random.Random,
+        check_answer: Callable[[str, tuple[Any, ...], dict[str, Any]], None],
     ) -> None:
         self.name = name
         self.over = False
@@ -78,6 +86,9 @@ class OperatorTask:
         self._servers = [*servers()]
         self._in_vain = 0
         self._command: Command | None = None
+        self._check_answer = check_answer
+        self._arguments: tuple[Any, ...] = ()
+        self._ticket: tuple[int, ...] | None = None
         self._turn = 0
         self._at = 0
         self._ends = False
@@ -111,7 +122,7 @@ class OperatorTask:
             self._kernel.at(step, self._go_on, {})
         else:
             self._command = step
-            self._kernel.note(f"operator {self.name} {step.verb} {step.about()}")
+            self._kernel.note(f"operator {self.name} {step.verb} {str(step.about())[:200]}")
             self._begin()
             if self._rng.random() < INTERRUPTED:
                 self._kernel.at(int(self._rng.expovariate(1 / 400_000)), self._interrupt, step)
@@ -151,7 +162,10 @@ class OperatorTask:
             self._later(AGAIN_US, self._ask)
             return
         server = self._servers[self._at % len(self._servers)]
-        self._queries.ask(server, f"members.{command.verb}", about)
+        self._arguments = about
+        if self._ticket is not None and QUERIES[command.query_name].repeat is Repeat.WITH_TICKET:
+            about = (*about, self._ticket)
+        self._queries.ask(server, command.query_name, about)
         self._later(ANSWER_US, self._next_server)
 
     def _next_server(self) -> None:
@@ -174,6 +188,12 @@ class OperatorTask:
         if answer == ENDED:
             self._next_server()
             return
+        if not isinstance(answer, dict):  # an order, which has no progress to report
+            self._go_on({"value": answer})
+            return
+        if answer.get("done") or answer.get("refused"):
+            self._check_answer(self._command.query_name, self._arguments, answer)
+        self._ticket = answer.get("ticket", self._ticket)
         self.said = str(answer.get("say"))
         self._servers += [server for server in answer.get("servers", ()) if server not in self._servers]
         if answer.get("refused") or answer.get("done") or (self._command.once and not answer.get("elsewhere")):

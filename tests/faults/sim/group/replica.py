@@ -332,6 +332,8 @@ class GroupProgram:
     def _hear(self, core: Replica, message: ToReplica) -> None:
         """Handle the next message on a client's connection."""
         said: Any = codec.decode(message.body)
+        if type(said) is messages.Query:
+            self._seen[f"query: {said.name}"] += 1
         core.on_client_message(message.connection, said, message.body)
 
     def _greet(self, core: Replica, connection: int, known: _Connection) -> None:

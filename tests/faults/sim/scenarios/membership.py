@@ -19,7 +19,7 @@ from tests.faults.sim.core.disk import SimulatedDisk
 from tests.faults.sim.group.join_requests import Asking, node_of
 from tests.faults.sim.group.membership_replica import Join, MembershipProgram, Neighbourhood
 from tests.faults.sim.group.operator_actions import steps_of
-from tests.faults.sim.group.operators import OperatorTask
+from tests.faults.sim.group.operators import OperatorTask, Steps
 from tests.faults.sim.group.simulation import NOBODY, Simulation
 from tests.faults.sim.injectors.common import leads
 
@@ -39,6 +39,7 @@ OFF = "switched off by its operator"
 class MembershipSimulation(Simulation):
     """A simulation in which operators change the members."""
 
+    monitor_class = MembersMonitor
     watch: MembersMonitor
     hosts: dict[int, Host]
     programs: dict[int, MembershipProgram]  # type: ignore[assignment]
@@ -47,7 +48,7 @@ class MembershipSimulation(Simulation):
 
     def _make_watch(self) -> MembersMonitor:
         self.operator_tasks: list[OperatorTask] = []
-        return MembersMonitor(self.kernel, self.configuration)
+        return self.monitor_class(self.kernel, self.configuration)
 
     def _make_program(self, number: int, rng: random.Random, join: Join | None = None) -> MembershipProgram:
         around = Neighbourhood(self.kernel, self.programs, self._redial)
@@ -228,7 +229,7 @@ class MembershipSimulation(Simulation):
         self.kernel.note(f"action {kind}")
         self.kernel.seen[f"action: {kind}"] += 1
         number = len(self.operator_tasks)
-        steps = steps_of(self, kind, rng)
+        steps = self._steps_of(kind, rng)
         self.operator_tasks.append(
             OperatorTask(
                 self.kernel,
@@ -238,8 +239,12 @@ class MembershipSimulation(Simulation):
                 steps,
                 lambda: self._member_addresses,
                 rng,
+                self.watch.members.check_answer,
             )
         )
+
+    def _steps_of(self, kind: str, rng: random.Random) -> Steps:
+        return steps_of(self, kind, rng)
 
     def _addresses(self, rng: random.Random) -> list[int]:
         """Return a server list: either one member and some former ones, or every machine there ever was."""

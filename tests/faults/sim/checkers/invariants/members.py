@@ -92,6 +92,10 @@ class Members:
         self.at_proposal: list[Callable[[int], None]] = []
         """Callbacks, each called once with the node that next proposes a membership change."""
         self._proposers: dict[Configuration, int] = {}
+        self._answers: set[tuple[str, tuple[Any, ...], str]] = set()
+        """Each request that a leader has answered, with its arguments and the answer's sentence."""
+        self._requested: set[tuple[bytes, tuple[int, ...]]] = set()
+        """The commands that requests have caused, each with the ballot of the leader that was asked."""
         self._watch = watch
         self._dumps: dict[int, Any] = {}
         """The witness's roster after each slot that changes it."""
@@ -171,6 +175,9 @@ class Members:
             command = log_commands.codec.decode(entry.value)
         except ProtocolError:
             return
+        if log_commands.REPEATS.get(type(command), "").startswith("never sent again"):
+            is_requested = (entry.value, self._watch.reference.in_force) in self._requested
+            assert is_requested, f"{type(command).__name__} was sent again, to a later leader, in slot {entry.slot}"
         if isinstance(command, log_commands.Admit):
             self._touched = True
             self._admit(Learner(*command))
@@ -241,25 +248,23 @@ class Members:
     def overhear(self, program: MembershipProgram, core: Replica) -> None:
         """Intercept this replica's answers to operators, and the changes that it proposes for them."""
         members = core._members
-        ballot_in_force, reconfigure = members.start_leading, core.paxos.reconfigure
+        answer, reconfigure = members._answer_as_leader, core.paxos.reconfigure
 
-        def ballots_in_force(now_ms: int) -> None:
-            ballot_in_force(now_ms)
-            requests = members._requests
-            assert requests is not None
-            answer = requests.answer
-
-            def answers(query_name: str, arguments: tuple[Any, ...], at_ms: int) -> dict[str, Any]:
-                before = _state(core)
-                value = answer(query_name, arguments, at_ms)
-                if value.get("refused"):
-                    self._watch.kernel.seen["members: refused"] += 1
-                    assert _state(core) == before, f"{query_name}{arguments} was refused, and changed something"
-                elif value.get("done"):
-                    self._reported(core, query_name.removeprefix("members."), arguments, value)
-                return value
-
-            requests.answer = answers  # type: ignore[method-assign]
+        def answers(query_name: str, arguments: tuple[Any, ...], at_ms: int) -> Any:
+            before, queued = _state(core), len(core._to_propose)
+            value = answer(query_name, arguments, at_ms)
+            if value is None:
+                return None
+            if arguments and type(arguments[-1]) is tuple:
+                arguments = arguments[:-1]  # the ticket
+            self._answers.add((query_name, arguments, value["say"]))
+            self._requested.update((body, tuple(core.paxos.ballot)) for body in [*core._to_propose][queued:])
+            if value.get("refused"):
+                self._watch.kernel.seen["members: refused"] += 1
+                assert _state(core) == before, f"{query_name}{arguments} was refused, and changed something"
+            elif value.get("done") and query_name.startswith("members."):
+                self._reported(core, query_name.removeprefix("members."), arguments, value)
+            return value
 
         def proposes(new: Configuration) -> int | None:
             slot = reconfigure(new)
@@ -270,7 +275,12 @@ class Members:
                     strike(program.node)
             return slot
 
-        members.start_leading, core.paxos.reconfigure = ballots_in_force, proposes  # type: ignore[method-assign]
+        members._answer_as_leader, core.paxos.reconfigure = answers, proposes  # type: ignore[method-assign]
+
+    def check_answer(self, query_name: str, arguments: tuple[Any, ...], answer: dict[str, Any]) -> None:
+        """Check that an operator's final answer is one that a leader has given to the same request."""
+        is_own = (query_name, arguments, answer["say"]) in self._answers
+        assert is_own, f"{query_name} has got the answer to another request: {answer['say']}"
 
     def _reported(self, core: Replica, verb: str, arguments: tuple[Any, ...], value: dict[str, Any]) -> None:
         """Check that a change reported to an operator is permanent, whichever replica is lost."""

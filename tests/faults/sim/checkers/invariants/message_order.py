@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading._client.session.calls import READ
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode
+from dthreading.wire.kinds.deletions import DELETE, deletion_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,6 +41,14 @@ Answered = dict[tuple[int, int, int], tuple[int, int]]
 def _is_method_call(body: bytes) -> bool:
     """Return whether this calls a user's method, which is logged only after it ran, so later messages may pass it."""
     return getattr(decode(body), "operation", "") == "call"
+
+
+def _is_forced_deletion(body: bytes) -> bool:
+    """Return whether this is a deletion with force. The replica adds the credential, so the log has other bytes."""
+    if DELETE.encode() not in body or type(call := decode(body)) is not wire.Call:
+        return False
+    deletion = deletion_in(call)
+    return deletion is not None and bool(deletion.forced_by)
 
 
 class SentMessages:
@@ -115,7 +124,7 @@ class OrderChecker:
                 words.ready_us, words.taken_up = now_us, applied
                 self._check_all_resent(words)
             words.beats[decode(body).beat] = applied, words.count  # type: ignore[union-attr]
-        elif tag not in _ORDERED:
+        elif tag not in _ORDERED or _is_forced_deletion(body):
             return
         elif words.ready_us < 0:
             if (word := words.owed.pop(body, None)) is not None:
