@@ -31,6 +31,25 @@ def test_clock_runs_on_from_leaders_later_time() -> None:
     assert clock.time() == 51
 
 
+@pytest.mark.parametrize("is_told_again", [False, True], ids=["during a batch", "between batches"])
+def test_clock_does_not_add_the_correction_of_its_source_to_the_leaders_time(is_told_again: bool) -> None:
+    wall, steady = [0.0], [7.0]
+    clock = Clock(lambda: wall[0], steady=lambda: steady[0])
+    clock.advance_to(1_000_000)
+    steady[0] += 1
+    assert clock.time() == 1001
+    wall[0] = 1001.0
+    if is_told_again:
+        clock.advance_to(1_001_000)
+    assert clock.time() == 1001
+
+
+def test_clock_follows_a_source_that_is_set_forward() -> None:
+    clock = Clock(lambda: 2000.0, steady=lambda: 7.0)
+    clock.advance_to(1_000_000)
+    assert clock.time() == 2000
+
+
 def test_clock_ignores_lead_within_slack() -> None:
     clock = Clock(lambda: 10.0, slack_s=0.5)
     clock.advance_to(10_400)
