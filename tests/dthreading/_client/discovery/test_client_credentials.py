@@ -76,6 +76,36 @@ def test_read_key_keeps_advice_about_permissions(secret_file):
         read_key(secret_file)
 
 
+@pytest.mark.parametrize(
+    "harm",
+    [
+        lambda path: path.chmod(0o644),
+        lambda path: path.write_text("half"),
+        lambda path: path.write_text(KEY.secret.hex() + "ab" * 32),
+        Path.unlink,
+    ],
+    ids=["mode", "half written", "two secrets on one line", "removed"],
+)
+def test_unusable_secret_file_gives_last_key_and_one_warning_until_it_is_mended(secret_file, harm, capsys):
+    assert read_key(secret_file) == KEY
+    harm(secret_file)
+    assert [read_key(secret_file), read_key(secret_file)] == [KEY, KEY]
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert str(secret_file) in warning
+    secret_file.write_text("cd" * 32)
+    secret_file.chmod(0o600)
+    assert read_key(secret_file) == Key.of(bytes.fromhex("cd" * 32))
+
+
+def test_process_that_has_changed_its_user_keeps_its_key_without_a_warning(secret_file, monkeypatch, capsys):
+    read_key(secret_file)
+    secret_file.unlink()
+    other_user = os.geteuid() + 1
+    monkeypatch.setattr(os, "geteuid", lambda: other_user)
+    assert read_key(secret_file) == KEY
+    assert not capsys.readouterr().err
+
+
 def test_secret_read_is_retried_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     """Waiting calls must not fail for good because the process briefly has too many open files."""
     finder = Finder(Settings(servers=("127.0.0.1:7",), namespace="", secret=secret_file), lambda: 0.0, print)

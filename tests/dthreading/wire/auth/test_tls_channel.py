@@ -161,3 +161,21 @@ def test_certificate_of_no_authority_is_not_trusted_by_itself(authorities, tmp_p
     files = Certificates(str(stranger), "", str(file))
     with pytest.raises(ProtocolError, match="its certificate is not trusted"):
         connect(dial(files, "127.0.0.1"), certified_context(files, lambda _: None))
+
+
+@pytest.mark.parametrize("harm", ["key of another certificate", "missing key", "empty authority"])
+def test_dial_goes_on_with_last_certificates_while_their_files_are_unusable(tmp_path, harm):
+    authority = Authority(tmp_path)
+    certificate, key = authority.issue("orders"), tmp_path / "orders.key"
+    key.write_bytes(certificate.read_bytes())
+    files, warnings = Certificates(str(certificate), str(key), str(authority.file)), []
+    last = dial(files, "replica", warnings.append).context
+    if harm == "key of another certificate":
+        authority.issue("orders")
+    elif harm == "missing key":
+        key.unlink()
+    else:
+        authority.file.write_text("")
+    assert dial(files, "replica", warnings.append).context is last
+    (warning,) = warnings
+    assert str(tmp_path) in warning

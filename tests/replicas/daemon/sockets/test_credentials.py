@@ -97,6 +97,39 @@ def test_reload_of_unusable_file_keeps_keys_and_reports_error_until_it_is_mended
     assert not loaded.error
 
 
+@pytest.mark.parametrize("line", [OLD.hex() + NEW.hex(), NEW.hex() + OLD.hex(), f"{OLD.hex()} {NEW.hex()}"])
+def test_two_secrets_on_one_line_are_reported_and_lock_nobody_out(secret_file: Path, line: str) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    write(secret_file, line)
+    assert (loaded.reload(), loaded.reload()) == ("", "")
+    assert "on a line of its own" in loaded.error
+    assert loaded.keys == Keys.of(OLD, bytes.fromhex(line)), "a program that starts now may read the same file"
+    write(secret_file, OLD.hex(), NEW.hex())
+    assert loaded.reload().startswith("the secret file has changed")
+    assert (loaded.keys, loaded.error) == (Keys.of(OLD, NEW), "")
+
+
+def test_joined_secret_is_dropped_when_the_former_file_is_put_back(secret_file: Path, tmp_path: Path) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    former = secret_file.rename(tmp_path / "former")
+    write(secret_file, OLD.hex() + NEW.hex())
+    loaded.reload()
+    former.replace(secret_file)
+    assert loaded.reload().startswith("the secret file has changed")
+    assert loaded.keys == Keys.of(OLD)
+
+
+def test_secret_that_extends_the_former_one_can_replace_it_in_three_steps(secret_file: Path) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    for secrets in ((OLD, OLD + NEW), (OLD + NEW, OLD), (OLD + NEW,)):
+        write(secret_file, *(secret.hex() for secret in secrets), "#" * len(secrets[0]))
+        loaded.reload()
+        assert (loaded.keys, loaded.error) == (Keys.of(*secrets), "")
+
+
 def test_certificate_follows_first_secret_after_reload(secret_file: Path) -> None:
     write(secret_file, OLD.hex())
     loaded = load(secret_file)
