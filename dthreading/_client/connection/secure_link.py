@@ -13,6 +13,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from dthreading._client.connection.link import STUCK_S, Link
+from dthreading._client.process.printed_warnings import warn_once
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth import tls_channel
 from dthreading.wire.framing import FrameDecoder
@@ -53,7 +54,8 @@ class SecureLink(Link):
     encrypted = True
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
-        self._channel = tls_channel.dial(identity, endpoint.host)  # may raise, so before a socket is opened
+        # This may raise, so it comes before a socket is opened.
+        self._channel = tls_channel.dial(identity, endpoint.host, warn_once)
         super().__init__(endpoint, identity)
         self._lock = threading.RLock()
         self._decoder = _Decrypter(self._decrypt, HANDSHAKE_FRAME_BYTES_MAX)
