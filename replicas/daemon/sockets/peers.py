@@ -24,6 +24,7 @@ from dthreading.wire.sockets import dead_peers
 from dthreading.wire.sockets.unix_sockets import AF_UNIX
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.sockets.clones import CloneWatch
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.introduction import Introduction, introductions
 from replicas.daemon.sockets.peer_dialer import DialerHandler, PeerDialer
@@ -95,6 +96,7 @@ class Peers:
         self._loop = loop
         self._dialers: dict[int, PeerDialer] = {}
         self._incoming: dict[int, Connection] = {}
+        self._clones = CloneWatch()
         self._logged_refusals: set[str] = set()
         """Each reason is logged once, since a refused peer dials again every second."""
         self._pulse_timer: TimerHandle | None = None
@@ -259,6 +261,8 @@ class Peers:
         former = self._incoming.get(source)
         self._incoming[source] = connection
         if former is not None and former is not connection:
+            if not former.closed:
+                self._clones.on_replaced(source, former.peer_name, connection.peer_name, self._loop.time())
             # The peer has dialed again, so its old connection is dead.
             former.disconnect()
         dialer = self._dialers.get(source)
