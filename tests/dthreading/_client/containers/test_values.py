@@ -12,7 +12,8 @@ import pytest
 
 import dthreading.asyncio
 from dthreading import Array, Dict, ItemUnreadable, List, Namespace, Value, queue
-from dthreading._client.containers import steps
+from dthreading._client.containers import steps, values
+from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX
 from dthreading.wire.values import encode_item
 
 loaded = []
@@ -123,3 +124,19 @@ def test_object_with_module_as_serializer_can_be_passed_on(duplicate, name, cls,
     pickle.dumps(shared)
     getattr(duplicate(shared), write)((1, 2))
     assert getattr(shared, read)() == [1, 2]
+
+
+def test_many_stored_private_objects_cause_one_warning(monkeypatch, capsys):
+    monkeypatch.setattr(values, "_stored_proxies", {})
+    monkeypatch.setattr(values, "STORED_PROXIES_WARNED", 3)
+    shared, warnings = Dict(), []
+    for number in range(4):
+        shared["latest"] = [dthreading.Lock(private=True), dthreading.Lock(name=f"lock {number}")]
+        warnings.append(capsys.readouterr().err.count("3 private objects"))
+    assert warnings == [0, 0, 1, 0]
+
+
+def test_error_for_too_large_value_does_not_speak_of_a_queue():
+    with pytest.raises(dthreading.LimitExceeded, match="can be stored") as raised:
+        Dict()["report"] = bytes(LARGE_ITEM_BYTES_MAX + 1)
+    assert "queue" not in str(raised.value)

@@ -86,3 +86,18 @@ def test_broken_pipe_as_stderr_does_not_change_the_exit_status():
     with os.fdopen(writer, "wb") as broken:
         program = subprocess.run([sys.executable, "-W", "error", "-c", PROGRAM], stderr=broken, check=False)
     assert program.returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("setup", "is_written"),
+    [
+        ("sys.stderr = ToLogger(); os.close(2); file = open('file', 'w')", False),
+        ("sys.stderr = ToLogger(); file = open('file', 'w'); os.dup2(file.fileno(), 2)", True),
+        ("os.close(2); file = open('file', 'w')", True),
+    ],
+    ids=["data file", "redirected", "reopened"],
+)
+def test_file_under_descriptor_2_gets_warning_only_if_it_is_standard_error(tmp_path, setup, is_written):
+    program = f"import os, sys\nclass ToLogger: write = flush = lambda *_: None\n{setup}\n{PROGRAM}"
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
+    assert ("careful" in (tmp_path / "file").read_text()) is is_written
