@@ -41,5 +41,9 @@ def _write(line: str) -> None:
         stream.write(line)
         stream.flush()
     elif original is not None:
+        # A program that has replaced `sys.stderr` may have closed the descriptor, and opened a data file that has got
+        # its number. Such a file is not inheritable, unlike a standard stream or one that was put there by `dup2`.
+        if stream is not original and not os.get_inheritable(original.fileno()):
+            return
         # If the write fails, text that is left in the stream's buffer would change the exit status to 120.
         os.write(original.fileno(), line.encode(original.encoding, "backslashreplace"))
