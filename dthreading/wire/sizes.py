@@ -70,6 +70,6 @@ def check_item_size(size: int) -> None:
 def too_large(size: int) -> LimitExceeded:
     """The error for an item of at least that size."""
     return LimitExceeded(
-        f"an item of {size} bytes or more; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be queued. Put it"
-        " into a file or a database, and its key into the queue"
+        f"an item of {size} bytes or more; at most {LARGE_ITEM_BYTES_MAX} (LARGE_ITEM_BYTES_MAX) can be stored. Put it"
+        " into a file or a database, and store only its name or key"
     )
