@@ -34,6 +34,7 @@ class Known:
         ({"acknowledged_ms": 100_000, "retransmits": 1}, False),  # one packet was lost after a long pause
         ({"acknowledged_ms": 1100, "retransmits": 2, "round_trip_us": 100_000}, True),
         ({"acknowledged_ms": 2100, "probes": 2}, True),
+        ({"acknowledged_ms": 1490, "probes": 2}, False),  # it has skipped a window probe, and the next is on its way
         ({"acknowledged_ms": 900, "retransmits": 3}, False),
         ({"acknowledged_ms": 3000, "retransmits": 3, "round_trip_us": 600_000}, False),  # by way of a satellite
         ({"acknowledged_ms": 200, "probes": 9}, False),  # its process has not read for long, and its kernel says so
