@@ -2,6 +2,7 @@
 """Reading a TOML file of settings."""
 
 import os
+import re
 
 import pytest
 
@@ -71,3 +72,31 @@ def test_group_may_write_only_if_it_is_the_owners_own(tmp_path, caplog, group, w
     path.chmod(0o664)
     read_settings(str(path), KNOWN)
     assert len(caplog.messages) == warnings
+
+
+@pytest.mark.parametrize(
+    ("line", "correct"),
+    [
+        ("lease = 10s", 'lease = "10s"'),
+        ("  Lease=2 min  # long", 'Lease = "2 min"'),
+        ("embedded = False", 'embedded = "False"'),
+        ("secret_file = ~/my secret", 'secret_file = "~/my secret"'),
+        ("servers = one:7450,[::1]:7450", 'servers = "one:7450,[::1]:7450"'),
+    ],
+)
+@pytest.mark.parametrize("end", ["", "\r\n"])
+def test_error_for_value_without_quotes_shows_the_correct_line(tmp_path, line, correct, end):
+    path = tmp_path / "client.toml"
+    path.write_text(f"# settings\n{line}{end}")
+    with pytest.raises(ValueError, match=f"; write {re.escape(correct)}$"):
+        read_settings(str(path), {*KNOWN, "embedded", "servers"})
+
+
+@pytest.mark.parametrize(
+    "line", [f"secret-file = {'ab' * 32}", "password = hidden", "database = postgresql://ada:hidden@db/locks"]
+)
+def test_error_shows_no_value_that_may_be_secret(tmp_path, line):
+    path = tmp_path / "client.toml"
+    path.write_text(line)
+    with pytest.raises(ValueError, match=r'its lines look like key = "value"$'):
+        read_settings(str(path), {*KNOWN, "database"})

@@ -73,3 +73,19 @@ def test_variable_in_path_is_reported_and_not_expanded(configured, tmp_path, cap
 def test_path_without_variable_is_not_reported(configured, capfd, written):
     configured(f'data-dir = "{written}"')
     assert not capfd.readouterr().err
+
+
+@pytest.mark.parametrize("written", [" /srv/locks", "locks ", " ~/locks"])
+def test_white_space_around_path_is_reported_and_kept(configured, tmp_path, capfd, written):
+    assert configured(f'data-dir = "{written}"').data_dir.resolve() == tmp_path / "etc" / written
+    (line,) = capfd.readouterr().err.splitlines()
+    assert "begins or ends with white space" in line
+
+
+@pytest.mark.usefixtures("configured")
+def test_deleted_working_folder_matters_only_for_relative_paths(tmp_path):
+    (tmp_path / "here").rmdir()
+    assert parse(["--data-dir", f"{tmp_path}/locks"], {}).data_dir == tmp_path / "locks"
+    for option in ("--data-dir", "--secret-file", "--check"):
+        with pytest.raises(BadOptions, match="the working folder has been deleted"):
+            parse([option, "locks"], {})
