@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 from collections.abc import Collection
 from io import open
@@ -15,6 +16,7 @@ from typing import Any, Final
 from dthreading._system.file_errors import why_inaccessible
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_POSIX
+from dthreading._system.spellings import is_secret
 from dthreading._system.text import absolute, text_of
 
 __all__ = ["folder_of", "read_settings", "warn_once"]
@@ -33,8 +35,8 @@ def read_settings(path: str, keys: Collection[str]) -> dict[str, Any]:
 
     """
     values = {}
-    for spelling, value in _load(path).items():
-        key = spelling.lower().replace("_", "-")
+    for spelling, value in _load(path, keys).items():
+        key = _key_of(spelling)
         if key not in keys:
             if isinstance(value, dict):
                 mistake = f"a table [{spelling}], and takes none"
@@ -47,7 +49,11 @@ def read_settings(path: str, keys: Collection[str]) -> dict[str, Any]:
     return values
 
 
-def _load(path: str) -> dict[str, object]:
+def _key_of(spelling: str) -> str:
+    return spelling.lower().replace("_", "-")
+
+
+def _load(path: str, keys: Collection[str]) -> dict[str, object]:
     """Parses the file, and warns if other users may change it."""
     with loading():
         import tomllib  # noqa: PLC0415 - takes milliseconds, and most programs have no such file
@@ -65,9 +71,20 @@ def _load(path: str) -> dict[str, object]:
     try:
         return tomllib.loads(text_of(data))
     except tomllib.TOMLDecodeError as error:
-        raise ValueError(f'{path} is not a TOML file: {error}; its lines look like key = "value"') from None
+        raise ValueError(f"{path} is not a TOML file: {error}; {_syntax_hint(text_of(data), error, keys)}") from None
     except ValueError as error:  # from `text_of`
         raise ValueError(f"{path} {error}") from None
+
+
+def _syntax_hint(text: str, error: ValueError, keys: Collection[str]) -> str:
+    """Shows the line of the error as it must be written, if it only lacks quotes, and cannot contain a secret."""
+    if place := re.search(r"at line (\d+)", str(error)):  # the error has `lineno` only from Python 3.14 on
+        line = text.split("\n")[int(place[1]) - 1]
+        if setting := re.fullmatch(r"\s*([\w-]+)\s*=\s*([\w/~.][\w/~.:,\[\] -]*)(\s#.*)?\s*", line):
+            key, value = setting[1], setting[2].strip()
+            if _key_of(key) in keys and not is_secret(value) and "overwrite" not in str(error):
+                return f'write {key} = "{value}"'
+    return 'its lines look like key = "value"'
 
 
 def _permission_hint(path: str, file: os.stat_result) -> str:

@@ -44,6 +44,12 @@ def resolve_path(where: str, written: str, folder: str = "") -> str:
         raise BadOptions(f"{where} {written!r} {error}") from None
     if not path:
         return path
+    if path != path.strip():  # stripping or refusing it would part a running replica from its data
+        say(
+            f"dthreading-server: {where} {written!r} begins or ends with white space, which is taken literally: write"
+            " the path without it, and move any data there",
+            sys.stderr,
+        )
     path = os.path.join(folder, path)  # noqa: PTH118 - keeps the spelling of an absolute path
     if _VARIABLE.search(written):  # expanding or refusing it would part a running replica from its data
         say(
