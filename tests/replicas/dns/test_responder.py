@@ -245,6 +245,27 @@ def test_invalid_header_is_dropped_or_gets_error_code(fields: dict[str, int], co
         assert answer[:2] == query[:2]
 
 
+@pytest.mark.parametrize("edns", [{}, {"use_edns": 0}, {"want_dnssec": True}])
+@pytest.mark.parametrize(
+    ("name", "fields", "code"),
+    [
+        ("locks.example.org", {"answers": 1}, dns.rcode.FORMERR),
+        ("locks.example.org", {"flags": 2 << 11}, dns.rcode.NOTIMP),
+        ("a." * 20 + "locks.example.org", {}, dns.rcode.REFUSED),
+    ],
+)
+def test_error_has_opt_record_if_query_has_one(name: str, fields: dict[str, int], code: int, edns: Any) -> None:
+    query = dns.message.make_query(name, "A", **edns)
+    answer = dns.message.from_wire(responder().answer(header(query.to_wire(), **fields), udp=True))
+    assert (answer.rcode(), answer.edns, answer.ednsflags) == (code, query.edns, query.ednsflags)
+
+
+def test_error_for_malformed_edns_option_has_opt_record() -> None:
+    query = dns.message.make_query("locks.example.org", "A", options=[dns.edns.GenericOption(8, b"x")])
+    answer = dns.message.from_wire(responder().answer(query.to_wire(), udp=True))
+    assert (answer.rcode(), answer.edns, answer.options) == (dns.rcode.FORMERR, 0, ())
+
+
 def packets(chance: random.Random, count: int) -> Any:
     """Some random bytes, and mostly corrupted queries."""
     names = ["locks.example.org", SERVICE, "x.locks.example.org", "example.com", "a." * 100 + "example.org", "."]
