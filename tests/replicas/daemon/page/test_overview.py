@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -12,6 +13,7 @@ import pytest
 from dthreading.wire.messages import StackReply, StackRequest
 from replicas.daemon.page.overview import LISTED_MAX, Overview, PageQuery
 from replicas.daemon.page.round_cache import PATIENCE_S, ROUND_S
+from replicas.daemon.sockets.admin_client import MemberClient
 from tests.replicas.daemon.harness import Running
 
 
@@ -121,3 +123,27 @@ def test_nearly_used_quota_is_reported_to_its_namespace(start_daemon: Callable[.
     assert "'pages', 'mails'" in problem
     assert document(running, overview, namespaces=("other",))["worries"] == []
     overview.close()
+
+
+@pytest.mark.parametrize(
+    ("answer_s", "is_healthy", "role"), [(0.5, True, "follower"), (2.9, True, "follower"), (2.9, False, "no answer")]
+)
+def test_slow_member_is_shown_as_being_asked_until_its_first_result(
+    running: Running, overview: Overview, monkeypatch: pytest.MonkeyPatch, answer_s: float, is_healthy: bool, role: str
+) -> None:
+    status = running.health.status()
+    own = str(running.daemon.options.address)
+
+    async def ask(_: MemberClient, server: str, query_name: str, *__: object) -> object:
+        if server == own:
+            return {**status, "servers": [own, "far:1"], "ids": [1, 2]} if query_name == "status" else []
+        await asyncio.sleep(answer_s)
+        return {**status, "replica": 2, "role": "follower"} if is_healthy else None
+
+    monkeypatch.setattr(MemberClient, "ask", ask)
+    roles = []
+    for _ in range(5):
+        roles.append(document(running, overview)["members"][1]["role"])
+        running.loop.advance(ROUND_S)
+    assert roles[0] == "being asked"
+    assert roles[2:] == [role] * 3

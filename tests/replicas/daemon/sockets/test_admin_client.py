@@ -13,11 +13,13 @@ from typing import Any
 import pytest
 
 from dthreading.wire.admin.timeouts import MEMBER_TIMEOUT_S
+from dthreading.wire.auth.handshake import Relayed
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Rejected, Welcome
 from dthreading.wire.sockets.unix_sockets import bindable_path
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX
+from replicas.daemon.sockets import admin_client
 from replicas.daemon.sockets.admin_client import MemberClient
 from replicas.daemon.sockets.clients import QUERIES_MAX
 from replicas.daemon.sockets.streams import Server
@@ -121,3 +123,21 @@ def test_failed_handshake_gives_none(
         accepted.sendall(data)
         loop.until(task.done)
     assert task.result() is None
+
+
+def test_member_behind_a_relay_is_asked_again_with_tls_at_once(
+    running: Running, members: MemberClient, listening: socket.socket, other: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real_dial, attempts = admin_client.dial, []
+
+    async def dial(loop: Any, address: Any, connection: Any, identity: Any, *, relayed: bool) -> None:
+        attempts.append(relayed)
+        if relayed:
+            await real_dial(loop, address, connection, identity, relayed=False)
+        else:
+            connection._fail(Relayed("there is a relay in between"))
+
+    monkeypatch.setattr(admin_client, "dial", dial)
+    with contextlib.closing(Server(running.loop, listening, running.daemon.clients.accept, 1)):
+        assert ask(running.loop, members, other, "status")["role"] == "leader"
+    assert attempts == [False, True]
