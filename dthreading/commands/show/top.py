@@ -23,7 +23,7 @@ from dthreading.commands.show.screen import BOLD, FAINT, PLAIN, RED, YELLOW, Lin
 from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.answers import ShownParty
 from dthreading.wire.admin.deadlocks import format_deadlock
-from dthreading.wire.admin.overview import OverviewDocument, OverviewMember, OverviewObject
+from dthreading.wire.admin.overview import BEING_ASKED, OverviewDocument, OverviewMember, OverviewObject
 
 __all__ = ["add_parser"]
 
@@ -31,6 +31,12 @@ ABOUT: Final = "show the live page in the terminal; q quits"
 
 EVENTS_SHOWN: Final = 5
 """The most events on a live screen, whose other lines are for the objects."""
+
+MEMBERS_WAIT_S: Final = 8.0
+"""How long an overview that is printed once waits for members: the replica's timeout, and two of its usual rounds."""
+
+POLL_S: Final = 0.25
+"""How often it is fetched meanwhile."""
 
 _BACKLOG_COLUMNS: Final = ("queued", "unfinished", "failed", "delayed")
 
@@ -44,12 +50,13 @@ def add_parser(commands: Subcommands, common: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     overviews = _Overviews(configure_client(arguments), arguments.name)
-    overview = overviews.fetch()
     if arguments.json:
+        overview = overviews.fetch_complete()
         print_json({**overview, "objects": list(map(object_for_json, overview["objects"]))})
     elif not _can_redraw():
-        say("\n".join(line.text for line in _lines_of(overview)))
+        say("\n".join(line.text for line in _lines_of(overviews.fetch_complete())))
     else:
+        overview = overviews.fetch()
         with contextlib.suppress(KeyboardInterrupt), alternate_screen() as read_keys:
             _watch(Viewer(read_keys), overviews, overview)
     return 0
@@ -89,6 +96,15 @@ class _Overviews:
         overview: OverviewDocument = json.loads(ask_one(self._settings, server, "overview", self._name_filter))
         self._server = server
         add_projects(self._settings, overview["objects"])
+        return overview
+
+    def fetch_complete(self) -> OverviewDocument:
+        """Like `fetch`, but waits for the members that are still being asked."""
+        deadline_s = time.monotonic() + MEMBERS_WAIT_S
+        overview = self.fetch()
+        while any(member["role"] == BEING_ASKED for member in overview["members"]) and time.monotonic() < deadline_s:
+            time.sleep(POLL_S)
+            overview = self.fetch()
         return overview
 
 

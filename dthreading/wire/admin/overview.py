@@ -3,13 +3,16 @@
 
 from __future__ import annotations
 
-from typing import NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownParty, ShownSession
 from dthreading.wire.admin.deadlocks import ShownDeadlock
 from dthreading.wire.admin.status import ShownEvent
 
-__all__ = ["OverviewDocument", "OverviewMember", "OverviewObject", "PageAddress"]
+__all__ = ["BEING_ASKED", "OverviewDocument", "OverviewMember", "OverviewObject", "PageAddress"]
+
+BEING_ASKED: Final = "being asked"
+"""In place of the role of a member whose first answer may still come. `page.js` has this text too."""
 
 
 class OverviewDocument(TypedDict):

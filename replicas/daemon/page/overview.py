@@ -84,8 +84,11 @@ class Overview:
         """Sends a query at most once in this round. The answer's type depends on the query; None means no answer."""
         return self._cache.once(query, partial(self._members.ask, query.server, query.name, *query.arguments))
 
-    async def _statuses(self) -> dict[str, ReplicaStatus]:
-        """The statuses of this replica and the members that answer, by address: the leader's first, then this one's."""
+    async def _statuses(self) -> tuple[dict[str, ReplicaStatus], set[str]]:
+        """Returns the statuses by address, and the addresses of the members whose first answer may still come.
+
+        The leader's status is first, and then this replica's.
+        """
         own: ReplicaStatus | None = await self._ask(_QueryKey(self._own_address, "status"))
         if own is None or not own["cluster"]:
             raise ConnectionError("this replica is in no group yet")
@@ -97,7 +100,8 @@ class Overview:
         statuses.update((query.server, status) for query, status in answers.items() if status)
         # False sorts first, and the others keep their order.
         leader_first = sorted(statuses, key=lambda address: statuses[address]["replica"] != own["leader"])
-        return {address: statuses[address] for address in leader_first}
+        awaited = {query.server for query in queries if query not in answers}
+        return {address: statuses[address] for address in leader_first}, awaited
 
     async def _first_answer(self, statuses: dict[str, ReplicaStatus], query_name: str, *arguments: object) -> Any:
         """Asks the replicas in order, and returns the first answer.
@@ -127,7 +131,7 @@ class Overview:
         return json.dumps(document, separators=(",", ":"), default=repr).encode() + b"\n"
 
     async def _build_document(self, view: PageQuery) -> OverviewDocument:
-        statuses = await self._statuses()
+        statuses, awaited = await self._statuses()
         own = statuses[self._own_address]
         freshest = next(iter(statuses.values()))  # the leader's, if it has answered
         rights = Rights(namespaces=view.namespaces)
@@ -149,7 +153,7 @@ class Overview:
             "served_by": self._own_address,
             "namespaces": view.namespaces,
             "totals": totals,
-            "members": list(sections.members(own, statuses, self._health.silent())),
+            "members": list(sections.members(own, statuses, self._health.silent(), awaited)),
             "deadlocks": deadlocks,
             "worries": [*sections.member_problems(statuses, now_s, rights), *sections.queue_problems(busiest)],
             "objects": objects,

@@ -203,7 +203,8 @@ function objects(overview) {
 
 function member(one) {
   const lag = one.behind === null ? "" : one.behind ? `${number(one.behind)} behind` : "up to date";
-  return h(one.behind === null ? "li.bad" : "li.good",
+  const item = one.role === "being asked" ? "li" : one.behind === null ? "li.bad" : "li.good";
+  return h(item,
     h("span", h("bdi", one.address)), h(one.role === "leader" ? "span.tag" : "span.role", one.role),
     h("span.faint", `replica ${one.replica}`, one.zone && [" · ", h("bdi", one.zone)]), h("span.faint", lag));
 }

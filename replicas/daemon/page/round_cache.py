@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
+from functools import partial
 from typing import Any, Final, TypeVar
 
 __all__ = ["RoundCache"]
@@ -30,7 +31,7 @@ T = TypeVar("T")
 
 
 class RoundCache:
-    """The tasks of this round and the last one, by key. `on_idle` is called when no further round has begun.
+    """The tasks of this round, by key. `on_idle` is called when no further round has begun.
 
     Rounds do not advance by themselves: call `begin_round_if_due` before serving a request.
     """
@@ -39,7 +40,8 @@ class RoundCache:
         self._loop = loop
         self._on_idle = on_idle
         self._tasks: dict[Hashable, asyncio.Task[Any]] = {}
-        self._last_tasks: dict[Hashable, asyncio.Task[Any]] = {}
+        self._finished: dict[Hashable, asyncio.Task[Any]] = {}
+        """The task that has finished last, for each key of this round and the last one."""
         self._work = 0
         """The cost of this round's tasks, in queries."""
         self._ends_s = 0.0
@@ -55,7 +57,7 @@ class RoundCache:
         if self.remaining_s > 0:
             return
         length_s = min(max(ROUND_S, self._work / WORK_PER_S), ROUND_S_MAX)
-        self._last_tasks = self._tasks
+        self._finished = {key: task for key, task in self._finished.items() if key in self._tasks}
         self._tasks = {}
         self._work = 0
         self._ends_s = self._loop.time() + length_s
@@ -72,37 +74,35 @@ class RoundCache:
     def clear(self) -> None:
         """Forgets all tasks, without cancelling them."""
         self._tasks = {}
-        self._last_tasks = {}
+        self._finished = {}
         self._work = 0
 
     def once(self, key: Hashable, make: Callable[[], Coroutine[object, None, T]], *, work: int = 1) -> asyncio.Task[T]:
         """Returns this round's task for `key`. If there is none, it is started, and costs as much as `work` queries."""
         if key not in self._tasks:
             task = self._loop.create_task(make())
-            task.add_done_callback(_retrieve_exception)
+            task.add_done_callback(partial(self._on_done, key))
             self._tasks[key] = task
             self._work += work
         return self._tasks[key]
 
+    def _on_done(self, key: Hashable, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled():
+            task.exception()  # marks it as retrieved, or it would end the replica. Awaiters still get it.
+            self._finished[key] = task
+
     async def latest_results(self, tasks: dict[K, asyncio.Task[T]]) -> dict[K, T]:
         """Waits briefly for tasks of `once`, and returns their results by the same keys.
 
-        An unfinished task is represented by its result of the last round, if any, so that a stalled member delays
+        An unfinished task is represented by its key's latest result, if any, so that a stalled member delays
         nobody. Otherwise its key is left out. If a task whose result is used has failed, its exception is raised.
         """
         if waiting := [task for task in tasks.values() if not task.done()]:
             await asyncio.wait(waiting, timeout=PATIENCE_S)
         results = {}
         for key, task in tasks.items():
-            last = self._last_tasks.get(key)
             if task.done():
                 results[key] = task.result()
-            elif last is not None and last.done():
-                results[key] = last.result()
+            elif key in self._finished:
+                results[key] = self._finished[key].result()
         return results
-
-
-def _retrieve_exception(task: asyncio.Task[object]) -> None:
-    """Marks the task's exception as retrieved, or it would end the replica. Awaiters still get it."""
-    if not task.cancelled():
-        task.exception()

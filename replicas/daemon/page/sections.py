@@ -24,7 +24,7 @@ from dthreading.wire.admin.listing import (
     own_line,
     state_of,
 )
-from dthreading.wire.admin.overview import OverviewMember, OverviewObject
+from dthreading.wire.admin.overview import BEING_ASKED, OverviewMember, OverviewObject
 from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
 from dthreading.wire.admin.status import ReplicaStatus, ShownEvent
 from dthreading.wire.auth.rights import Rights
@@ -182,13 +182,17 @@ def _problems_of_queue(entry: ShownObject) -> Iterator[str]:
         )
 
 
-def members(own: ReplicaStatus, statuses: dict[str, ReplicaStatus], silent: dict[int, str]) -> Iterator[OverviewMember]:
-    """The members in this replica's configuration, including those that have given no status."""
+def members(
+    own: ReplicaStatus, statuses: dict[str, ReplicaStatus], silent: dict[int, str], awaited: set[str]
+) -> Iterator[OverviewMember]:
+    """The members in this replica's configuration, including those that have given no status, or are `awaited`."""
     by_id = {status["replica"]: status for status in statuses.values()}
     newest = max((status.get("chosen", 0) for status in statuses.values()), default=0)
     for address, replica in zip(own["servers"], own["ids"], strict=True):
         status = by_id.get(replica, {})
         absence = "silent" if replica in silent else "no answer"
+        if address in awaited:
+            absence = BEING_ASKED
         behind = None
         if "applied" in status:
             behind = newest - status["applied"]

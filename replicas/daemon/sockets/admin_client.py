@@ -143,8 +143,7 @@ class MemberClient:
     async def ask(self, server: str, query_name: str, *arguments: object) -> Any:
         """Queries the member at `server`, connecting if necessary. Returns None after any failure or timeout."""
         connection = self._connections.get(server)
-        if connection is not None and isinstance(connection.error, Relayed):
-            self._relayed.add(server)
+        was_relayed = server in self._relayed
         is_own = server == self._own_address
         try:
             async with asyncio.timeout(OWN_ANSWER_S if is_own else MEMBER_TIMEOUT_S):
@@ -161,7 +160,10 @@ class MemberClient:
             assert connection is not None
             connection.abort()
             connection.lost()  # fails the other queries now; if dialing failed, no transport would report the loss
+        if was_relayed or not isinstance(connection.error, Relayed):
             return None
+        self._relayed.add(server)
+        return await self.ask(server, query_name, *arguments)
 
     def _next_identity(self, server: str) -> Identity | None:
         """Alternates between our secret and our certificate, since a member may accept only one of them."""
