@@ -15,7 +15,6 @@ from typing import Final
 from dthreading._system.modules.module_names import is_in_run
 from dthreading._system.processes import is_alive
 from replicas.machine.core import Machine
-from replicas.objects.class_catalogue import ClassKey, is_reserved
 
 __all__ = ["classes_to_forget"]
 
@@ -32,7 +31,7 @@ _RUNNER: Final = re.compile(r" \(test run (\d+\.\d+)\)")
 """Finds the runner's process in a namespace. A run of remote workers names none."""
 
 
-def classes_to_forget(machine: Machine) -> list[ClassKey]:
+def classes_to_forget(machine: Machine) -> list[tuple[str, str]]:
     """The oldest classes of test runs whose runner has exited, and whose namespace has neither objects nor users."""
     registry = machine.registry
     is_running = cache(is_alive)  # a run may have many classes
@@ -41,7 +40,8 @@ def classes_to_forget(machine: Machine) -> list[ClassKey]:
         is_used = namespace in registry.owners or namespace in registry.usages
         return not is_used and not any(map(is_running, _RUNNER.findall(namespace)))
 
-    # A former version, which is in a reserved namespace, is removed together with the present one.
-    of_runs = [key for key in machine.classes.definitions if is_in_run(key[0]) and not is_reserved(key[0])]
+    # A former version of a class is removed together with the present one.
+    former = {old.key for versions in machine.classes.former.values() for old in versions.values()}
+    of_runs = [key for key in machine.classes.definitions if is_in_run(key[0]) and key not in former]
     ended = ((namespace, name) for namespace, name in of_runs[:-CLASSES_KEPT] if has_ended(namespace))
     return list(islice(ended, FORGOTTEN_AT_ONCE))
