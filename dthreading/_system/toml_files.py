@@ -80,6 +80,8 @@ def _syntax_hint(text: str, error: ValueError, keys: Collection[str]) -> str:
     """Shows the line of the error as it must be written, if it only lacks quotes, and cannot contain a secret."""
     if place := re.search(r"at line (\d+)", str(error)):  # the error has `lineno` only from Python 3.14 on
         line = text.split("\n")[int(place[1]) - 1]
+        if "\N{NO-BREAK SPACE}" in line:
+            return "that line has a no-break space, as copied text may: type it again"
         if setting := re.fullmatch(r"\s*([\w-]+)\s*=\s*([\w/~.][\w/~.:,\[\] -]*)(\s#.*)?\s*", line):
             key, value = setting[1], setting[2].strip()
             if _key_of(key) in keys and not is_secret(value) and "overwrite" not in str(error):

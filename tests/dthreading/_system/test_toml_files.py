@@ -22,6 +22,7 @@ def test_keys_are_normalized_and_values_keep_their_types(tmp_path, encoding):
     ("text", "message"),
     [
         ("lease: 5", "is not a TOML file"),
+        ("lease =\xa05", "is not a TOML file: Invalid value (at line 1, column 8); that line has a no-break space"),
         ("leese = 5", "has an unknown key 'leese'; known are lease, secret-file"),
         ("[client]\nlease = 5", "has a table [client], and takes none"),
         ('secret-file = "a"\nsecret_file = "b"', "has the key 'secret-file' twice"),
@@ -30,7 +31,7 @@ def test_keys_are_normalized_and_values_keep_their_types(tmp_path, encoding):
 )
 def test_invalid_file_raises_error_that_names_it(tmp_path, text, message):
     path = tmp_path / "client.toml"
-    path.write_text(text)
+    path.write_text(text, encoding="utf-8")
     with pytest.raises(ValueError) as raised:
         read_settings(str(path), KNOWN)
     assert str(raised.value).startswith(f"{path} {message}")
