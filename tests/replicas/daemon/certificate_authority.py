@@ -34,7 +34,7 @@ class Authority:
             .sign(self._signer._key, hashes.SHA256())
         )
 
-    def issue(self, name: str, *hosts: str, days: int = 30, passphrase: bytes = b"") -> Path:
+    def issue(self, name: str, *hosts: str, days: float = 30, passphrase: bytes = b"") -> Path:
         """A certificate for that common name, good for these hosts (numeric addresses, or names)."""
         key = ec.generate_private_key(ec.SECP256R1())
         builder = self._builder(_named(name), key.public_key(), days)
@@ -49,7 +49,7 @@ class Authority:
         path.write_bytes(certificate.public_bytes(PEM) + private)
         return path
 
-    def _builder(self, subject: x509.Name, key: ec.EllipticCurvePublicKey, days: int) -> x509.CertificateBuilder:
+    def _builder(self, subject: x509.Name, key: ec.EllipticCurvePublicKey, days: float) -> x509.CertificateBuilder:
         now = dt.datetime.now(dt.UTC)
         return (
             x509.CertificateBuilder()
