@@ -1,13 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """How long a process stays attached to an object after its last proxy is gone."""
 
+import asyncio
+import gc
 from collections import deque
 
 import pytest
 
+import dthreading.asyncio
 from dthreading._client.proxies import lifetimes
 from dthreading._client.proxies.lifetimes import LINGER_S, Pin, travelling
+from dthreading._client.proxies.process_records import all_records
 from dthreading._client.session.calls import READ, Target
+from dthreading.queue import Queue
 from dthreading.wire.messages import Lifetime
 
 
@@ -62,3 +67,39 @@ def test_concurrent_drops_do_not_end_lingering_early(attach, exists, monkeypatch
     dropped_meanwhile.append(attach("inner"))
     attach("outer")
     assert (exists("old"), exists("recent")) == (False, True)
+
+
+def records_of(name):
+    gc.collect()
+    return [record for record in all_records() if repr(name) in record.label]
+
+
+def take_in_thread(name):
+    Queue(name=name).get()
+
+
+def take_in_coroutine(name):
+    asyncio.run(dthreading.asyncio.Queue(name=name).get())
+
+
+@pytest.mark.parametrize("take", [take_in_thread, take_in_coroutine])
+@pytest.mark.parametrize("name", ["replies", "replies.failed"])
+def test_records_of_deleted_queue_end_with_its_last_proxy(group, take, name):
+    Queue(name=name).put("answer")
+    take(name)
+    assert records_of(name)
+    dthreading.delete("replies")
+    assert not records_of(name)
+
+
+def test_queue_that_reuses_a_deleted_name_keeps_its_records(group):
+    kept = Queue(name="replies")
+    for _ in range(2):
+        dthreading.delete("replies")
+        kept = Queue(name="replies")
+        kept.put("answer")
+        kept.get()
+    del kept
+    assert records_of("replies")
+    Queue(name="replies").task_done()
+    assert Queue(name="replies").unfinished_tasks == 0
