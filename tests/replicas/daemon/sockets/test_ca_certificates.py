@@ -67,6 +67,14 @@ def test_certificate_grants_rights_listed_in_names_file(three: Cluster, authorit
     assert "the certificate of 'orders-1' is for the namespace orders*" in refused
 
 
+def test_certificate_of_program_that_expires_soon_is_logged(three: Cluster, authority: Authority) -> None:
+    for name, days in (("orders-sound", 365), ("orders-ending", 0.1)):
+        certificate = authority.issue(name, days=days)
+        assert result_of(environment(three, authority, certificate, DTHREADING_NAMESPACE="orders")) == "locked\n"
+    three.until(lambda: any("the certificate of 'orders-ending'" in node.log_text() for node in three.nodes))
+    assert not any("the certificate of 'orders-sound'" in node.log_text() for node in three.nodes)
+
+
 def test_certificate_missing_from_names_file_is_refused(three: Cluster, authority: Authority) -> None:
     refused = result_of(environment(three, authority, authority.issue("unlisted")))
     assert "the certificate of 'unlisted' is in no line" in refused

@@ -12,8 +12,9 @@ import pytest
 
 from dthreading.wire.admin.problems import ENDS_SOON_S
 from dthreading.wire.auth.grants import Grant, moment_of
-from dthreading.wire.auth.keys import Keys
+from dthreading.wire.auth.keys import Keys, Validity
 from replicas.daemon.sockets import revocation
+from replicas.daemon.sockets.expiring_certificates import CertificateUse, ExpiringCertificates
 from replicas.daemon.sockets.revocation import DAY_S, PACE_S, POLL_S, Revocation
 from tests.replicas.daemon.harness import ManualLoop
 
@@ -29,6 +30,7 @@ class FakeReplica:
         self.change = ""
         self.outdated_connections = 0
         self.has_expiring_grants = False
+        self.certificates = ExpiringCertificates()
 
     def reload(self) -> str:
         change, self.change = self.change, ""
@@ -94,3 +96,14 @@ def test_approaching_expiry_is_logged_once_a_day(
         counts.append(len(logged))
     assert counts == [0, 1, 1, 2]
     assert all(line.startswith(warning) for line in logged)
+
+
+def test_certificate_of_open_connection_is_logged_when_its_end_comes_near(
+    replica: Any, loop: ManualLoop, logged: list[str]
+) -> None:
+    replica.certificates.add(1, CertificateUse("orders", Validity(0, int(moment_of(EXPIRY))), "one:50000"), 0)
+    loop.advance(POLL_S)
+    assert not logged
+    loop.advance(DAY_S)
+    (line,) = logged
+    assert f"ends on {EXPIRY} 00:00 UTC" in line
