@@ -2,6 +2,7 @@
 """Reading a TOML file of settings."""
 
 import os
+import re
 
 import pytest
 
@@ -21,6 +22,7 @@ def test_keys_are_normalized_and_values_keep_their_types(tmp_path, encoding):
     ("text", "message"),
     [
         ("lease: 5", "is not a TOML file"),
+        ("lease =\xa05", "is not a TOML file: Invalid value (at line 1, column 8); that line has a no-break space"),
         ("leese = 5", "has an unknown key 'leese'; known are lease, secret-file"),
         ("[client]\nlease = 5", "has a table [client], and takes none"),
         ('secret-file = "a"\nsecret_file = "b"', "has the key 'secret-file' twice"),
@@ -29,7 +31,7 @@ def test_keys_are_normalized_and_values_keep_their_types(tmp_path, encoding):
 )
 def test_invalid_file_raises_error_that_names_it(tmp_path, text, message):
     path = tmp_path / "client.toml"
-    path.write_text(text)
+    path.write_text(text, encoding="utf-8")
     with pytest.raises(ValueError) as raised:
         read_settings(str(path), KNOWN)
     assert str(raised.value).startswith(f"{path} {message}")
@@ -71,3 +73,31 @@ def test_group_may_write_only_if_it_is_the_owners_own(tmp_path, caplog, group, w
     path.chmod(0o664)
     read_settings(str(path), KNOWN)
     assert len(caplog.messages) == warnings
+
+
+@pytest.mark.parametrize(
+    ("line", "correct"),
+    [
+        ("lease = 10s", 'lease = "10s"'),
+        ("  Lease=2 min  # long", 'Lease = "2 min"'),
+        ("embedded = False", 'embedded = "False"'),
+        ("secret_file = ~/my secret", 'secret_file = "~/my secret"'),
+        ("servers = one:7450,[::1]:7450", 'servers = "one:7450,[::1]:7450"'),
+    ],
+)
+@pytest.mark.parametrize("end", ["", "\r\n"])
+def test_error_for_value_without_quotes_shows_the_correct_line(tmp_path, line, correct, end):
+    path = tmp_path / "client.toml"
+    path.write_text(f"# settings\n{line}{end}")
+    with pytest.raises(ValueError, match=f"; write {re.escape(correct)}$"):
+        read_settings(str(path), {*KNOWN, "embedded", "servers"})
+
+
+@pytest.mark.parametrize(
+    "line", [f"secret-file = {'ab' * 32}", "password = hidden", "database = postgresql://ada:hidden@db/locks"]
+)
+def test_error_shows_no_value_that_may_be_secret(tmp_path, line):
+    path = tmp_path / "client.toml"
+    path.write_text(line)
+    with pytest.raises(ValueError, match=r'its lines look like key = "value"$'):
+        read_settings(str(path), {*KNOWN, "database"})
