@@ -30,7 +30,7 @@ from harness.turns import alternate
 from harness.worker import Pool
 from harness.workloads import Workloads, is_in, needs
 
-ALL = ["W1", "W2", "W3", "W4", "W5", "W6", "W7", "W10", "W9"]  # W9 is last, since it kills a server
+ALL = ["W1", "W2", "W3", "W4", "W5", "W6", "W7", "W10", "W11", "W9"]  # W9 is last, since it kills a server
 
 
 def registry() -> dict[str, tuple[str, Any]]:

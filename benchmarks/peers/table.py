@@ -51,6 +51,9 @@ ROWS = [
     ("W9 holder killed, taken over after", "W9 holder", "takeover_s", False),
     *[(f"W10 {n} clients, single jobs/s", f"W10 single {n}", "ops_per_s", True) for n in (1, 8)],
     ("W10 4 clients, jobs/s in batches of 100", "W10 batches 4", "ops_per_s", True),
+    ("W11 put->start of the job p50", "W11", "p50_us", False),
+    ("W11 put->start of the job p99", "W11", "p99_us", False),
+    ("W11 server CPU for a job", "W11", "server_cpu_s_per_1000", False),
 ]
 
 

@@ -7,6 +7,7 @@ dthreading-memory  replicas that keep nothing on disk
 
 from __future__ import annotations
 
+import contextlib
 import importlib.metadata
 import json
 import os
@@ -46,6 +47,9 @@ class DthreadingClient(Client):
     def jobs(self, name: str, batch: int) -> Any:
         return Jobs(self.queue(name))
 
+    def worker_queue(self, name: str) -> Any:
+        return WorkerQueue(self.queue(name))
+
     def barrier(self, name: str, parties: int) -> Any:
         return self._mirror.Barrier(parties, name=name)
 
@@ -77,10 +81,25 @@ class Jobs:
         """The connection belongs to the process."""
 
 
+class WorkerQueue:
+    """Each job's `task()` block stays open until the next `get`."""
+
+    def __init__(self, queue: Any):
+        self.queue, self.put = queue, queue.put
+        self.block = contextlib.ExitStack()
+
+    def get(self) -> bytes:
+        self.block.close()
+        return self.block.enter_context(self.queue.task())
+
+    def close(self) -> None:
+        self.block.close()
+
+
 class Dthreading(System):
     """Three `dthreading-server` processes."""
 
-    features = frozenset({"lock", "semaphore", "queue", "jobs", "barrier", "counter", "put"})
+    features = frozenset({"lock", "semaphore", "queue", "jobs", "worker_queue", "barrier", "counter", "put"})
     nodes = 3
     durability = "synced to the disks of a quorum"
     crash_ttl = 10.0

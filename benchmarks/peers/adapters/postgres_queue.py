@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """PostgreSQL, a primary and a synchronous standby.
 
-postgres  a table as a job queue: a worker deletes rows with SKIP LOCKED, and commits when it has finished them
+postgres  a table as a job queue: a worker deletes rows with SKIP LOCKED, and commits when it has finished them;
+          a worker without a job waits for a notification
 """
 
 from __future__ import annotations
 
+import contextlib
 import importlib.metadata
 import os
 import secrets
@@ -33,6 +35,9 @@ class PostgresClient(Client):
     def jobs(self, name: str, batch: int) -> Any:
         return TableJobs(self.url, name)
 
+    def worker_queue(self, name: str) -> Any:
+        return TableWorkerQueue(TableJobs(self.url, name))
+
 
 class TableJobs:
     def __init__(self, url: str, name: str):
@@ -50,18 +55,51 @@ class TableJobs:
         else:
             self.connection.execute(f"INSERT INTO {self.table} (body) SELECT unnest(%b::bytea[])", [jobs])
 
-    def finish(self, most: int) -> int:
+    def take(self, most: int) -> list[tuple[bytes]]:
+        """Deletes the oldest jobs, which return unless the caller's transaction commits."""
         oldest = f"SELECT id FROM {self.table} ORDER BY id LIMIT {most} FOR UPDATE SKIP LOCKED"
         delete = f"DELETE FROM {self.table} WHERE id = ANY(ARRAY({oldest})) RETURNING body"
+        return self.connection.execute(delete).fetchall()
+
+    def finish(self, most: int) -> int:
         with self.connection.transaction():
-            return len(self.connection.execute(delete).fetchall())
+            return len(self.take(most))
 
     def close(self) -> None:
         self.connection.close()
 
 
+class TableWorkerQueue:
+    """Each job's transaction stays open until the next `get`. The first `get` listens on the table's channel."""
+
+    def __init__(self, jobs: TableJobs):
+        self.jobs, self.connection = jobs, jobs.connection
+        self.transaction = contextlib.ExitStack()
+        self.is_listening = False
+
+    def put(self, job: bytes) -> None:
+        insert = f"INSERT INTO {self.jobs.table} (body) VALUES (%b) RETURNING pg_notify(%s, '')"
+        self.connection.execute(insert, [job, self.jobs.table.strip('"')])
+
+    def get(self) -> bytes:
+        if not self.is_listening:
+            self.connection.execute(f"LISTEN {self.jobs.table}")
+            self.is_listening = True
+        self.transaction.close()
+        while True:
+            self.transaction.enter_context(self.connection.transaction())
+            if rows := self.jobs.take(1):
+                return rows[0][0]
+            self.transaction.close()
+            list(self.connection.notifies(stop_after=1))
+
+    def close(self) -> None:
+        self.transaction.close()
+        self.jobs.close()
+
+
 class Postgres(System):
-    features = frozenset({"jobs"})
+    features = frozenset({"jobs", "worker_queue"})
     nodes = 2
     durability = "synced to both disks, also the end of a job"
     failover = False

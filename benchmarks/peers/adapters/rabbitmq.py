@@ -36,24 +36,31 @@ class RabbitClient(Client):
         return connection
 
     def jobs(self, name: str, batch: int) -> Any:
-        return QuorumJobs(self.connection(), name, batch)
+        jobs = QuorumJobs(self.connection(), name)
+        jobs.subscribe(batch)
+        return jobs
+
+    def worker_queue(self, name: str) -> Any:
+        return QuorumWorkerQueue(QuorumJobs(self.connection(), name))
 
 
 class QuorumJobs:
-    def __init__(self, connection: Any, name: str, batch: int):
+    def __init__(self, connection: Any, name: str):
         import amqp
 
         self.connection, self.name, self.message = connection, name, amqp.Message
         self.published = 0
         self.unconfirmed: set[int] = set()
-        self.delivered: list[int] = []
+        self.delivered: list[Any] = []
         self.channel = connection.channel()
         options = {"x-queue-type": "quorum", "x-quorum-initial-group-size": 3}
         self.channel.queue_declare(name, durable=True, auto_delete=False, arguments=options)
         self.channel.confirm_select()
         self.channel.events["basic_ack"].add(self.on_confirm)
+
+    def subscribe(self, batch: int) -> None:
         self.channel.basic_qos(prefetch_size=0, prefetch_count=batch, a_global=False)
-        self.channel.basic_consume(name, callback=lambda job: self.delivered.append(job.delivery_tag))
+        self.channel.basic_consume(self.name, callback=self.delivered.append)
 
     def on_confirm(self, number: int, includes_earlier: bool) -> None:
         self.unconfirmed.discard(number)
@@ -75,15 +82,35 @@ class QuorumJobs:
         taken = self.delivered[:most]
         del self.delivered[:most]
         if taken:
-            self.channel.basic_ack(taken[-1], multiple=True)
+            self.channel.basic_ack(taken[-1].delivery_tag, multiple=True)
         return len(taken)
 
     def close(self) -> None:
         self.connection.close()
 
 
+class QuorumWorkerQueue:
+    """The first `get` subscribes, so that no job is sent to the producer."""
+
+    def __init__(self, jobs: QuorumJobs):
+        self.jobs, self.close = jobs, jobs.close
+
+    def put(self, job: bytes) -> None:
+        self.jobs.put([job])
+
+    def get(self) -> bytes:
+        jobs = self.jobs
+        if jobs.delivered:  # the previous job
+            jobs.finish(1)
+        else:
+            jobs.subscribe(1)
+        while not jobs.delivered:
+            jobs.connection.drain_events()
+        return bytes(jobs.delivered[0].body)
+
+
 class Rabbit(System):
-    features = frozenset({"jobs"})
+    features = frozenset({"jobs", "worker_queue"})
     nodes = 3
     durability = "a job is synced to the disks of a quorum; nobody waits for its acknowledgement"
     start_timeout = 180.0

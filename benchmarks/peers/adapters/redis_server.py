@@ -32,6 +32,9 @@ class RedisClient(Client):
     def queue(self, name: str) -> Any:
         return ListQueue(self.r, name)
 
+    def worker_queue(self, name: str) -> Any:
+        return ListWorkerQueue(self.r, name)
+
     def counter(self, name: str) -> Any:
         return Incr(self.r, name)
 
@@ -51,6 +54,22 @@ class ListQueue:
 
     def get(self) -> bytes:
         return self.r.brpop([self.name])[1]
+
+
+class ListWorkerQueue(ListQueue):
+    """A job waits in a second list until it is acknowledged, so that it outlasts its worker."""
+
+    job: bytes | None = None
+
+    def get(self) -> bytes:
+        taken = f"{self.name}-taken"
+        if self.job is not None:
+            self.r.lrem(taken, 1, self.job)
+        self.job = self.r.blmove(self.name, taken, 0, "RIGHT", "LEFT")
+        return self.job
+
+    def close(self) -> None:
+        """The connection belongs to the process."""
 
 
 class Incr:
@@ -105,7 +124,7 @@ class TextQueue:
 
 
 class Redis(System):
-    features = frozenset({"lock", "queue", "counter", "put"})
+    features = frozenset({"lock", "queue", "worker_queue", "counter", "put"})
     nodes = 1
     fsync = "everysec"
     durability = "append-only file, fsync once a second"

@@ -30,7 +30,7 @@ class MyClient(Client):
 
 
 class MySystem(System):
-    features = frozenset({"lock"})  # of lock semaphore queue jobs barrier counter put
+    features = frozenset({"lock"})  # of lock semaphore queue jobs worker_queue barrier counter put
     nodes = 3
     durability = "what is on disk when an operation returns"
     crash_ttl = None  # default seconds until a dead holder's lock is freed

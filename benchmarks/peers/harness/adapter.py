@@ -48,6 +48,13 @@ class Client:
         """
         raise Unsupported("jobs")
 
+    def worker_queue(self, name: str) -> Any:
+        """Object with put(bytes), which waits until the job is stored, get() -> bytes and close().
+
+        get() acknowledges the previous job, and waits for the next without polling.
+        """
+        raise Unsupported("worker_queue")
+
     def barrier(self, name: str, parties: int) -> Any:
         """Object with wait(); reusable for any number of cycles."""
         raise Unsupported("barrier")
@@ -71,7 +78,7 @@ class Client:
 class System:
     """Server side of a system.  Subclasses set the class attributes below."""
 
-    features: frozenset[str] = frozenset()  # lock queue jobs semaphore barrier counter put
+    features: frozenset[str] = frozenset()  # lock queue jobs worker_queue semaphore barrier counter put
     nodes = 1  # server processes that hold the data
     durability = ""  # what is on disk when an operation returns
     crash_ttl: float | None = None  # default seconds until a dead holder's lock frees

@@ -17,6 +17,7 @@ MARK = 3
 PRODUCED = 16  # + producer index
 CONSUMED = 96  # + consumer index
 MAX_OUTSTANDING = 100  # a bounded queue, as queue.Queue(maxsize=100) would be
+CLOSE_AFTER_S = 0.2  # a server's process for a connection must still exist when its CPU time is read
 
 
 class Role:
@@ -208,9 +209,6 @@ class Consumer(Role):
 class JobLoop(Role):
     """W10: puts a batch of jobs, and then takes and acknowledges as many, so that no backlog grows."""
 
-    CLOSE_AFTER_S = 0.2
-    """A server's process for this connection must still exist when its CPU time is read."""
-
     def setup(self) -> None:
         self.obj = self.client.jobs(self.params["name"], self.params["batch"])
 
@@ -225,9 +223,30 @@ class JobLoop(Role):
             left -= finished
             if t0 <= now() <= t1:
                 ops += finished
-        time.sleep(self.CLOSE_AFTER_S)
+        time.sleep(CLOSE_AFTER_S)
         self.obj.close()
         return {"ops": ops}
+
+
+class AtWorkerQueue(Role):
+    """W11: lets a role of W4 use a queue whose jobs are acknowledged."""
+
+    def setup(self) -> None:
+        self.obj = self.client.worker_queue(self.params["name"])
+
+    def run(self, t0: float, t1: float) -> dict[str, Any]:
+        figures = super().run(t0, t1)
+        time.sleep(CLOSE_AFTER_S)
+        self.obj.close()
+        return figures
+
+
+class JobProducer(AtWorkerQueue, Producer):
+    """W11: puts a job some time after the worker has begun the previous one."""
+
+
+class WaitingWorker(AtWorkerQueue, Consumer):
+    """W11: measures the time from the call of `put` to the start of each job."""
 
 
 class FailoverLoop(Role):

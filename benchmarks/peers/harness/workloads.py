@@ -198,6 +198,16 @@ class Workloads:
         yield "W10 single 8", lambda: self.jobs(8, batch=1)
         yield "W10 batches 4", lambda: self.jobs(4, batch=100)
 
+    def waiting_worker(self) -> dict:
+        params = {"name": self.name("w11"), "producers": 1, "consumers": 1, "pace": 0.005}
+        tasks = [[("JobProducer", params)], [("WaitingWorker", params)]]
+        figures = rate(*self.pool.run(tasks, WARM, self.seconds), self.seconds)
+        figures["shape"] = "2 processes x 1 thread"
+        return figures
+
+    def W11(self) -> Iterator[tuple[str, Callable[[], dict]]]:
+        yield "W11", self.waiting_worker
+
 
 NEEDS = {
     "W1": "lock",
@@ -210,6 +220,7 @@ NEEDS = {
     "W7": "barrier",
     "W9": "lock",
     "W10": "jobs",
+    "W11": "worker_queue",
 }
 
 
