@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Adds commands to a leader's next proposals, each after the entries that must precede it.
+
+Three kinds of entries may have to come first:
+
+- the `Expire` of a session whose lease has run out, if the command uses one of its objects (`leases/grace_period.py`);
+- the time, if the command may end a run (`machine/lifetimes.py`);
+- a `Tick`, from which a user's method takes its time in machine version `CLASSES_SINCE`.
+
+In later versions, a call of a user's method usually goes to a worker instead, and is logged with its result.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+
+from dthreading.wire.messages import Call
+from dthreading.wire.versions import CLASSES_SINCE
+from replicas.machine import lifetimes, log_commands
+from replicas.machine.core import Machine
+from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.executor import MethodExecutor
+from replicas.replica.leases.leader_tasks import LeaderTasks
+from replicas.replica.timekeeper import Timekeeper
+
+__all__ = ["Proposer"]
+
+
+class Proposer:
+    """Appends to `queued`, which `RoundScheduler` empties. `executor` returns the executor with its clock updated."""
+
+    def __init__(
+        self, queued: deque[bytes], clients: ClientTable, time: Timekeeper, executor: Callable[[], MethodExecutor]
+    ) -> None:
+        self._queued = queued
+        self._clients = clients
+        self._time = time
+        self._executor = executor
+
+    def enqueue(self, bodies: Iterable[bytes], machine: Machine, leadership: LeaderTasks | None) -> None:
+        """Queues encoded commands. `leadership` is None until this leader has applied its own LEADS entry."""
+        if leadership is not None and leadership.grace.in_grace_period:
+            bodies = tuple(bodies)
+            self._queued.extend(leadership.expire_blockers(bodies))
+        has_classes = machine.classes.definitions
+        for body in bodies:
+            if has_classes and log_commands.may_be_method_call(body):
+                if machine.limits.machine_version == CLASSES_SINCE:
+                    self._queued.append(log_commands.codec.encode(log_commands.Tick(self._executor().now_ms)))
+                elif self._try_worker(body, leadership):
+                    continue
+            elif body.startswith(log_commands.RUN_ENDING_PREFIXES):
+                command = log_commands.decode_or_none(body)
+                if leadership is not None and lifetimes.needs_time(machine, command):
+                    self._time.propose()
+            self._queued.append(body)
+
+    def _try_worker(self, body: bytes, leadership: LeaderTasks | None) -> bool:
+        """Hands a call of a user's method to a worker if possible, and returns whether it has."""
+        if leadership is not None and leadership.is_ending_sessions:
+            return False  # it goes through the log, so that a worker first learns which sessions have ended
+        call = self._clients.decoded_call(body) or log_commands.decode_or_none(body)
+        if type(call) is not Call or call.operation != log_commands.METHOD_CALL:
+            return False
+        return self._executor().try_take(body, call)
