@@ -7,7 +7,6 @@ recording ends with the connection.
 
 from __future__ import annotations
 
-import functools
 import time
 from typing import Final
 
@@ -45,21 +44,24 @@ class TraceService:
             return
         del self._recordings[connection]
         if not self._recordings and self._daemon.core is not None:
-            self._daemon.core.after_entry = None
+            self._daemon.core.after_entry.remove(self._on_entry)
 
     def _start_recording(self, connection: int, core: Replica, namespace: str, name: str) -> TracePart:
         """Returns the object's present holders and waiters as the first part of the trace, or a refusal."""
         if len(self._recordings) >= RECORDINGS_MAX:
             return {"refused": f"{RECORDINGS_MAX} objects are being recorded already (RECORDINGS_MAX)"}
         recording = Recording(namespace, name)
+        if not self._recordings:
+            core.after_entry.append(self._on_entry)
         self._recordings[connection] = recording
-        core.after_entry = functools.partial(self._on_entry, core)
         part = _take_changes(recording, core)
         _add_ages(part, core)
         return part
 
-    def _on_entry(self, core: Replica) -> None:
+    def _on_entry(self) -> None:
         """Updates all recordings. While there are any, the core calls this after each entry that it applies."""
+        core = self._daemon.core
+        assert core is not None
         now_us = time.monotonic_ns() // 1000
         for recording in self._recordings.values():
             recording.on_applied(core.machine, now_us)

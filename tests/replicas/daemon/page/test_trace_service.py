@@ -32,10 +32,10 @@ def test_trace_over_limit_is_refused_until_another_ends(running: Running) -> Non
 def test_recording_stops_when_last_operator_disconnects(running: Running) -> None:
     operator = running.operator()
     operator.query("trace", "test", "orders")
-    assert running.daemon.core.after_entry is not None
+    assert running.daemon.core.after_entry
     operator.abort()
     running.loop.until(lambda: not len(running.daemon.clients))
-    assert running.daemon.core.after_entry is None
+    assert not running.daemon.core.after_entry
 
 
 def test_invalid_arguments_disconnect_operator(running: Running) -> None:
