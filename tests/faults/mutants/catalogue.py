@@ -39,6 +39,7 @@ SIMULATIONS: Final = {
     "coroutines": ("coroutines",),
     "queues": ("queues",),
     "delays": ("delays",),
+    "idle_gets": ("idle-workers",),
     "queue_endings": ("queue-endings",),
     "several_queues": ("several-queues",),
     "read_write": ("read-write",),
