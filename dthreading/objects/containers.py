@@ -25,19 +25,44 @@ from collections.abc import (
     MutableSequence,
     MutableSet,
 )
+from enum import Enum, auto
 from typing import Any, Final
 
 from dthreading._client.containers.nested_values import copies
 from dthreading._client.session.calls import READ
-from dthreading.objects.class_proxy import Finisher, Method, Shared, make_attribute
+from dthreading.objects.class_proxy import Method, ResultHandler, Shared, make_attribute
 from dthreading.objects.container_items import protected, with_protected_items
 from dthreading.wire.classes.c_bases import is_container
 from dthreading.wire.classes.data import NotPlain, stored_contents
 
-__all__ = ["finisher_of", "proxy_class"]
+__all__ = ["proxy_class", "result_handler_of"]
 
-_GIVE_AN_ITEM: Final = frozenset({"__getitem__", "get", "setdefault", "peekitem"})
-"""The methods whose result stays in the container. That of any other is new, although its items may be the old ones."""
+
+class _Returns(Enum):
+    """How the result of a container's method relates to the container. That decides which changes of it are lost."""
+
+    STORED_ITEM = auto()
+    """An item that stays in the container, or a slice of such items."""
+    REMOVED_ITEM = auto()
+    """An item that has left the container, so the caller may change it."""
+    NEW_VALUE = auto()
+    """A value that the caller may change. If it is a collection or an iterator, its items are still stored ones."""
+    KEYS_VIEW = auto()
+    ITEMS_VIEW = auto()
+
+
+_METHODS: Final = {
+    "__getitem__": _Returns.STORED_ITEM,
+    "get": _Returns.STORED_ITEM,
+    "setdefault": _Returns.STORED_ITEM,
+    "peekitem": _Returns.STORED_ITEM,
+    "pop": _Returns.REMOVED_ITEM,
+    "popitem": _Returns.REMOVED_ITEM,
+    "popleft": _Returns.REMOVED_ITEM,
+    "keys": _Returns.KEYS_VIEW,
+    "items": _Returns.ITEMS_VIEW,
+}
+"""What the methods of the standard containers and of SortedDict return. The other standard ones return a new value."""
 
 _REFLECTED_SET_OPERATORS: Final = ("__ror__", "__rand__", "__rsub__", "__rxor__")
 """With these, `local |= proxy` would bind `local` to a new set, and leave the caller's set as it is."""
@@ -96,34 +121,40 @@ def _from_keys(cls: Any, keys: Iterable[object], value: object = None, /) -> obj
 # --- results
 
 
-def finisher_of(name: str, function: Callable[..., object], container: type) -> Finisher:
+def result_handler_of(name: str, function: Callable[..., object], container: type) -> ResultHandler:
     """What the proxy does with the result of the method `name`. An override counts as the method that it overrides."""
-    is_c_method = "inherited" in vars(function)
-    if is_c_method:
+    if _is_c_method(function):
         name = function.__name__  # it may have an alias
-    is_standard = name == "peekitem" or any(hasattr(base, name) for base in _standard_bases(container))
-    finish = _finisher_of_standard(name, is_c_method=is_c_method) if is_standard else Shared._shared_watch_result
+    handler = _protecting_handler(name, function, container)
     if not issubclass(container, list):
-        return finish
+        return handler
     if name == "__iter__":
         return _loop_over_list
     if "reads" in vars(function) or name == "__setitem__":
-        return finish
-    return _noting_write(finish)
+        return handler
+    return _noting_write(handler)
 
 
-def _standard_bases(container: type) -> list[type]:
-    return [base for base in container.__mro__ if base.__module__ in {"builtins", "collections"}]
+def _is_c_method(function: Callable[..., object]) -> bool:
+    return "inherited" in vars(function)
 
 
-def _finisher_of_standard(name: str, *, is_c_method: bool) -> Finisher:
-    if name.startswith("pop"):
-        return _removed_item
-    if name in _GIVE_AN_ITEM:
-        return _item_or_slice
-    if name in {"keys", "items"} and is_c_method:
-        return _keys if name == "keys" else _items
-    return _collection
+def _protecting_handler(name: str, function: Callable[..., object], container: type) -> ResultHandler:
+    standard_bases = [base for base in container.__mro__ if base.__module__ in {"builtins", "collections"}]
+    is_standard = name == "peekitem" or any(hasattr(base, name) for base in standard_bases)
+    if not is_standard:  # such as a `get` that a subclass of list has added
+        return Shared._shared_watch_result
+    match _METHODS.get(name, _Returns.NEW_VALUE):
+        case _Returns.STORED_ITEM:
+            return _item_or_slice
+        case _Returns.REMOVED_ITEM:
+            return _removed_item
+        case _Returns.KEYS_VIEW if _is_c_method(function):
+            return _keys
+        case _Returns.ITEMS_VIEW if _is_c_method(function):
+            return _items
+        case _:  # an override of `keys` or `items` need not return a view
+            return _collection
 
 
 def _removed_item(_proxy: Shared, _method: Method, _values: list[Any], result: Any) -> object:
@@ -167,13 +198,13 @@ def _loop_key(proxy: Shared) -> tuple[object, ...]:
     return _thread.get_ident(), *proxy._proxy_target.address
 
 
-def _noting_write(finish: Finisher) -> Finisher:
-    def finish_write(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
+def _noting_write(handler: ResultHandler) -> ResultHandler:
+    def handle_write(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
         if (loop := _loops.get(_loop_key(proxy))) is not None:
             loop.writes += 1
-        return finish(proxy, method, values, result)
+        return handler(proxy, method, values, result)
 
-    return finish_write
+    return handle_write
 
 
 def _loop_over_list(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
