@@ -8,7 +8,7 @@ import json
 import pickle
 import threading
 import warnings
-from collections import Counter, UserDict, defaultdict, deque
+from collections import Counter, OrderedDict, UserDict, defaultdict, deque
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Generic, TypeVar
@@ -16,6 +16,8 @@ from typing import Generic, TypeVar
 import pytest
 from sortedcontainers import SortedDict
 
+from dthreading.coordination import follow
+from dthreading.errors import NotPlain
 from dthreading.objects import awaited, dropped_copies, named, private, replicated, reset, when, within
 from dthreading.objects.bundling.bundler import pack
 from tests.dthreading.objects.container_helpers import restart_workers
@@ -123,6 +125,33 @@ class Multi(dict):
 
     def copy(self):
         return type(self)(dict.items(self))
+
+
+@replicated
+class Headers(dict):
+    def get(self, key, default=None):
+        return super().get(key.lower(), default)
+
+    def pop(self, key, *default):
+        return super().pop(key.lower(), *default)
+
+
+@replicated
+class Recent(OrderedDict): ...
+
+
+@replicated
+class Prices(SortedDict): ...
+
+
+@replicated
+class Wrapped(UserDict): ...
+
+
+@replicated
+class Memo(dict):
+    def get(self, key, default=None):
+        return self.setdefault(key, default)
 
 
 class Cached:
@@ -248,6 +277,54 @@ def test_alias_named_get_takes_its_item_for_good():
     for _ in range(2):
         with pytest.raises(IndexError):
             jobs.get()
+
+
+@pytest.mark.parametrize("cls", [Table, Lower, Recent, Prices, Wrapped, Headers])
+def test_get_and_pop_take_a_sentinel(cls):
+    mapping, missing = private(cls, a=1), object()
+    assert (mapping.get("a", missing), mapping.pop("a", missing)) == (1, 1)
+    assert mapping.get("a", missing) is mapping.pop("a", missing) is within(1, mapping.get, "a", missing) is missing
+    with pytest.raises(KeyError):
+        mapping.pop("a")
+
+
+@pytest.mark.parametrize("default", [[], len, ("a",)])
+def test_inherited_get_and_pop_return_the_default_itself(default):
+    assert private(Table).get(("a",), default) is default
+    assert private(Recent).pop("a", default=default) is default
+    assert asyncio.run(awaited(private(Table)).get("a", default)) is default
+    assert next(iter(follow(private(Table).get, "a", default))) is default
+
+
+def test_override_of_get_receives_a_default_that_is_no_sentinel():
+    memo = private(Memo)
+    assert (memo.get("a", [1]), memo) == ([1], {"a": [1]})
+    with pytest.raises(NotPlain):
+        memo.get("b", len)
+
+
+@pytest.mark.parametrize("cls", [Table, Headers])
+def test_mapping_pattern_matches_proxy(cls):
+    match private(cls, port=80):
+        case {"host": found} | {"port": found}:
+            assert found == 80
+        case _:
+            pytest.fail("no pattern has matched")
+
+
+@pytest.mark.parametrize(
+    ("make_argument", "cure"),
+    [
+        (lambda: len, "pass the function's result"),
+        (lambda: [lambda: 1], "pass the function's result"),
+        (lambda: private(Tags), r"such as a container's copy\(\)"),
+        (lambda: Job(1), "annotate the parameter with Job"),
+        (lambda: ValueError("a"), "pass plain data instead"),
+    ],
+)
+def test_argument_that_cannot_be_sent_names_a_cure(make_argument, cure):
+    with pytest.raises(NotPlain, match=cure):
+        private(Rows).add(make_argument())
 
 
 def test_lookup_that_inserts_is_stored(group):

@@ -9,6 +9,7 @@ from collections import deque
 from functools import partial
 
 import pytest
+from sortedcontainers import SortedDict
 
 from dthreading._client.naming import explain
 from dthreading.objects import awaited, dropped_copies, private, replicated, when
@@ -72,6 +73,59 @@ class Cart:
 
     def total(self, *numbers):
         return sum(map(sum, numbers))
+
+
+@replicated
+class Outbox:
+    def __init__(self, messages, sent=0):
+        self.pending = deque(messages)
+        self.sent = {number: [number] for number in range(sent)}
+        self.scans = 0
+
+    def drain(self):
+        while self.pending:
+            yield self.pending.popleft()
+
+    def drain_as_ranges(self):
+        for message in self.drain():
+            yield iter(range(message))  # it needs a pickle
+
+    def take(self, count):
+        return (self.pending.popleft() for _ in range(count))
+
+    def __iter__(self):
+        yield from self.pending
+
+    def scan(self):
+        self.scans += 1
+        yield from self.pending
+
+    def scan_with_flag(self):
+        self.scans += 1
+        try:
+            yield from self.pending
+        finally:
+            self.scans -= 1
+
+    def count_and_raise(self):
+        self.scans += 1
+        raise KeyError("refused")
+
+    def append_and_raise(self, number):
+        self.sent[number].append(0)
+        raise KeyError("refused")
+
+    def delete_and_raise(self, number):
+        del self.sent[number]
+        raise KeyError("refused")
+
+    def read_and_raise(self, number):
+        entry = self.sent[number]
+        raise KeyError("refused", entry)
+
+
+@replicated
+class Series(SortedDict): ...
 
 
 @replicated
@@ -218,6 +272,88 @@ def test_explain_reports_under_awaited(printed):
 
     asyncio.run(main())
     assert [line.split()[1] for line in printed()] == ["Cart.fill", "Cart.contents", "Cart.tags"]
+
+
+@pytest.mark.parametrize("sent", [0, 2000], ids=["small", "large"])
+def test_generator_that_changes_object_is_reported_once_if_left_early(printed, sent):
+    for _ in range(2):
+        outbox = private(Outbox, range(3), sent)
+        assert (next(outbox.drain()), len(outbox.pending)) == (0, 0)
+    (line,) = printed()
+    assert line.startswith("dthreading: Outbox.drain is a generator")
+
+
+def test_generator_of_pickled_items_is_reported_at_exit(printed):
+    next(private(Outbox, range(3)).drain_as_ranges())
+    dropped_copies.check(exiting=True)
+    assert [line.split()[1] for line in printed()] == ["Outbox.drain_as_ranges"]
+
+
+def test_generator_is_reported_under_awaited(printed):
+    async def main():
+        return next(await awaited(private(Outbox, range(3))).drain())
+
+    assert asyncio.run(main()) == 0
+    assert [line.split()[1] for line in printed()] == ["Outbox.drain"]
+
+
+@pytest.mark.usefixtures("explaining")
+def test_explain_reports_generator_that_a_method_returns(printed):
+    assert next(private(Outbox, range(3)).take(2)) == 0
+    assert [line.split()[1] for line in printed()] == ["Outbox.take"]
+
+
+def test_generator_is_not_reported_if_all_its_items_are_used(printed):
+    outbox = private(Outbox, range(3))
+    messages = outbox.drain()
+    assert (next(messages), outbox.scans, next(messages), next(messages)) == (0, 0, 1, 2)
+    del messages
+    assert len(list(private(Outbox, range(3)).drain_as_ranges())) == 3
+    dropped_copies.check(exiting=True)
+    assert printed() == []
+
+
+@pytest.mark.parametrize("method", ["__iter__", "scan", "scan_with_flag"])
+def test_generator_is_not_reported_if_its_later_items_change_nothing(printed, method):
+    assert next(getattr(private(Outbox, range(3)), method)()) == 0
+    assert printed() == []
+
+
+@pytest.mark.usefixtures("explaining")
+@pytest.mark.parametrize("sent", [2, 2000], ids=["small", "large"])
+def test_explain_reports_changes_that_an_exception_undoes(printed, sent):
+    outbox = private(Outbox, [], sent)
+    for method in 2 * [outbox.read_and_raise, outbox.append_and_raise, outbox.delete_and_raise]:
+        with pytest.raises(KeyError, match="refused"):
+            method(1)
+    with pytest.raises(KeyError, match="refused"):
+        outbox.count_and_raise()
+    assert (outbox.scans, outbox.sent[1]) == (0, [1])
+    reported = [line.split()[1] for line in printed()]
+    assert reported == ["Outbox.append_and_raise", "Outbox.delete_and_raise", "Outbox.count_and_raise"]
+
+
+def test_undone_change_is_not_reported_by_default(printed):
+    with pytest.raises(KeyError):
+        private(Outbox, []).count_and_raise()
+    assert printed() == []
+
+
+@pytest.mark.parametrize("view", ["keys", "values", "items"])
+def test_deletion_from_view_of_sorted_dict_is_reported(printed, view):
+    series = private(Series, {1: "a", 2: "b"})
+    del getattr(series, view)()[:1]
+    assert len(series) == 2
+    (line,) = printed()
+    assert line.startswith(f"dthreading: Series.{view} has returned a list that is a copy")
+
+
+def test_view_of_sorted_dict_is_a_plain_list(printed):
+    keys = private(Series, {1: "a", 2: "b"}).keys()
+    keys.reverse()
+    assert (type(keys), keys) == (list, [2, 1])
+    del keys
+    assert printed() == []
 
 
 def test_bound_attribute_that_changes_its_copy_is_reported_once(printed):

@@ -91,6 +91,28 @@ def test_name_that_is_not_public_method_is_refused(name: str) -> None:
         Methods(Shop).find(name)
 
 
+class Shelf(list[str]):
+    label = staticmethod(str)
+
+    def fill(self, shop: Any) -> None:
+        self.count = self.label = shop.fill = 0
+
+
+@pytest.mark.parametrize(
+    ("cls", "name"), [(Shop, "order"), (Shop, "order_tea"), (Shop, "static"), (Shelf, "append"), (Shelf, "fill")]
+)
+def test_method_cannot_be_overwritten_as_attribute(cls: type, name: str) -> None:
+    with pytest.raises(CallRefused, match=f"{cls.__name__}.{name} is a method"):
+        Methods(cls).find(f"{ATTRIBUTE}{name}=")
+
+
+@pytest.mark.parametrize("name", ["count", "label"])
+def test_attribute_with_which_class_hides_a_method_can_be_set(name: str) -> None:
+    shelf = Shelf()
+    Methods(Shelf).find(f"{ATTRIBUTE}{name}=").invoke(shelf, [9])
+    assert getattr(shelf, name) == 9
+
+
 def test_private_method_stays_hidden_after_internal_lookup() -> None:
     methods = Methods(Shop)
     assert methods.find("_private", private=True).invoke(Shop(), []) == "private"
