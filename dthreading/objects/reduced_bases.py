@@ -10,8 +10,8 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from dthreading.objects.attribute_names import attribute_names
 from dthreading.objects.bundling.own_modules import is_own
+from dthreading.wire.classes.attribute_names import attribute_names
 from dthreading.wire.classes.c_bases import is_container
 
 __all__ = ["warning_of_reduce"]
