@@ -30,6 +30,7 @@ from typing import Any, Final
 
 from dthreading._client.containers.nested_values import copies
 from dthreading._client.session.calls import READ
+from dthreading.objects import lost_changes
 from dthreading.objects.class_proxy import Method, ResultHandler, Shared, make_attribute
 from dthreading.objects.container_items import protected, with_protected_items
 from dthreading.wire.classes.c_bases import is_container
@@ -48,6 +49,7 @@ class _Returns(Enum):
     NEW_VALUE = auto()
     """A value that the caller may change. If it is a collection or an iterator, its items are still stored ones."""
     KEYS_VIEW = auto()
+    VALUES_VIEW = auto()
     ITEMS_VIEW = auto()
 
 
@@ -60,6 +62,7 @@ _METHODS: Final = {
     "popitem": _Returns.REMOVED_ITEM,
     "popleft": _Returns.REMOVED_ITEM,
     "keys": _Returns.KEYS_VIEW,
+    "values": _Returns.VALUES_VIEW,
     "items": _Returns.ITEMS_VIEW,
 }
 """What the methods of the standard containers and of SortedDict return. The other standard ones return a new value."""
@@ -144,6 +147,7 @@ def _protecting_handler(name: str, function: Callable[..., object], container: t
     is_standard = name == "peekitem" or any(hasattr(base, name) for base in standard_bases)
     if not is_standard:  # such as a `get` that a subclass of list has added
         return Shared._shared_watch_result
+    is_from_sorted_dict = function.__module__ == "sortedcontainers.sorteddict"
     match _METHODS.get(name, _Returns.NEW_VALUE):
         case _Returns.STORED_ITEM:
             return _item_or_slice
@@ -153,6 +157,8 @@ def _protecting_handler(name: str, function: Callable[..., object], container: t
             return _keys
         case _Returns.ITEMS_VIEW if _is_c_method(function):
             return _items
+        case _Returns.KEYS_VIEW | _Returns.VALUES_VIEW | _Returns.ITEMS_VIEW if is_from_sorted_dict:
+            return _sorted_view
         case _:  # an override of `keys` or `items` need not return a view
             return _collection
 
@@ -179,6 +185,13 @@ def _keys(proxy: Shared, method: Method, values: list[Any], keys: Any) -> object
 
 def _items(proxy: Shared, method: Method, values: list[Any], pairs: Any) -> object:
     return dict(_collection(proxy, method, values, pairs)).items()
+
+
+def _sorted_view(proxy: Shared, method: Method, values: list[Any], elements: Any) -> object:
+    """A SortedDict's view can delete entries. It arrives as a list, which stays writable since programs may sort it."""
+    # The list refers to its items, so it has to be checked before they can count as dropped.
+    lost_changes.watch_view(proxy._shared_title(method), elements)
+    return _collection(proxy, method, values, elements)
 
 
 # --- loops over a list

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import sys
 from collections.abc import Iterator
 from functools import partial
 from types import BuiltinMethodType, MethodType, MethodWrapperType
@@ -22,7 +23,7 @@ from dthreading.wire.classes.data import DataCodec, NotPlain
 from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.classes.program import RETURNED_SELF
 
-__all__ = ["BOUND", "report_argument", "unless_check_is_refused", "watch_bound", "watch_result"]
+__all__ = ["BOUND", "report_argument", "unless_check_is_refused", "watch_bound", "watch_result", "watch_view"]
 
 BOUND: Final = frozenset({partial, MethodType, BuiltinMethodType, MethodWrapperType})
 """The classes of callables that carry an object with them."""
@@ -51,6 +52,19 @@ def watch_result(subject: str, result: object, codec: DataCodec) -> None:
         _watch([*result[:]], message, codec)
     elif not isinstance(result, Iterator):  # to advance one is to change it
         _watch([result], message, codec)
+
+
+def watch_view(subject: str, elements: list[object]) -> None:
+    """Arranges for a warning if the program deletes from the list that it has got in place of a view."""
+    message = (
+        f"{subject} has returned a list that is a copy, so deleting from it has not changed the object. If it was meant"
+        " to, delete the entries by their keys, or in a method of the class"
+    )
+    length = len(elements)
+    size = sys.getsizeof(elements)
+    dropped_copies.remember(
+        [Copy(elements, lambda now: len(now) < length, lambda _: warn_once(message), size, is_due=True)]
+    )
 
 
 def _watch(values: list[object], message: str, codec: DataCodec, *, is_due: bool = False) -> None:
