@@ -27,13 +27,15 @@ class _MethodSource(NamedTuple):
     """The results of a `@reads` method. `call` has its name and its arguments, as they are sent."""
 
     owner: Shared
-    name: str
+    method: Method
     call: tuple[object, ...]
 
     def next_state(self, mark: bytes | None) -> steps.Steps[tuple[bytes, object]]:
         """Returns the next mark and state."""
         answer = yield steps.Step(FOLLOW, (*self.call, mark or NOTHING_SEEN), WAIT_EVENT)
-        result = self.owner._shared_result(self.name, answer)
+        result = self.owner._shared_result(self.method.name, answer)
+        if self.method.stands_for_default(result):
+            result = self.method.kept_default
         return digest_of(answer), result
 
 
@@ -114,4 +116,4 @@ class _Binder(NamedTuple):
         if method.policy is not READ:
             name = f"{type(self.owner).__name__}.{method.name}()"
             raise TypeError(f"follow() takes only a method that has @reads and no guard, unlike {name}")
-        return _MethodSource(self.owner, method.name, self.owner._shared_arguments(method, values))
+        return _MethodSource(self.owner, method, self.owner._shared_arguments(method, values))
