@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Prints a warning, once, where a change has reached only a copy.
+"""Prints a warning, once, where a call has changed the object less, or more, than it would in plain Python.
 
-A bound method in an attribute is always watched. Results and arguments are watched only with DTHREADING_EXPLAIN, since
-a program may well mean to change just its copy.
+A bound method in an attribute, a SortedDict's view and a generator method are always watched. Other results, arguments
+and undone changes are watched only with DTHREADING_EXPLAIN, since a program may well intend what happens to those.
 """
 
 from __future__ import annotations
@@ -12,18 +12,28 @@ import copy
 import sys
 from collections.abc import Iterator
 from functools import partial
+from operator import length_hint
 from types import BuiltinMethodType, MethodType, MethodWrapperType
-from typing import Final
+from typing import Any, Final
 
+from dthreading._client.naming import explain
 from dthreading._client.process.printed_warnings import warn_once
 from dthreading.objects import dropped_copies
 from dthreading.objects.dropped_copies import Baseline, Copy
-from dthreading.wire.classes.call_marks import ARGUMENT_CHANGED
-from dthreading.wire.classes.data import DataCodec, NotPlain
+from dthreading.wire.classes.call_marks import ARGUMENT_CHANGED, OBJECT_CHANGED
+from dthreading.wire.classes.data import DataCodec, IteratedTuple, NotPlain
 from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.classes.program import RETURNED_SELF
 
-__all__ = ["BOUND", "report_argument", "unless_check_is_refused", "watch_bound", "watch_result", "watch_view"]
+__all__ = [
+    "BOUND",
+    "read_marks",
+    "unless_check_is_refused",
+    "watch_bound",
+    "watch_generator",
+    "watch_result",
+    "watch_view",
+]
 
 BOUND: Final = frozenset({partial, MethodType, BuiltinMethodType, MethodWrapperType})
 """The classes of callables that carry an object with them."""
@@ -67,6 +77,19 @@ def watch_view(subject: str, elements: list[object]) -> None:
     )
 
 
+def watch_generator(subject: str, items: object, *, size: int) -> None:
+    """Arranges for a warning if the program drops, before their end, the items of a generator that changes the object."""
+    message = (
+        f"{subject} is a generator that changes the object. The group has run it to its end, but the program has not"
+        " used all its items. Pass it the number of items to yield, or call a method that returns one item at a time"
+    )
+    dropped_copies.remember([Copy(items, _has_unread_items, lambda _: warn_once(message), size)])
+
+
+def _has_unread_items(items: object) -> bool:
+    return items.has_unread_items() if isinstance(items, IteratedTuple) else length_hint(items) > 0
+
+
 def _watch(values: list[object], message: str, codec: DataCodec, *, is_due: bool = False) -> None:
     def report(_: object) -> None:
         warn_once(message)
@@ -82,7 +105,7 @@ def _watch(values: list[object], message: str, codec: DataCodec, *, is_due: bool
 
 @contextlib.contextmanager
 def unless_check_is_refused() -> Iterator[None]:
-    """Suppresses the refusal of `CHECK_SUFFIX` by an older worker, after which the call is made without it."""
+    """Suppresses the refusal of a check by an older worker, after which the call is made without it."""
     try:
         yield
     except TypeError as refusal:
@@ -90,9 +113,28 @@ def unless_check_is_refused() -> Iterator[None]:
             raise
 
 
-def report_argument(subject: str, answer: object) -> object:
-    """Warns if the answer says that the method `subject` has changed an argument. Returns it without that mark."""
-    if type(answer) is not bytes or not answer.startswith(ARGUMENT_CHANGED):
+def read_marks(subject: str, answer: Any) -> tuple[Any, bool]:
+    """Warns of what the marks in the answer of the method `subject` say (see `call_marks`).
+
+    Returns the answer without them, and whether it has the items of a generator that has changed the object.
+    """
+    match answer:
+        case bytes():
+            return _without_argument_mark(subject, answer.removeprefix(OBJECT_CHANGED)), answer.startswith(
+                OBJECT_CHANGED
+            )
+        case error_name, bytes(details), *place if details.startswith(OBJECT_CHANGED):
+            if explain.IS_ON:
+                warn_once(
+                    f"{subject} has changed the object and then raised an exception, so that change was undone. If it"
+                    " should stay, let the method return a value instead of raising"
+                )
+            return (error_name, details.removeprefix(OBJECT_CHANGED), *place), False
+    return answer, False
+
+
+def _without_argument_mark(subject: str, answer: bytes) -> object:
+    if not answer.startswith(ARGUMENT_CHANGED):
         return answer
     warn_once(
         f"{subject} has changed a copy of its argument, so the caller's is as it was. If the caller needs that change,"

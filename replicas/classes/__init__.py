@@ -5,6 +5,7 @@
 - `object_run` handles one object's messages, after `restoring` has made its instance.
 - `class_loader` and `program_modules` turn a program into classes, with the stand-ins of `library`.
 - `instance` runs the calls, which `methods` looks up; `answers` encodes their results, and `batch` collects them.
+- `changed_arguments` and `changed_object` find the changes of which a caller wants to be told.
 - `waiters` holds the calls at guards, `timers` says when `@at` methods are due, and `error_log` reports their errors.
 - `images` and `state_pickler` turn the state into bytes, and `hunks` finds what has changed in them.
 - `table_set`, `tables` and `sharing` store large dicts entry by entry.

@@ -23,8 +23,8 @@ class GuardedCall(NamedTuple):
     guard_arguments: list[object]
     guard_key: GuardKey
     """Calls with equal keys pass the same arguments to the same guard, so one evaluation serves them all."""
-    is_checked: bool = False
-    """Whether the caller wants to know if the method changes an argument."""
+    checks: str = ""
+    """The suffixes of `call_marks` with which the caller asks what the method changes."""
 
 
 class WaitingCalls:

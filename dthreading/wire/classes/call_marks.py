@@ -8,10 +8,13 @@ from typing import Final
 
 __all__ = [
     "ARGUMENT_CHANGED",
-    "CHECK_SUFFIX",
+    "CHECK_ARGUMENTS",
+    "CHECK_OBJECT",
     "INHERITING_PREFIX",
     "INHERITING_SINCE",
+    "OBJECT_CHANGED",
     "is_refusal_of_inheriting",
+    "without_checks",
     "without_marks",
 ]
 
@@ -24,11 +27,20 @@ Each call of a container's subclass has it, since an older worker may also lose 
 INHERITING_SINCE: Final = 9
 """The machine version of the first release that knows this prefix. Only the leader's release matters."""
 
-CHECK_SUFFIX: Final = "?"
-"""Asks whether the method changes one of its arguments."""
+CHECK_ARGUMENTS: Final = "?"
+"""A suffix that asks whether the method changes one of its arguments."""
 
 ARGUMENT_CHANGED: Final = b"\xc1"
 """If it does, this precedes the encoded result, or stands alone for `self`. No msgpack begins with this byte."""
+
+CHECK_OBJECT: Final = "!"
+"""A suffix, before `CHECK_ARGUMENTS`, that asks whether the method changes its object in a generator or before it raises.
+
+A worker of 0.11.0 refuses it.
+"""
+
+OBJECT_CHANGED: Final = 2 * ARGUMENT_CHANGED
+"""If it does, this precedes the details of the error, or the generator's items and any `ARGUMENT_CHANGED`."""
 
 
 def is_refusal_of_inheriting(error: Exception) -> bool:
@@ -36,6 +48,11 @@ def is_refusal_of_inheriting(error: Exception) -> bool:
     return type(error) is TypeError and f" has no method '{INHERITING_PREFIX}" in str(error)
 
 
+def without_checks(method: str) -> str:
+    """The name in a call without its suffixes."""
+    return method.removesuffix(CHECK_ARGUMENTS).removesuffix(CHECK_OBJECT)
+
+
 def without_marks(method: str) -> str:
     """The name of a method for a message, given that in a call without its version."""
-    return method.removeprefix(INHERITING_PREFIX).removesuffix(CHECK_SUFFIX)
+    return without_checks(method.removeprefix(INHERITING_PREFIX))
