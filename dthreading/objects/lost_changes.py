@@ -78,7 +78,7 @@ def watch_view(subject: str, elements: list[object]) -> None:
 
 
 def watch_generator(subject: str, items: object, *, size: int) -> None:
-    """Arranges for a warning if the program drops, before their end, the items of a generator that changes the object."""
+    """Arranges for a warning if the program drops unread items of a generator that has changed the object."""
     message = (
         f"{subject} is a generator that changes the object. The group has run it to its end, but the program has not"
         " used all its items. Pass it the number of items to yield, or call a method that returns one item at a time"

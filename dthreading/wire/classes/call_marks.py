@@ -34,9 +34,9 @@ ARGUMENT_CHANGED: Final = b"\xc1"
 """If it does, this precedes the encoded result, or stands alone for `self`. No msgpack begins with this byte."""
 
 CHECK_OBJECT: Final = "!"
-"""A suffix, before `CHECK_ARGUMENTS`, that asks whether the method changes its object in a generator or before it raises.
+"""A suffix that asks whether the method changes its object in a generator, or before it raises.
 
-A worker of 0.11.0 refuses it.
+It stands before any `CHECK_ARGUMENTS`. A worker of 0.11.0 refuses it.
 """
 
 OBJECT_CHANGED: Final = 2 * ARGUMENT_CHANGED
