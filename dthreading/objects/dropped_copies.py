@@ -1,8 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps the copies that calls have returned, and checks each for changes once the program has dropped it.
 
-It is what `nested_values/copies.py` is for a `Dict`, but it counts results instead of objects, so that all items of a
-large container are covered. It compares through the class's own codec, which alone can pickle the replicated class.
+A change of a copy is lost unless the program passes the copy to a later call. So it can be reported only when the
+program no longer refers to the copy, or exits. Each call of a replicated object runs `check`, whose cost is bounded:
+
+- `watched` has the copies in the latest results. A check looks at the first few copies of each result.
+- `older` has the copies of earlier results that are still in use. Checks take these in turn, and the first ones are
+  forgotten when they take too much memory.
+
+There is no lock, since a signal handler or `__del__` may make a call during a check. Each step is one atomic operation
+on a dict instead, and only the thread that removes a copy reports it. A race can only delay or omit a warning.
+
+`nested_values/copies.py` does the same for a `Dict`, but keeps only the latest objects, whereas one result here may
+have all items of a large container. In a shared list, the reads of either kind would evict the other's copies.
 """
 
 from __future__ import annotations
@@ -45,7 +55,7 @@ class Copy(NamedTuple):
     """Takes the value, if that was changed and dropped."""
     size: int = 0
     """About how many bytes it takes to watch the value; 0 if it is forgotten after `RESULTS_MAX` later results."""
-    is_due: bool = False
+    checks_while_held: bool = False
     """Whether the next check covers it even if it is still referred to, as by a cycle through its own object."""
 
 
@@ -56,7 +66,7 @@ A copy stays in it during a check, so that another thread that stores the value 
 """
 
 watched: Final[dict[int, _Result]] = {}
-"""The results by their id, oldest first. Dict operations are atomic, so it needs no lock.
+"""The results by their id, oldest first.
 
 Only this module changes it and `older`. Calls test whether both are empty, to save the call of `check`.
 """
@@ -65,6 +75,7 @@ older: Final[_Result] = OrderedDict()
 """The copies from earlier results that are still referred to, by the id of their value. The first is checked next."""
 
 _bytes_since_trim = 0
+"""How much has been added to `older`. Trimming it takes a pass over all its copies, so that is done only rarely."""
 
 
 class Baseline:
@@ -118,7 +129,7 @@ def remember(found: list[Copy]) -> None:
 
 
 def _move_to_older(result: _Result) -> None:
-    """Whenever `older` has grown by half of its limit, it is trimmed to half."""
+    """Moves the copies that are still in use to `older`, and trims that whenever it has grown by half of its limit."""
     global _bytes_since_trim  # noqa: PLW0603
     _check_result(result, exiting=False)
     for value_id, copy in [*result.items()]:
@@ -134,7 +145,11 @@ def _move_to_older(result: _Result) -> None:
 
 
 def _trim_older() -> None:
-    """One changed copy stays beyond the limit. It is too early to report it, since the program may still store it."""
+    """Forgets the first copies in `older`, until it is at half of its limit.
+
+    One changed copy is kept nevertheless, so that a program which loses changes gets at least one warning. It is too
+    early to report that copy, since the program may still store it.
+    """
     held = [*older.items()]
     size = sum(copy.size for _, copy in held)
     has_kept_one = False
@@ -142,7 +157,7 @@ def _trim_older() -> None:
         if size <= OLDER_BYTES_MAX // 2:
             return
         size -= copy.size
-        if _settle(older, value_id, exiting=False):
+        if _check_copy(older, value_id, exiting=False):
             continue
         if not has_kept_one and _has_changed(copy):
             has_kept_one = True
@@ -171,29 +186,32 @@ def check(arguments: Iterable[object] = (), *, exiting: bool = False) -> None:
 
 
 def _check_result(result: _Result, *, exiting: bool) -> list[int]:
-    """Settles copies until the first `_HELD_MAX` are all in use, and returns their ids."""
+    """Checks the first `_HELD_MAX` copies until all of those are in use, and returns their ids."""
     while True:
         try:
             first = [*islice(result, _HELD_MAX)]
         except RuntimeError:  # another thread has changed it, and a later call checks it
             return []
         for value_id in first:
-            if _settle(result, value_id, exiting=exiting):
+            if _check_copy(result, value_id, exiting=exiting):
                 break
         else:
             return first
 
 
-def _settle(result: _Result, value_id: int, *, exiting: bool) -> bool:
+def _check_copy(result: _Result, value_id: int, *, exiting: bool) -> bool:
     """Removes the copy if it need not be watched any longer, and reports a lost change. Returns whether it is gone."""
     copy = result.get(value_id)
     if copy is None:
         return True
-    is_dropped = exiting or copies.is_dropped(copy)
-    is_lost = (is_dropped or copy.is_due) and _has_changed(copy)
-    if not is_dropped and not is_lost:
-        if copy.is_due:
-            result[value_id] = copy._replace(is_due=False)
+    if exiting or copies.is_dropped(copy):
+        is_lost = _has_changed(copy)
+    elif not copy.checks_while_held:
+        return False
+    elif _has_changed(copy):
+        is_lost = True
+    else:  # from now on, it is checked only once it is dropped
+        result[value_id] = copy._replace(checks_while_held=False)
         return False
     if result.pop(value_id, None) is not None and is_lost:  # only one thread gets it, and none if it was stored
         copy.report(copy.value)

@@ -47,7 +47,7 @@ def watch_bound(subject: str, bound: object, codec: DataCodec) -> None:
         f"{subject} is an attribute and no method, so its call has run in this process, and has changed only a copy."
         " Call it in a method of the class, and call that method instead"
     )
-    _watch([bound], message, codec, is_due=True)
+    _watch([bound], message, codec, checks_while_held=True)
 
 
 def watch_result(subject: str, result: object, codec: DataCodec) -> None:
@@ -73,7 +73,7 @@ def watch_view(subject: str, elements: list[object]) -> None:
     length = len(elements)
     size = sys.getsizeof(elements)
     dropped_copies.remember(
-        [Copy(elements, lambda now: len(now) < length, lambda _: warn_once(message), size, is_due=True)]
+        [Copy(elements, lambda now: len(now) < length, lambda _: warn_once(message), size, checks_while_held=True)]
     )
 
 
@@ -90,14 +90,14 @@ def _has_unread_items(items: object) -> bool:
     return items.has_unread_items() if isinstance(items, IteratedTuple) else length_hint(items) > 0
 
 
-def _watch(values: list[object], message: str, codec: DataCodec, *, is_due: bool = False) -> None:
+def _watch(values: list[object], message: str, codec: DataCodec, *, checks_while_held: bool = False) -> None:
     def report(_: object) -> None:
         warn_once(message)
 
     def copy_of(value: object) -> Copy:
         baseline = Baseline(value, codec)
-        size = 0 if is_due else len(baseline.pickle)  # a bound method has had its check by the next call
-        return Copy(value, baseline.differs, report, size, is_due)
+        size = 0 if checks_while_held else len(baseline.pickle)  # a bound method has had its check by the next call
+        return Copy(value, baseline.differs, report, size, checks_while_held)
 
     with contextlib.suppress(NotPlain, RecursionError):  # a missing warning must not fail the call
         dropped_copies.remember([copy_of(value) for value in values if not is_immutable(value)])
