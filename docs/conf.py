@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sphinx's configuration. The source folder is the repository, so that links work both in the site and in Markdown."""
 
-import ast
-import functools
 import inspect
-import pkgutil
 import re
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +23,8 @@ include_patterns = [
 ]
 exclude_patterns = ["README.md", ".*", "build", "dist", "tests"]
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.linkcode", "sphinx.ext.napoleon", "sphinx_copybutton"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.viewcode", "sphinx.ext.napoleon", "sphinx_copybutton"]
+viewcode_line_numbers = True
 myst_heading_anchors = 4
 default_role = "literal"  # docstrings quote code with single backticks
 napoleon_numpy_docstring = False
@@ -47,11 +46,6 @@ copybutton_prompt_is_regexp = True
 
 _NOT_SEARCHED = {"ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "benchmarks/peers/README"}
 """These pages mention nearly every term, and would crowd out the manual's own."""
-
-_PACKAGE = Path(dthreading.__file__).parent
-
-_SOURCE_FOLDER = "_source"
-"""Where the site has the source as text. The project has no public address, and viewcode would add a page per file."""
 
 _FRONT_PAGE = f"""<!DOCTYPE html>
 <title>{html_title}</title>
@@ -79,42 +73,16 @@ def _keep_first_line(_app: Any, what: str, _name: str, _member: Any, _options: A
         lines[0] = f": {lines[0]}"
 
 
-def linkcode_resolve(_domain: str, info: dict[str, str]) -> str | None:
-    """The link from a page in `docs` to a definition. None if the package has none, as for an attribute."""
-    try:
-        value = pkgutil.resolve_name(f"{info['module']}:{info['fullname']}")
-        if isinstance(value, type):
-            file, line = _classes()[value.__name__, inspect.cleandoc(value.__doc__ or "")]
-        else:
-            code = inspect.unwrap(value.fget if isinstance(value, property) else value).__code__
-            file, line = Path(code.co_filename), code.co_firstlineno
-    except (AttributeError, KeyError):
-        return None
-    if not file.is_relative_to(_PACKAGE):
-        return None
-    path = file.relative_to(_PACKAGE.parent).as_posix()
-    return f"../{_SOURCE_FOLDER}/{path}.txt#:~:text=L{line}"  # the browser scrolls to that text
-
-
-@functools.cache
-def _classes() -> dict[tuple[str, str | None], tuple[Path, int]]:
-    """The file and line of each class, by name and docstring. `inspect` is misled by a class's public `__module__`."""
-    return {
-        (node.name, ast.get_docstring(node)): (file, node.lineno)
-        for file in _PACKAGE.rglob("*.py")
-        for node in ast.parse(file.read_bytes()).body
-        if isinstance(node, ast.ClassDef)
-    }
-
-
-def _write_source(app: Any, _error: Exception | None) -> None:
-    """Copies the source into the site, with the line numbers that the links search for."""
-    for file in _PACKAGE.rglob("*.py"):
-        lines = file.read_text(encoding="utf-8").splitlines(keepends=True)
-        copy = Path(app.outdir, _SOURCE_FOLDER, f"{file.relative_to(_PACKAGE.parent)}.txt")
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        numbered = "".join(f"L{number:<5}{line}" for number, line in enumerate(lines, start=1))
-        copy.write_text(numbered, encoding="utf-8-sig")  # only this mark tells a browser the encoding of a text file
+def _defining_module(_app: Any, module: str, name: str) -> str | None:
+    """The module in which viewcode finds `name`. It would be misled by a class's public `__module__`."""
+    outermost, _, _ = name.partition(".")
+    value = getattr(sys.modules[module], outermost)
+    definition = re.compile(rf"^(class|def|async def) {re.escape(outermost)}\b", re.MULTILINE)
+    for candidate_name, candidate in [*sys.modules.items()]:
+        has_value = candidate_name.startswith("dthreading") and vars(candidate).get(outermost) is value
+        if has_value and definition.search(inspect.getsource(candidate)):
+            return candidate_name
+    return None
 
 
 def _limit_search(_app: Any, environment: Any) -> None:
@@ -134,4 +102,4 @@ def setup(app: Any) -> None:
     app.connect("autodoc-process-docstring", _keep_first_line, priority=400)  # before napoleon
     app.connect("env-updated", _limit_search)
     app.connect("build-finished", _write_front_page)
-    app.connect("build-finished", _write_source)
+    app.connect("viewcode-follow-imported", _defining_module)

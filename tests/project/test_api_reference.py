@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import ast
 import importlib
 import inspect
 import pkgutil
@@ -10,7 +11,6 @@ import re
 import runpy
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import pytest
@@ -120,20 +120,16 @@ def test_reference_entries_mention_every_parameter() -> None:
     assert {name: parameters for name, parameters in missing.items() if parameters} == {}
 
 
-def test_source_links_lead_to_definitions(tmp_path: Path) -> None:
-    configuration = runpy.run_path(str(DOCS / "conf.py"))
-    configuration["_write_source"](SimpleNamespace(outdir=tmp_path), None)
-    (tmp_path / "docs").mkdir()
-    for entry in [
-        *listed(),
-        Entry("dthreading.queue.Queue.put", importlib.import_module("dthreading.queue").Queue.put),
-    ]:
-        package, _, name = entry.name.partition(".")
-        link = configuration["linkcode_resolve"]("py", {"module": package, "fullname": name})
-        assert link is not None, entry.name
-        path, _, marker = link.partition("#:~:text=")
-        _, rest = re.split(rf"(?m)^{marker} ", (tmp_path / "docs" / path).read_text(encoding="utf-8-sig"))
-        assert re.findall(r"(?:class|def) (\w+)", rest)[0] == name.rpartition(".")[2]
+def test_source_links_lead_to_modules_with_definitions() -> None:
+    defining_module = runpy.run_path(str(DOCS / "conf.py"))["_defining_module"]
+    for entry in listed():
+        public, _, name = entry.name.rpartition(".")
+        if not inspect.ismodule(pkgutil.resolve_name(public)):  # a method, which is found through its class
+            continue
+        module = defining_module(None, public, name)
+        assert module is not None, entry.name
+        body = ast.parse(inspect.getsource(importlib.import_module(module))).body
+        assert name in {getattr(node, "name", None) for node in body}, entry.name
 
 
 def test_unmentioned_does_not_count_plain_words() -> None:
