@@ -25,7 +25,6 @@ from collections.abc import (
     MutableSequence,
     MutableSet,
 )
-from enum import Enum, auto
 from typing import Any, Final
 
 from dthreading._client.containers.nested_values import copies
@@ -37,35 +36,6 @@ from dthreading.wire.classes.c_bases import is_container
 from dthreading.wire.classes.data import NotPlain, stored_contents
 
 __all__ = ["proxy_class", "result_handler_of"]
-
-
-class _Returns(Enum):
-    """How the result of a container's method relates to the container. That decides which changes of it are lost."""
-
-    STORED_ITEM = auto()
-    """An item that stays in the container, or a slice of such items."""
-    REMOVED_ITEM = auto()
-    """An item that has left the container, so the caller may change it."""
-    NEW_VALUE = auto()
-    """A value that the caller may change. If it is a collection or an iterator, its items are still stored ones."""
-    KEYS_VIEW = auto()
-    VALUES_VIEW = auto()
-    ITEMS_VIEW = auto()
-
-
-_METHODS: Final = {
-    "__getitem__": _Returns.STORED_ITEM,
-    "get": _Returns.STORED_ITEM,
-    "setdefault": _Returns.STORED_ITEM,
-    "peekitem": _Returns.STORED_ITEM,
-    "pop": _Returns.REMOVED_ITEM,
-    "popitem": _Returns.REMOVED_ITEM,
-    "popleft": _Returns.REMOVED_ITEM,
-    "keys": _Returns.KEYS_VIEW,
-    "values": _Returns.VALUES_VIEW,
-    "items": _Returns.ITEMS_VIEW,
-}
-"""What the methods of the standard containers and of SortedDict return. The other standard ones return a new value."""
 
 _REFLECTED_SET_OPERATORS: Final = ("__ror__", "__rand__", "__rsub__", "__rxor__")
 """With these, `local |= proxy` would bind `local` to a new set, and leave the caller's set as it is."""
@@ -147,20 +117,11 @@ def _protecting_handler(name: str, function: Callable[..., object], container: t
     is_standard = name == "peekitem" or any(hasattr(base, name) for base in standard_bases)
     if not is_standard:  # such as a `get` that a subclass of list has added
         return Shared._shared_watch_result
-    is_from_sorted_dict = function.__module__ == "sortedcontainers.sorteddict"
-    match _METHODS.get(name, _Returns.NEW_VALUE):
-        case _Returns.STORED_ITEM:
-            return _item_or_slice
-        case _Returns.REMOVED_ITEM:
-            return _removed_item
-        case _Returns.KEYS_VIEW if _is_c_method(function):
-            return _keys
-        case _Returns.ITEMS_VIEW if _is_c_method(function):
-            return _items
-        case _Returns.KEYS_VIEW | _Returns.VALUES_VIEW | _Returns.ITEMS_VIEW if is_from_sorted_dict:
-            return _sorted_view
-        case _:  # an override of `keys` or `items` need not return a view
-            return _collection
+    if _is_c_method(function) and name in _C_VIEWS:
+        return _C_VIEWS[name]
+    if function.__module__ == "sortedcontainers.sorteddict" and name in _SORTED_DICT_VIEWS:
+        return _sorted_view
+    return _METHODS.get(name, _collection)
 
 
 def _removed_item(_proxy: Shared, _method: Method, _values: list[Any], result: Any) -> object:
@@ -192,6 +153,23 @@ def _sorted_view(proxy: Shared, method: Method, values: list[Any], elements: Any
     # The list refers to its items, so it has to be checked before they can count as dropped.
     lost_changes.watch_view(proxy._shared_title(method), elements)
     return _collection(proxy, method, values, elements)
+
+
+_METHODS: Final[dict[str, ResultHandler]] = {
+    # These return an item that stays in the container, so a change of the caller's copy would be lost.
+    **dict.fromkeys(["__getitem__", "get", "setdefault", "peekitem"], _item_or_slice),
+    # These return an item that has left the container, so the caller may change it.
+    **dict.fromkeys(["pop", "popitem", "popleft"], _removed_item),
+}
+"""The handlers for the methods of the standard containers and of SortedDict, and for their overrides.
+
+Any other standard method returns a new value, which the caller may change. If that is a collection or an iterator, its
+items are still in the container, so its handler is `_collection`.
+"""
+
+_C_VIEWS: Final[dict[str, ResultHandler]] = {"keys": _keys, "items": _items}
+_SORTED_DICT_VIEWS: Final = frozenset({"keys", "values", "items"})
+"""These two list the methods that return views. They do not apply to overrides, which may return anything."""
 
 
 # --- loops over a list
