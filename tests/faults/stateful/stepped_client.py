@@ -178,7 +178,7 @@ class SteppedClient:
         return Answer(value, self._session.id)
 
     def leave(self, call: PendingCall) -> None:
-        call.abandoned = True
+        call.mark_abandoned()
         self._session.reclaim(call)
         self._session.abandon(call)
         self.exchange()
