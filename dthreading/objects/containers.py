@@ -29,15 +29,13 @@ from typing import Any, Final
 
 from dthreading._client.containers.nested_values import copies
 from dthreading._client.session.calls import READ
-from dthreading.objects.class_proxy import Finisher, Method, Shared, make_attribute
+from dthreading.objects import lost_changes
+from dthreading.objects.class_proxy import Method, ResultHandler, Shared, make_attribute
 from dthreading.objects.container_items import protected, with_protected_items
 from dthreading.wire.classes.c_bases import is_container
 from dthreading.wire.classes.data import NotPlain, stored_contents
 
-__all__ = ["finisher_of", "proxy_class"]
-
-_GIVE_AN_ITEM: Final = frozenset({"__getitem__", "get", "setdefault", "peekitem"})
-"""The methods whose result stays in the container. That of any other is new, although its items may be the old ones."""
+__all__ = ["proxy_class", "result_handler_of"]
 
 _REFLECTED_SET_OPERATORS: Final = ("__ror__", "__rand__", "__rsub__", "__rxor__")
 """With these, `local |= proxy` would bind `local` to a new set, and leave the caller's set as it is."""
@@ -96,34 +94,34 @@ def _from_keys(cls: Any, keys: Iterable[object], value: object = None, /) -> obj
 # --- results
 
 
-def finisher_of(name: str, function: Callable[..., object], container: type) -> Finisher:
+def result_handler_of(name: str, function: Callable[..., object], container: type) -> ResultHandler:
     """What the proxy does with the result of the method `name`. An override counts as the method that it overrides."""
-    is_c_method = "inherited" in vars(function)
-    if is_c_method:
+    if _is_c_method(function):
         name = function.__name__  # it may have an alias
-    is_standard = name == "peekitem" or any(hasattr(base, name) for base in _standard_bases(container))
-    finish = _finisher_of_standard(name, is_c_method=is_c_method) if is_standard else Shared._shared_watch_result
+    handler = _protecting_handler(name, function, container)
     if not issubclass(container, list):
-        return finish
+        return handler
     if name == "__iter__":
         return _loop_over_list
     if "reads" in vars(function) or name == "__setitem__":
-        return finish
-    return _noting_write(finish)
+        return handler
+    return _noting_write(handler)
 
 
-def _standard_bases(container: type) -> list[type]:
-    return [base for base in container.__mro__ if base.__module__ in {"builtins", "collections"}]
+def _is_c_method(function: Callable[..., object]) -> bool:
+    return "inherited" in vars(function)
 
 
-def _finisher_of_standard(name: str, *, is_c_method: bool) -> Finisher:
-    if name.startswith("pop"):
-        return _removed_item
-    if name in _GIVE_AN_ITEM:
-        return _item_or_slice
-    if name in {"keys", "items"} and is_c_method:
-        return _keys if name == "keys" else _items
-    return _collection
+def _protecting_handler(name: str, function: Callable[..., object], container: type) -> ResultHandler:
+    standard_bases = [base for base in container.__mro__ if base.__module__ in {"builtins", "collections"}]
+    is_standard = name == "peekitem" or any(hasattr(base, name) for base in standard_bases)
+    if not is_standard:  # such as a `get` that a subclass of list has added
+        return Shared._shared_watch_result
+    if _is_c_method(function) and name in _C_VIEWS:
+        return _C_VIEWS[name]
+    if function.__module__ == "sortedcontainers.sorteddict" and name in _SORTED_DICT_VIEWS:
+        return _sorted_view
+    return _METHODS.get(name, _collection)
 
 
 def _removed_item(_proxy: Shared, _method: Method, _values: list[Any], result: Any) -> object:
@@ -150,6 +148,30 @@ def _items(proxy: Shared, method: Method, values: list[Any], pairs: Any) -> obje
     return dict(_collection(proxy, method, values, pairs)).items()
 
 
+def _sorted_view(proxy: Shared, method: Method, values: list[Any], elements: Any) -> object:
+    """A SortedDict's view can delete entries. It arrives as a list, which stays writable since programs may sort it."""
+    # The list refers to its items, so it has to be checked before they can count as dropped.
+    lost_changes.watch_view(proxy._shared_title(method), elements)
+    return _collection(proxy, method, values, elements)
+
+
+_METHODS: Final[dict[str, ResultHandler]] = {
+    # These return an item that stays in the container, so a change of the caller's copy would be lost.
+    **dict.fromkeys(["__getitem__", "get", "setdefault", "peekitem"], _item_or_slice),
+    # These return an item that has left the container, so the caller may change it.
+    **dict.fromkeys(["pop", "popitem", "popleft"], _removed_item),
+}
+"""The handlers for the methods of the standard containers and of SortedDict, and for their overrides.
+
+Any other standard method returns a new value, which the caller may change. If that is a collection or an iterator, its
+items are still in the container, so its handler is `_collection`.
+"""
+
+_C_VIEWS: Final[dict[str, ResultHandler]] = {"keys": _keys, "items": _items}
+_SORTED_DICT_VIEWS: Final = frozenset({"keys", "values", "items"})
+"""These two list the methods that return views. They do not apply to overrides, which may return anything."""
+
+
 # --- loops over a list
 
 
@@ -167,13 +189,13 @@ def _loop_key(proxy: Shared) -> tuple[object, ...]:
     return _thread.get_ident(), *proxy._proxy_target.address
 
 
-def _noting_write(finish: Finisher) -> Finisher:
-    def finish_write(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
+def _noting_write(handler: ResultHandler) -> ResultHandler:
+    def handle_write(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
         if (loop := _loops.get(_loop_key(proxy))) is not None:
             loop.writes += 1
-        return finish(proxy, method, values, result)
+        return handler(proxy, method, values, result)
 
-    return finish_write
+    return handle_write
 
 
 def _loop_over_list(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
