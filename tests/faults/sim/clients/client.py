@@ -17,6 +17,7 @@ from dthreading._client.session.retry_policy import Deadline, NextStep, when_lat
 from dthreading._client.settings.config import PATIENCE_S
 from dthreading.wire.messages import Status
 from dthreading.wire.notes import Note
+from tests.faults.sim.clients.call_states import CheckedCall, check_state
 from tests.faults.sim.clients.connection import Line
 from tests.faults.sim.clients.threads import Ask, Outcome, Running, Sleep, Thread
 from tests.faults.sim.core.kernel import Kernel
@@ -185,10 +186,11 @@ class SimulatedClient:
 
     def _give_up(self, running: Running, call: PendingCall) -> ClientSession:
         """Give up a call, like `Service.abandon`."""
-        call.abandoned = True
+        call.mark_abandoned()
         session = self._session_of(call)
         session.reclaim(call)
         session.abandon(call)
+        check_state(call)
         self._owner.pop(id(call), None)
         running.call = running.answered = None
         return session
@@ -257,13 +259,14 @@ class SimulatedClient:
         self.calls += 1
         if self.session.over:
             self.session = self._new_session(self.session)
-        call = PendingCall(
+        call = CheckedCall(
             ask.target, ask.operation, ask.arguments, ask.policy, ask.others, tell=ask.timeout is not None
         )
         running.call = call
         self._owner[id(call)] = running
         if not self.session.begin(call):
             self.session.submit(call)
+        check_state(call)
 
     def _settled(self, running: Running, call: PendingCall) -> None:
         ask = running.ask
@@ -292,6 +295,7 @@ class SimulatedClient:
             how, value = ("error", call.value[0]) if call.status == Status.ERROR else ("ok", call.value)
             if call.call_slot is not None:
                 session.finish(call)
+                check_state(call)
             outcome = Outcome(how, value, session)
         if running.released is not None:
             self._finish_release(running, outcome)
@@ -390,6 +394,8 @@ class SimulatedClient:
         self._tell_news()
         self.line.tend(self.session, now)
         self.line.flush()
+        for running in self._threads:
+            check_state(running.call)
         self._plan(now)
 
     def _tell_news(self) -> None:
@@ -402,6 +408,7 @@ class SimulatedClient:
         running = self._owner.get(id(call))
         if running is None:
             return
+        check_state(call)
         if call.completed:
             self._settled(running, call)
         elif call.parked_at is not None and not running.parked and running.ask and running.ask.timeout is not None:
