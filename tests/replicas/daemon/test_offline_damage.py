@@ -21,7 +21,7 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas import cli
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.disk.directory_contents import read_directory
-from replicas.daemon.disk.new_group import SLOT_LEAP
+from replicas.daemon.disk.new_group import SLOT_LEAP, make_group
 from replicas.daemon.process.exits import FatalError
 from replicas.daemon.settings.options import parse
 from replicas.machine import log_commands
@@ -195,9 +195,73 @@ def test_calls_whose_attachment_is_lost_are_reported(commands: Commands) -> None
 def test_damaged_identity_costs_no_entry(commands: Commands) -> None:
     write(commands.old, queue_log())
     flip(commands.old / "identity", b"group")
-    assert commands.check().code == cli.ExitCode.REFUSED
+    assert commands.check().code == cli.ExitCode.DATA_GONE
     assert "is that of replica" not in commands.recover().output
     assert items(commands.new) == ITEMS
+
+
+@pytest.mark.parametrize("offset", range(24))
+def test_start_with_damaged_identity_exits_with_the_code_for_damage(commands: Commands, offset: int) -> None:
+    write(commands.old, queue_log())
+    identity = bytearray((commands.old / "identity").read_bytes())
+    identity[offset] ^= 0x20
+    (commands.old / "identity").write_bytes(identity)
+    with pytest.raises(FatalError) as refusal, open_storage(parse(["--data-dir", str(commands.old)], {})):
+        pass
+    assert refusal.value.code == cli.ExitCode.DATA_GONE
+
+
+def restore_beside_another_group(commands: Commands) -> Path:
+    """Gives `old` a snapshot with all items and a log with none. Returns the directory of a group without items."""
+    other = commands.old.with_name("other")
+    make_group(Machine(ALONE), "other", 1000, other, "unix:/other")
+    write(commands.old, queue_log())
+    assert commands.recover().code == 0
+    commands.continue_in_new()
+    write(commands.old, queue_log(first_slot=state(commands.old).applied + 1)[:1])
+    return other
+
+
+def test_snapshot_of_another_group_is_refused_and_not_recovered(commands: Commands) -> None:
+    other = restore_beside_another_group(commands)
+    shutil.copy(other / "snapshot", commands.old)
+    assert commands.check().code == cli.ExitCode.DATA_GONE
+    assert "its snapshot is of the group other." in start(commands.old)
+    report = commands.recover().output
+    assert "left out: the file snapshot" in report
+    assert "from the snapshot" not in report
+    assert not read_directory(commands.new, include_unchosen=False).genesis.cluster.startswith("other")
+
+
+def test_snapshot_is_recovered_beside_identity_of_another_group(commands: Commands) -> None:
+    other = restore_beside_another_group(commands)
+    shutil.copy(other / "identity", commands.old)
+    assert commands.check().code == cli.ExitCode.DATA_GONE
+    assert "left out: the file identity" in commands.recover().output
+    assert items(commands.new) == ITEMS
+    assert read_directory(commands.new, include_unchosen=False).genesis.cluster.startswith("group.")
+
+
+def test_report_says_how_to_keep_snapshot_if_no_end_mark_shows_that_identity_is_foreign(commands: Commands) -> None:
+    other = restore_beside_another_group(commands)
+    shutil.copy(other / "identity", commands.old)
+    (commands.old / "end").unlink()
+    assert "move the file identity elsewhere" in commands.recover().output
+    shutil.rmtree(commands.new)
+    (commands.old / "identity").unlink()
+    assert commands.recover().code == 0
+    assert items(commands.new) == ITEMS
+
+
+def test_refusal_of_older_archive_names_the_end_mark_that_it_lacks(commands: Commands) -> None:
+    *archived, last = queue_log()
+    write(commands.old, archived)
+    archive = (commands.old / LOG).read_bytes()
+    write(commands.old, [last])
+    (commands.old / LOG).write_bytes(archive)
+    assert "an archive without the file 'end'" in start(commands.old)
+    (commands.old / "end").unlink()
+    assert commands.check().code == 0
 
 
 def test_bad_sector_is_damage(commands: Commands, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -237,7 +301,8 @@ def test_refusal_for_damaged_last_write_writes_no_data(commands: Commands) -> No
     [
         ("0.10.0 4711\n", "unix:{folder}/socket", True),
         ("0.10.0 4711\n", "unix:{folder}/link/socket", True),
-        ("", "unix:{folder}/socket", True),
+        ("", "unix:{folder}/socket", False),
+        ("2.4.1 4711\n", "unix:{folder}/socket", False),
         ("0.10.0 4711\n", "127.0.0.1:7450", False),
         ("0.10.0 4711\n", "unix:{folder}/locks.sock", False),
         ("0.10.0 4711\n", "unix:/run/locks/socket", False),
@@ -268,6 +333,20 @@ def test_check_takes_no_server_for_embedded_group_beside_another_version_file(
     assert "--join and --replace" in commands.check().output
 
 
+def test_embedded_group_is_recognised_after_its_first_start_has_found_damage(
+    commands: Commands, tmp_path: Path
+) -> None:
+    """An earlier release has left an empty version file, as after a power cut."""
+    commands.old = tmp_path / "replica"
+    write(commands.old, queue_log())
+    flip(commands.old / "identity", b"group")
+    (tmp_path / "version").touch()
+    assert "--join and --replace" in commands.check().output
+    with pytest.raises(FatalError), open_storage(parse(["--embedded", str(tmp_path)], {})):
+        pass
+    assert "--yes" in commands.check().output
+
+
 def test_member_whose_log_is_cut_short_is_refused_without_its_mark(commands: Commands) -> None:
     pair = ALONE._replace(members=(*ALONE.members, Member(2, "unix:/nowhere/2", b"2")))
     write(commands.old, queue_log(), pair)
@@ -284,6 +363,23 @@ def test_lone_replica_whose_log_is_cut_short_starts_without_its_mark(commands: C
     assert commands.check().code == cli.ExitCode.DATA_GONE
     with open_storage(parse(["--data-dir", str(commands.old)], {})) as storage:
         assert f"{LOG} is cut short" in (storage.recovered.loss or "")
+
+
+@pytest.mark.parametrize("sectors", [0, 5])
+@pytest.mark.parametrize("floor", [0, 2**52], ids=["new group", "clock is behind"])
+def test_fences_jump_once_after_warning_of_lost_end(commands: Commands, floor: int, sectors: int) -> None:
+    write(commands.old, queue_log(), ALONE._replace(settings=Limits(fence_floor=floor).to_settings()))
+    (commands.old / "end").unlink()
+    os.truncate(commands.old / LOG, sectors * SECTOR)
+    options = parse(["--data-dir", str(commands.old)], {})
+    with open_storage(options) as storage:
+        warning = storage.recovered.loss or ""
+    fence = state(commands.old).fence
+    assert fence > floor + 2**32
+    assert f"Fences continue above {fence}" in warning
+    with open_storage(options) as storage:
+        assert storage.recovered.loss is None
+    assert state(commands.old).fence == fence
 
 
 def test_confirmation_warns_that_member_without_log_may_only_seem_alone(

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +13,9 @@ from replicas.storage.files import SECTOR
 
 DAMAGES = ("flipped", "zeroed", "cut", "emptied", "deleted", "unreadable")
 BLOCK_BYTES = 4096
+
+REPLACEMENTS = ("foreign", "older")
+"""The file is replaced by another group's, or by an older copy of itself. `source_of` says where those are kept."""
 
 ESSENTIAL_FILES = ("identity", "snapshot", "older segment", "last segment")
 DISPENSABLE_FILES = ("end", "lock", "journal")
@@ -48,6 +52,14 @@ class Fault(NamedTuple):
                 path.unlink()
             case "unreadable":
                 path.chmod(0)
+            case "older" if self.file == "last segment":  # it is preallocated, so an older copy ends in zeros
+                path.write_bytes(data[: offset - offset % SECTOR].ljust(len(data), b"\0"))
+            case "foreign" | "older":
+                shutil.copyfile(source_of(directory, self.damage) / path.name, path)
+
+
+def source_of(directory: Path, replacement: str) -> Path:
+    return directory.with_name(f"{directory.name}-{replacement}")
 
 
 def faults_of(*files: str) -> list[Fault]:
@@ -55,10 +67,14 @@ def faults_of(*files: str) -> list[Fault]:
 
 
 LAST_WRITE = [Fault("last write", damage) for damage in DAMAGES[:3]]
-END_OF_LOG = [*faults_of("last segment"), *LAST_WRITE]
+OLDER_END = Fault("last segment", "older")
+END_OF_LOG = [*faults_of("last segment"), OLDER_END, *LAST_WRITE]
 """The faults that may look like a power cut."""
 
-ALL = [*faults_of(*ESSENTIAL_FILES, "end", "lock"), *LAST_WRITE]
+REPLACED = [Fault(file, damage) for file in ("identity", "snapshot", "end") for damage in REPLACEMENTS]
+"""Another group's log is missing here, since it is not noticed."""
+
+ALL = [*faults_of(*ESSENTIAL_FILES, "end", "lock"), *REPLACED, OLDER_END, *LAST_WRITE]
 
 
 def _place(directory: Path, file: str) -> tuple[Path, int]:

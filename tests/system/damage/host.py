@@ -19,19 +19,21 @@ import pytest
 from dthreading.testing.groups.replicas import replica_environment
 from dthreading.testing.pipes import wait_readable
 from tests.cluster import ROOT
-from tests.system.damage.faults import DISPENSABLE_FILES, Fault
+from tests.system.damage.faults import DISPENSABLE_FILES, Fault, source_of
 from tests.system.programs import PATIENCE_S, processes_with, state_of, temporary_home, until
 
 KEYS = 100
 KEYS_IN_SNAPSHOT = 40
+FIRST_FOREIGN_KEY = 900
 
 WRITE = """
 import os, sys, dthreading
 first, last, *victims = map(int, sys.argv[1:])
 data = dthreading.Dict(name="data")
-with (lock := dthreading.Lock(name="lock")):
-    print(lock.fence, flush=True)
 for key in range(first, last):
+    if key == last - 1:  # so that a log which loses its end also loses this grant
+        with (lock := dthreading.Lock(name="lock")):
+            print(lock.fence, flush=True)
     data[key] = f"value-{key:03}"
 if victims:  # so that the last write is one that was acknowledged
     for pid in victims:
@@ -44,7 +46,7 @@ import dthreading
 data = dict(dthreading.Dict(name="data").items())
 assert all(value == f"value-{key:03}" for key, value in data.items())
 with (lock := dthreading.Lock(name="other")):
-    print(len(data), lock.fence)
+    print(len(data), max(data, default=0), lock.fence)
 """
 
 SMALL_SEGMENTS = "tests.system.damage.small_segments"
@@ -134,9 +136,25 @@ class Host:
 
     # --- before the fault
 
-    def write_snapshot(self, servers: str = "") -> None:
-        """Writes the first keys, and has the leader take a snapshot, which replaces its first segment."""
-        self._write(0, KEYS_IN_SNAPSHOT, servers=servers)
+    def write_snapshot(self, directory: Path, servers: str = "") -> None:
+        """Writes the first keys, and has the leader take a snapshot, which replaces its first segment.
+
+        `directory` is the leader's. Another group's directory and an older copy are made beside it.
+        """
+        foreign = self.serve("--listen", self.address(0), "--data-dir", source_of(directory, "foreign"))
+        assert foreign.has_started()
+        self._write(FIRST_FOREIGN_KEY, FIRST_FOREIGN_KEY + KEYS_IN_SNAPSHOT, servers=self.address(0))
+        self.back_up(self.address(0))
+        foreign.stop()
+        for log in source_of(directory, "foreign").glob("log-*"):  # it is large, and each cell would copy it
+            log.unlink()
+        self._write(0, KEYS_IN_SNAPSHOT // 2, servers=servers)
+        self.back_up(servers)
+        shutil.copytree(directory, source_of(directory, "older"), ignore=shutil.ignore_patterns("log*", "*.new"))
+        self._write(KEYS_IN_SNAPSHOT // 2, KEYS_IN_SNAPSHOT, servers=servers)
+        self.back_up(servers)
+
+    def back_up(self, servers: str = "") -> None:
         backup = self.run(sys.executable, "-m", "dthreading", "backup", self.home / "backup", servers=servers)
         assert backup.code == 0, backup.output
 
@@ -180,7 +198,8 @@ class Host:
     def count_keys(self, result: Result) -> int:
         """The number of keys that `read` has found. Its fence must be a new one."""
         assert result.code == 0, result.output
-        keys, fence = map(int, result.output.splitlines()[-1].split())
+        keys, highest_key, fence = map(int, result.output.splitlines()[-1].split())
+        assert highest_key < FIRST_FOREIGN_KEY
         assert fence > self.fence
         return keys
 

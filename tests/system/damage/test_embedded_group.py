@@ -32,7 +32,7 @@ def prepared(*, is_killed: bool) -> Iterator[Host]:
         folder = host.run(sys.executable, "-c", CREATE_FOLDER).output.strip()
         server = host.serve("--embedded", folder, program=SMALL_SEGMENTS)
         assert server.has_started()
-        host.write_snapshot()
+        host.write_snapshot(directory_of(host))
         host.write_rest(killing=[server] if is_killed else [])
         if not is_killed:
             server.stop()

@@ -20,7 +20,7 @@ def prepared(*, is_killed: bool) -> Iterator[Host]:
     with new_host() as host:
         server = host.serve(*options(host), program=SMALL_SEGMENTS)
         assert server.has_started()
-        host.write_snapshot(host.address(1))
+        host.write_snapshot(host.directory(1), host.address(1))
         host.write_rest(killing=[server] if is_killed else [], servers=host.address(1))
         if not is_killed:
             server.stop()

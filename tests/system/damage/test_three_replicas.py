@@ -6,14 +6,16 @@ The cures for a member that refuses to start do not read its directory. So each 
 
 from __future__ import annotations
 
+import shutil
 import sys
 from collections.abc import Callable, Iterator
 
 import pytest
 
+from replicas.daemon.process.exits import ExitCode
 from tests.system.damage.faults import ALL, DISPENSABLE_FILES, END_OF_LOG, Fault
-from tests.system.damage.host import KEYS, SMALL_SEGMENTS, Host, Server, new_host
-from tests.system.programs import until
+from tests.system.damage.host import KEYS, KEYS_IN_SNAPSHOT, SMALL_SEGMENTS, Host, Server, new_host
+from tests.system.programs import PATIENCE_S, until
 
 MEMBERS = (1, 2, 3)
 
@@ -41,7 +43,7 @@ def prepared(*, is_third_behind: bool) -> Iterator[Host]:
         running = [start(host, number, SMALL_SEGMENTS) for number in MEMBERS]
         assert all(server.has_started() for server in running)
         make_leader(host, 1)
-        host.write_snapshot(servers(host, *MEMBERS))
+        host.write_snapshot(host.directory(1), servers(host, *MEMBERS))
         make_leader(host, 3)  # so that it has every write; one that is to lag hands its role over as it stops
         if is_third_behind:
             running.pop().stop()
@@ -84,11 +86,11 @@ def assert_all_data(host: Host, *numbers: int) -> None:
     assert host.count_keys(host.read(servers(host, *numbers))) == KEYS
 
 
-def assert_third_recovers_all_data(host: Host) -> None:
-    recover = (sys.executable, "-m", "dthreading", "recover-unsafe", host.directory(3), host.directory(4))
-    assert host.run(*recover, "--listen", host.address(3), "--yes").code == 0
-    assert host.serve("--listen", host.address(3), "--data-dir", host.directory(4)).has_started()
-    assert_all_data(host, 3)
+def assert_recovers_all_data(host: Host, number: int) -> None:
+    recover = (sys.executable, "-m", "dthreading", "recover-unsafe", host.directory(number), host.directory(4))
+    assert host.run(*recover, "--listen", host.address(number), "--yes").code == 0
+    assert host.serve("--listen", host.address(number), "--data-dir", host.directory(4)).has_started()
+    assert_all_data(host, number)
 
 
 def has_leader_or_names_cure(host: Host) -> bool:
@@ -132,7 +134,7 @@ def test_same_fault_in_two(three: Host, fault: Fault, record_property: Callable[
             assert start(three, 3).has_started()
             until(lambda: has_leader_or_names_cure(three))
             three.close()
-            assert_third_recovers_all_data(three)
+            assert_recovers_all_data(three, 3)
             record_property("outcome", "may find no leader, says why, and the cure keeps all")
         else:
             start(three, 3)
@@ -153,4 +155,32 @@ def test_member_that_refuses_is_replaced_while_another_lags(lagging: Host) -> No
 def test_group_in_which_two_refuse_is_recovered_from_the_third(three: Host) -> None:
     with three.cell():
         assert [start_damaged(three, number, Fault("last segment", "cut")) for number in (1, 2)] == [REFUSES] * 2
-        assert_third_recovers_all_data(three)
+        assert_recovers_all_data(three, 3)
+
+
+def test_only_member_with_the_true_history_says_so_and_keeps_it() -> None:
+    """The first member is started on an older copy of its directory, and forms a majority with one that lags."""
+    with new_host() as host:
+        first, second, third = (start(host, number, SMALL_SEGMENTS) for number in MEMBERS)
+        assert all(server.has_started() for server in (first, second, third))
+        make_leader(host, 1)
+        host.write_snapshot(host.directory(1), servers(host, *MEMBERS))
+        make_leader(host, 3)
+        third.stop()
+        first.stop()
+        shutil.copytree(host.directory(1), host.home / "image")
+        first = start(host, 1)
+        host.write_rest(killing=[], servers=servers(host, 1, 2))
+        first.stop()
+        second.stop()
+        shutil.rmtree(host.directory(1))
+        (host.home / "image").rename(host.directory(1))
+        start(host, 1)
+        start(host, 3)
+        assert host.read(servers(host, 1, 3)).output.startswith(f"{KEYS_IN_SNAPSHOT} ")
+        second = start(host, 2)
+        assert second.process.wait(PATIENCE_S) == ExitCode.DATA_GONE
+        assert f"Keep {host.directory(2)}" in second.log.read_text()
+        assert "Traceback" not in second.log.read_text()
+        host.close()
+        assert_recovers_all_data(host, 2)

@@ -79,6 +79,46 @@ def test_documented_role_privileges_suffice(postgres: Postgres, program: Start, 
 
 
 @pytest.mark.deep
+def test_no_group_is_founded_over_a_log(postgres: Postgres, program: Start, tmp_path: Path) -> None:
+    """The refusal's advice is followed, with the server that still runs."""
+    with Servers(postgres.url, 1) as group:
+        assert program(group)("put([1, 2])") is None
+        postgres.primary.ask("DELETE FROM dthreading_group")
+        assert "dthreading_group has lost its row" in refusal(postgres.url, tmp_path)
+        assert not postgres.primary.ask("SELECT count(*) FROM dthreading_group")
+        assert group.command("backup", tmp_path / "backup").returncode == 0
+    restore = [sys.executable, "-m", "replicas.cli", "--restore", tmp_path / "backup", "--database"]
+    assert subprocess.run([*restore, postgres.url], cwd=ROOT, check=False).returncode == 2
+    postgres.primary.ask("CREATE DATABASE restored")
+    subprocess.run([*restore, f"{postgres.url} dbname=restored"], cwd=ROOT, check=True)
+    with Servers(f"{postgres.url} dbname=restored", 1) as group:
+        assert program(group)("drain()") == [1, 2]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("place", ["log", "snapshot"])
+def test_older_server_names_the_newer_machine_version_and_the_cure(
+    postgres: Postgres, place: str, tmp_path: Path
+) -> None:
+    with Servers(postgres.url, 1) as group:
+        (node,) = group.nodes
+        group.stop()
+        node.program = "tests.replicas.daemon.database.newer_server"
+        node.start()
+        group.until(lambda: node.ask("status")["machine_version"] > MACHINE_VERSION)
+        if place == "snapshot":
+            assert group.command("backup", tmp_path / "backup").returncode == 0
+            group.until(lambda: postgres.primary.ask("SELECT slot > 1 FROM dthreading_group"))
+        group.stop()
+        node.program = "replicas.cli"
+        assert node.start(wait=False).wait() == 2
+        message = node.log().splitlines()[-1]
+        assert f"machine version {MACHINE_VERSION + 1}" in message
+        assert "upgrade this replica" in message
+        assert "Traceback" not in node.log()
+
+
+@pytest.mark.deep
 def test_snapshots_truncate_log_and_corrupt_one_is_rejected(
     postgres: Postgres, group: Servers, program: Start, tmp_path: Path
 ) -> None:

@@ -76,3 +76,20 @@ def test_backup_of_drained_queue_needs_little_room(disk: SmallDisk) -> None:
         client.call(jobs, "clear")
         disk.leave_free(2 * MB)
         assert disk.back_up().returncode == 0
+
+
+def test_repair_of_damaged_snapshot_ends_no_replica_whose_disk_is_full(disk: SmallDisk) -> None:
+    with disk.cluster.client() as client:
+        client.open(600_000)
+        jobs = client.attach("SimpleQueue", "jobs")
+        for _ in range(5):
+            client.call(jobs, "put", True, bytes(MB))
+        assert disk.back_up().returncode == 0
+        with (disk.directory / "snapshot").open("r+b") as file:
+            file.seek(3 * MB)
+            file.write(b"damage")
+        disk.leave_free(0)
+        (leader,) = disk.cluster.nodes
+        disk.cluster.add_learner().start(wait=False)
+        disk.cluster.until(lambda: "the damaged snapshot cannot be replaced" in leader.log_text())
+        assert client.call(jobs, "qsize") == 5
