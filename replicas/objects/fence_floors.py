@@ -11,7 +11,7 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-__all__ = ["FENCES_PER_S", "DiscardedStates", "election_floor"]
+__all__ = ["FENCES_PER_S", "DiscardedStates", "election_floor", "fence_floor"]
 
 FENCES_PER_S: Final = 100_000
 """More grants than a group makes in a second. A new group's fences start above this many for each second since 1970. So
@@ -19,11 +19,22 @@ they exceed those of every earlier group, even one that was restored from the sa
 centuries they stay below 2**53, where JSON and floats are exact.
 """
 
+FENCE_LEAP: Final = 1_000_000_000_000
+"""How far fences jump if this machine's clock is behind the last known fence: four months at `FENCES_PER_S`."""
+
 _CLOCK_FENCE_MIN: Final = 10**13
 """A fence that was taken from the clock is above this, which is three years at `FENCES_PER_S`."""
 
 DISCARDED_MAX: Final = 50_000
 """The most names in `DiscardedStates`, which take 4 MB. Beyond that, any name counts as discarded."""
+
+
+def fence_floor(last: int, now_s: int) -> int:
+    """Returns the number above which fences continue after a loss. `last` is the last fence that is still known."""
+    by_time = now_s * FENCES_PER_S
+    if by_time > last:
+        return by_time
+    return last + FENCE_LEAP
 
 
 def election_floor(fence: int, slot: int, now_ms: int) -> int:

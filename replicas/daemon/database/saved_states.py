@@ -17,12 +17,13 @@ from dthreading.wire.group_ids import descendant
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.database.dialing import reason
 from replicas.daemon.database.tables import Tables
-from replicas.daemon.disk.new_group import end_sessions, fence_floor, move_to_new_group
+from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 from replicas.database.requests import Doubt
 from replicas.machine.core import Machine
+from replicas.objects.fence_floors import fence_floor
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader

@@ -1,43 +1,57 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps fences from repeating after a replica has ended with an open journal, whose last grants may be lost.
+"""Keeps fences from repeating when a lone replica starts although its last grants may be lost.
 
 The embedded replica's journal is never synced, so the identity file reserves a range of fences for it in advance. After
 a crash any fence in that range may have been granted, and the whole range is skipped.
+
+If the log itself may have lost its end, nothing says how many grants are missing. Fences then jump as after a restore.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable
 from dataclasses import replace
 
+from replicas.objects.fence_floors import fence_floor
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Entry, EntryKind, decode_configuration, encode_configuration
 from replicas.replica.members.admission import Admission
 from replicas.storage import Storage
 
-__all__ = ["configuration_after", "skip_reserved_fences"]
+__all__ = ["configuration_after", "skip_lost_fences"]
 
 
-def skip_reserved_fences(storage: Storage) -> None:
-    """Logs a fence floor above all fences that were reserved, and closes the journal. Call it before the core is made.
+def skip_lost_fences(storage: Storage) -> None:
+    """Logs a floor above all fences whose grants may be lost, and closes the journal. Call it before the core is made.
 
-    If it is interrupted, the next start repeats it.
+    If it is interrupted, the next start repeats it. The warning in `recovered.loss` is extended by the new floor.
     """
     identity = storage.identity
     durable = storage.recovered.durable
-    if identity is None or identity.journal is None:
-        return  # no journal was left open
+    loss = storage.recovered.loss
+    if identity is None or identity.formation is None:
+        return  # it has never been in a group
+    if identity.journal is None and loss is None:
+        return
     if durable.doubtful:
         return  # synced entries may be missing too, and a group of one cannot continue from such a log
-    assert identity.formation is not None
     admission = Admission.of(identity.formation, identity.incarnation)
     latest = configuration_after(durable.entries, durable.configuration or admission.genesis)
     if len(latest.members) == 1:  # otherwise everything has been synced since the second member came
         limits = Limits.from_settings(latest.settings)
-        limits = replace(limits, fence_floor=max(limits.fence_floor, identity.journal.fence_limit))
-        value = encode_configuration(latest._replace(epoch=latest.epoch + 1, settings=limits.to_settings()))
+        floor = limits.fence_floor
+        if identity.journal is not None:
+            floor = max(floor, identity.journal.fence_limit)
+        if loss is not None:
+            floor = fence_floor(floor, int(time.time()) + 1)  # a lost entry may have set the floor of this second
+            warning = f"{loss} Fences continue above {floor}, so whatever stores them needs 64 bits."
+            storage.recovered = storage.recovered._replace(loss=warning)
+        settings = replace(limits, fence_floor=floor).to_settings()
+        value = encode_configuration(latest._replace(epoch=latest.epoch + 1, settings=settings))
         storage.append_chosen([Entry(durable.last_slot + 1, durable.promised, int(EntryKind.CONFIGURATION), value)])
-    storage.close_journal()
+    if identity.journal is not None:
+        storage.close_journal()
 
 
 def configuration_after(entries: Iterable[Entry], initial: Configuration) -> Configuration:

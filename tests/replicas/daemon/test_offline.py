@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from replicas import cli
-from replicas.daemon.disk.new_group import FENCE_LEAP
+from replicas.objects.fence_floors import FENCE_LEAP
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.storage import Storage
 from replicas.storage.disk import Directory

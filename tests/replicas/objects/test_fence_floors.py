@@ -7,10 +7,11 @@ import pytest
 
 from dthreading.wire.classes.program import ELECTION
 from dthreading.wire.versions import EMBEDDED_VERSION
-from replicas.daemon.disk.new_group import end_sessions, fence_floor, move_to_new_group
+from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Delete
 from replicas.objects import fence_floors
+from replicas.objects.fence_floors import fence_floor
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
 from tests.replicas.classes.harness import Led
 from tests.scale import SCALE

@@ -19,9 +19,9 @@ from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Back
 from dthreading.wire.auth.rights import OPERATOR, Rights
 from dthreading.wire.messages import Call, Query, QueryAnswer, Reply
 from replicas.daemon.disk.backup_sender import Backups
-from replicas.daemon.disk.new_group import FENCE_LEAP, FENCES_PER_S, fence_floor
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
+from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, fence_floor
 from replicas.replica.core import Replica
 from replicas.storage import MemoryStorage
 from tests.cluster import Cluster, Node

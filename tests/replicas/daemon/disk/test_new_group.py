@@ -10,16 +10,15 @@ import pytest
 
 from dthreading.wire.group_ids import descends
 from replicas.daemon.disk.new_group import (
-    FENCE_LEAP,
     SLOT_LEAP,
     end_sessions,
-    fence_floor,
     make_group,
     move_to_new_group,
     require_empty,
 )
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import FatalError
+from replicas.objects.fence_floors import FENCE_LEAP, fence_floor
 from replicas.paxos.values import Ballot, Member
 from replicas.replica.members.admission import Admission
 from replicas.storage import Storage

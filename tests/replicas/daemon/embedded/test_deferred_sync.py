@@ -23,7 +23,7 @@ from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.messages import Alive, Attach, Call, Close, Ended, Keepalive, Lifetime, Reply, Status
 from dthreading.wire.values import encode_item
 from replicas.daemon.disk import logwriter, snapshot_thread
-from replicas.daemon.disk.unclean_end import skip_reserved_fences
+from replicas.daemon.disk.unclean_end import skip_lost_fences
 from replicas.daemon.embedded import deferred_sync
 from replicas.daemon.embedded.embedded_daemon import EmbeddedDaemon
 from replicas.daemon.process.exits import ExitCode
@@ -150,7 +150,7 @@ def open_as_at_start(disk: RecordingDisk) -> Storage:
     assert not storage.recovered.durable.doubtful
     if storage.identity is None:
         storage.format(INCARNATION)
-    skip_reserved_fences(storage)
+    skip_lost_fences(storage)
     return storage
 
 
