@@ -58,8 +58,11 @@ class _DamagedFile(ReadOnlyFile):
 class DamagedDirectory(ReadOnlyDirectory):
     """A directory in which a file that damage keeps from being opened counts as missing."""
 
+    ignored: str | None = None
+    """The name of a further file that counts as missing."""
+
     def names(self) -> list[str]:
-        return [name for name in super().names() if self._is_file(name)]
+        return [name for name in super().names() if name != self.ignored and self._is_file(name)]
 
     def lock(self) -> None:
         if LOCK_NAME in self.names():

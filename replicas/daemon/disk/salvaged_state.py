@@ -24,9 +24,11 @@ from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
 from replicas.storage import Disk
+from replicas.storage.end_mark import read_end_mark
 from replicas.storage.files import Fuse
+from replicas.storage.identity_file import IDENTITY_NAME
 from replicas.storage.salvage import DamagedDirectory, Remains, read_remains
-from replicas.storage.snapshot_file import Snapshots
+from replicas.storage.snapshot_file import SNAPSHOT_NAME, Snapshots
 
 __all__ = ["Salvaged", "salvage_directory"]
 
@@ -34,6 +36,14 @@ UNKNOWN_REPLICA: Final = 0
 
 GAPS_SHOWN_MAX: Final = 10
 """How many ranges of lost slots are listed, so that the report fits on a screen."""
+
+_LEFT_OUT: Final = {
+    IDENTITY_NAME: "left out: the file identity, which is of another group than the snapshot and the log",
+    SNAPSHOT_NAME: (
+        "left out: the file snapshot, which is of another group than the file identity. If the snapshot is the right"
+        " one, move the file identity elsewhere, and run this again"
+    ),
+}
 
 
 class Salvaged(NamedTuple):
@@ -58,6 +68,9 @@ def salvage_directory(path: Path, address: str) -> Salvaged:
     with refusing_unreadable(path), closing(DamagedDirectory(path)) as disk:
         disk.lock()
         remains = read_remains(disk)
+        disk.ignored = _foreign_file(disk, remains)
+        if disk.ignored is not None:
+            remains = read_remains(disk)
         changed_at_s = disk.changed_at_s()
         admission, mark = None, None
         if remains.identity is not None and remains.identity.formation is not None:
@@ -69,12 +82,33 @@ def salvage_directory(path: Path, address: str) -> Salvaged:
     latest = max(known, key=lambda configuration: configuration.epoch)
     replica = admission.replica if admission is not None else _only_member(latest)
     report = _report(replay, remains)
+    if disk.ignored is not None:
+        report.append(_LEFT_OUT[disk.ignored])
     end_sessions(machine)  # a program's record of what it holds may no longer match the state
     machine.roster.top = max(machine.roster.top, replica, *latest.ids)
     machine.fence = max(machine.fence, _highest_known_fence(remains, known))
     durable = Durable(promised=remains.promised)
     contents = DirectoryContents(replica, known[0], durable, remains.snapshot, machine, latest, mark)
     return Salvaged(contents, report, changed_at_s, is_identified=admission is not None)
+
+
+def _foreign_file(disk: Disk, remains: Remains) -> str | None:
+    """The name of the file to leave out if the identity and the snapshot are of different groups; otherwise None.
+
+    The snapshot is kept only if the log is shown to belong to it: by a change of members in the log, which names the
+    group, or else by the end mark, whose checksum covers the incarnation of the replica that has written the log.
+    """
+    if remains.identity is None or remains.identity.formation is None or remains.snapshot is None:
+        return None
+    admission, _ = admission_and_mark(remains.identity)
+    of_snapshot = remains.snapshot.configuration
+    if of_snapshot.cluster == admission.genesis.cluster:
+        return None
+    if logged := _logged_configurations(remains):
+        is_snapshot_own = logged[-1].cluster == of_snapshot.cluster
+    else:
+        is_snapshot_own = any(read_end_mark(disk, member.incarnation) for member in of_snapshot.members)
+    return IDENTITY_NAME if is_snapshot_own else SNAPSHOT_NAME
 
 
 def _known_configurations(remains: Remains, admission: Admission | None) -> list[Configuration]:
@@ -84,8 +118,12 @@ def _known_configurations(remains: Remains, admission: Admission | None) -> list
         known.append(admission.genesis)
     if remains.snapshot is not None:
         known.append(remains.snapshot.configuration)
+    return known + _logged_configurations(remains)
+
+
+def _logged_configurations(remains: Remains) -> list[Configuration]:
     changes = [entry for entry in remains.entries.values() if entry.kind == EntryKind.CONFIGURATION]
-    return known + [decode_configuration(entry.value) for entry in changes]
+    return [decode_configuration(entry.value) for entry in changes]
 
 
 def _new_configuration(address: str) -> Configuration:
