@@ -7,7 +7,7 @@ from itertools import count, repeat
 
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.messages import Accept, Accepted
-from replicas.paxos.values import Ballot, make_entry
+from replicas.paxos.values import Ballot, HistoriesDiffer, make_entry
 
 
 class Following:
@@ -71,11 +71,12 @@ class Following:
             self.ack_due = True
 
     def _check_overlap(self, message: Accept, overlap: int) -> None:
-        """Asserts that the first `overlap` values of the message are those in our log, as far as the log has them."""
+        """Checks that the first `overlap` values of the message are those in our log, as far as the log has them."""
         log = self._acceptor.log
         for index in range(max(0, log.first - message.first), overlap):
             entry = log.get(message.first + index)
-            assert entry.value == message.values[index], f"slot {entry.slot} has two values"
+            if entry.value != message.values[index]:
+                raise HistoriesDiffer(f"slot {entry.slot} has two values")
 
     @property
     def upto(self) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from zlib import crc32
 
 from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGE_ENTRIES
-from replicas.paxos.values import Entry
+from replicas.paxos.values import Entry, HistoriesDiffer
 
 _KINDS = 4  # above every `EntryKind`, so that each (slot, kind) has a number of its own
 _SPREAD = 0x9E3779B1  # 2**32 over the golden ratio: multiplying by it spreads that number over all 32 bits
@@ -57,8 +57,10 @@ class PaxosLog:
         assert slot <= self.last, f"slot {slot} would leave a gap after {self.last}"
         old = self._entries[slot - self.first]
         if slot <= self.chosen or old.ballot == entry.ballot:
-            assert old.kind == entry.kind, f"slot {slot} has two kinds"
-            assert old.value == entry.value, f"slot {slot} has two values"
+            if old.kind != entry.kind:
+                raise HistoriesDiffer(f"slot {slot} has two kinds")
+            if old.value != entry.value:
+                raise HistoriesDiffer(f"slot {slot} has two values")
         self._entries[slot - self.first] = entry
 
     def get(self, slot: int) -> Entry:

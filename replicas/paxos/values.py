@@ -10,6 +10,13 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 
+class HistoriesDiffer(AssertionError):
+    """Two replicas have different values where consensus allows only one.
+
+    Unless there is a bug, a member has forgotten what it had stored, as when it is started on a copy of its directory.
+    """
+
+
 class EntryKind(IntEnum):
     """What an entry is to consensus."""
 

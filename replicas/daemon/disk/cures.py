@@ -16,7 +16,16 @@ from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
 from replicas.daemon.settings.options import EMBEDDED_DATA
 from replicas.daemon.settings.placement import EMBEDDED_SOCKET
 
-__all__ = ["RUNBOOK", "access_cure", "embedded_cure", "is_embedded", "server_cure", "shell_line", "unfinished_cure"]
+__all__ = [
+    "RUNBOOK",
+    "access_cure",
+    "embedded_cure",
+    "history_cure",
+    "is_embedded",
+    "server_cure",
+    "shell_line",
+    "unfinished_cure",
+]
 
 RUNBOOK: Final = f"See {DISK_RUNBOOK}."
 
@@ -49,6 +58,15 @@ def server_cure(directory: Path, address: Address | None = None) -> str:
         "Keep this directory. If the group has other members, replace this one: start it on an empty directory with"
         f" --join and --replace. If it is the only one, `{command}` saves all that can be read in a new directory,"
         f" on which to start it. {RUNBOOK}"
+    )
+
+
+def history_cure(directory: Path) -> str:
+    """The cure for a member whose log contradicts another's. Only the operator knows which of them to keep."""
+    return (
+        "A member was probably started on an older copy of its directory, or on another group's files. Keep"
+        f" {directory}, and do not start or replace this replica yet: it may have the only copy of calls that were"
+        f" answered. {RUNBOOK}"
     )
 
 
