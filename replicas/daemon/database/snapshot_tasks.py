@@ -23,7 +23,7 @@ from replicas.daemon.database.snapshot_rows import LeaderTerm
 from replicas.daemon.database.tables import Tables, Upload
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.disk.worker import JobThread
-from replicas.daemon.process.exits import FatalError
+from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
 from replicas.database.database_log import DatabaseLog
@@ -161,6 +161,8 @@ class SnapshotTasks:
             return _Loaded(header, restore_machine(self._storage))
         except (psycopg.Error, FatalError) as error:
             return error
+        except RuntimeError as error:  # an unknown machine version
+            return FatalError(ExitCode.REFUSED, f"the group's snapshot cannot be loaded: {error}")
 
     def _on_load_done(self, result: _Loaded | _Failure) -> None:
         if isinstance(result, _Loaded):
