@@ -10,11 +10,10 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from dthreading._system.version_file import has_version
+from dthreading._system.embedded_folder import EmbeddedFolder
+from dthreading._system.version_file import has_unmarked_release
 from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
-from replicas.daemon.settings.options import EMBEDDED_DATA
-from replicas.daemon.settings.placement import EMBEDDED_SOCKET
 
 __all__ = [
     "RUNBOOK",
@@ -37,11 +36,14 @@ _MOVE: Final = "move" if sys.platform == "win32" else "mv"
 
 
 def is_embedded(directory: Path, address: str | None = None) -> bool:
-    """Whether this is the data directory of an embedded group, whose replica writes the file `version` beside it.
+    """Whether this is the data directory of an embedded group, whose replica makes a marker file beside it.
 
     `address` is that of a new group. Unless it names the embedded group's socket, the data is meant for a server.
     """
-    if directory.name != EMBEDDED_DATA or not has_version(str(directory.parent)):
+    folder = EmbeddedFolder(directory.parent)
+    if directory != Path(folder.data):
+        return False
+    if not os.path.lexists(folder.marker) and not has_unmarked_release(str(directory.parent)):
         return False
     if address is None:
         return True
@@ -129,11 +131,11 @@ def shell_line(program: str, *arguments: object) -> str:
 
 def _embedded_address(directory: Path) -> Address:
     """The address with which a new group is made for the embedded group's data directory."""
-    address = Address("", 0, str(directory.with_name(EMBEDDED_SOCKET)))
+    address = Address("", 0, EmbeddedFolder(directory.parent).socket)
     if len(str(address).encode(errors="replace")) <= ADDRESS_BYTES_MAX:
         return address
     # Any address will do, since a group of one takes the one that it starts at.
-    return Address("", 0, f"{directory.anchor}{EMBEDDED_SOCKET}")
+    return Address("", 0, EmbeddedFolder(directory.anchor).socket)
 
 
 def _recover_command(directory: Path, new: Path, address: Address) -> str:

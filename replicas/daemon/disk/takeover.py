@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
+from dthreading._system.embedded_folder import EmbeddedFolder
 from dthreading._system.version_file import has_older_replica, write_version
 from replicas import __version__
 from replicas.daemon.process.log_output import log
@@ -32,11 +33,15 @@ POLL_S: Final = 0.01
 def take_over(data_dir: Path, check: DamageCheck) -> Storage:
     """As `Storage.open`, but replaces an older replica instead of raising StorageLocked."""
     directory = str(data_dir.parent)
-    socket = data_dir.with_name("socket")
+    folder = EmbeddedFolder(directory)
+    socket = Path(folder.socket)
     deadline = time.monotonic()  # no waiting, unless an older replica is asked to stop
     while True:
+        disk = Directory(data_dir)  # this makes the folder if it is missing
+        with suppress(OSError):  # before the data is read, since the advice for damaged data depends on the marker
+            Path(folder.marker).touch(0o600)
         try:
-            storage = Storage.open(Directory(data_dir), check=check)
+            storage = Storage.open(disk, check=check)
         except StorageLocked:
             # This is false once the socket is removed, so the deadline is set once for each older replica.
             if has_older_replica(directory, __version__):

@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The layout of the embedded group's folder, on which its clients and its replica have to agree."""
+
+from __future__ import annotations
+
+import os
+
+__all__ = ["EmbeddedFolder"]
+
+
+class EmbeddedFolder:
+    """The paths in the folder. They are strings, since clients use them and pathlib is slow to import."""
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        prefix = os.path.join(path, "")  # noqa: PTH118
+        self.socket = f"{prefix}socket"
+        self.log = f"{prefix}log"
+        """The replica's messages."""
+        self.data = f"{prefix}replica"
+        """The replica's data directory."""
+        self.lock = f"{self.data}{os.sep}lock"
+        """Has the pid of the replica that has last locked the data."""
+        self.version = f"{prefix}version"
+        """Has that replica's release."""
+        self.marker = f"{prefix}dthreading-embedded"
+        """An empty file, which tells this folder from one in which a server's data directory has the same name."""
