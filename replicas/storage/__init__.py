@@ -11,6 +11,7 @@ from replicas.storage.files import (
     StorageFailed,
     StorageLocked,
     StorageRefused,
+    Unwritable,
 )
 from replicas.storage.identity_file import Identity, JournalMark
 from replicas.storage.memory import MemoryStorage
@@ -35,4 +36,5 @@ __all__ = [
     "StorageFailed",
     "StorageLocked",
     "StorageRefused",
+    "Unwritable",
 ]

@@ -10,8 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from replicas.storage.segments import SEGMENT_BYTES
 from tests.system.damage.faults import REPLACEMENTS, Fault, faults_of
 from tests.system.damage.host import KEYS, SMALL_SEGMENTS, Host, Server, new_host
+from tests.system.programs import until
 
 OF_SNAPSHOT = [*faults_of("snapshot"), *(Fault("snapshot", damage) for damage in REPLACEMENTS)]
 
@@ -63,6 +65,10 @@ def host(saved: Host) -> Iterator[Host]:
             saved.directory(1).chmod(0o700)  # so that the next cell can remove it
 
 
+def has_large_segment(directory: Path) -> bool:
+    return any(path.stat().st_size == SEGMENT_BYTES for path in directory.glob("log-*"))
+
+
 def assert_backup_has_all_data(host: Host) -> None:
     host.back_up(host.address(1))
     options = ("--listen", host.address(2), "--data-dir", host.directory(2))
@@ -73,9 +79,12 @@ def assert_backup_has_all_data(host: Host) -> None:
 
 @pytest.mark.parametrize("fault", OF_DIRECTORY)
 def test_backup_after_fault_of_directory_has_all_data_and_ends_no_replica(host: Host, fault: str) -> None:
-    start(host)
+    server = start(host)
+    # A replica that needs a new segment does end without its directory, and the saved segments are small.
+    until(lambda: host.read(host.address(1)).code == 0 and has_large_segment(host.directory(1)))
     OF_DIRECTORY[fault](host.directory(1))
     assert_backup_has_all_data(host)
+    assert server.process.poll() is None, server.log.read_text()
     assert host.count_keys(host.read(host.address(1))) == KEYS
 
 

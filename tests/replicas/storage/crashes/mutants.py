@@ -98,7 +98,7 @@ MUTANTS: Final = (
             "replaces",
             (
                 "put_in_place: yield from self._snapshots.clean_up(header); "
-                "self._snapshots.put_in_place(self._aside, header)"
+                "self._snapshots.put_in_place(self._aside, header, self._crcs)"
             ),
         ),
     ),
