@@ -13,13 +13,15 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dthreading.errors import ProtocolError
-from dthreading.wire.messages import Attach, Call, Open
+from dthreading.wire.messages import Attach, Call, Close, Open
 from dthreading.wire.versions import EMBEDDED_VERSION
+from replicas.classes.worker_messages import leaver_of
 from replicas.daemon.disk.directory_contents import DirectoryContents, admission_and_mark, refusing_unreadable
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
+from replicas.machine.effects import Effects
+from replicas.machine.logged_objects import LoggedObjects, calls_of, commands_in
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -33,6 +35,7 @@ from replicas.storage.snapshot_file import SNAPSHOT_NAME, Snapshots
 __all__ = ["Salvaged", "salvage_directory"]
 
 UNKNOWN_REPLICA: Final = 0
+NO_OBJECT: Final = 0
 
 GAPS_SHOWN_MAX: Final = 10
 """How many ranges of lost slots are listed, so that the report fits on a screen."""
@@ -183,35 +186,56 @@ class _Replay:
 
     def run(self) -> None:
         machine = self.machine
-        for entry in self.entries:
-            follows_gap = bool(self.gaps) and entry.slot > self.gaps[0].start
-            if follows_gap:
-                self._make_up_for_gaps(entry)
-            machine.applied = entry.slot - 1
-            effects = machine.apply(entry)
-            if follows_gap and effects.ran is not None:
+        before_gap = self.gaps[0].start - self.first_slot - 1 if self.gaps else len(self.entries)
+        objects = LoggedObjects(machine, self.entries if self.gaps else ())
+        for entry in self.entries[:before_gap]:
+            machine.apply(entry)
+        objects.on_first_gap()
+        for entry in self.entries[before_gap:]:
+            effects = self._apply(self._make_up_for_gaps(entry, objects))
+            if effects.ran is not None:
                 ran, took_effect = effects.ran
                 self._note_results(ran, took_effect=took_effect)
         machine.applied = self._last_slot
 
-    def _make_up_for_gaps(self, entry: Entry) -> None:
-        """Supplies what `entry` needs of the lost entries, where that can be inferred."""
+    def _apply(self, entry: Entry) -> Effects:
+        self.machine.applied = entry.slot - 1
+        return self.machine.apply(entry)
+
+    def _make_up_for_gaps(self, entry: Entry, objects: LoggedObjects) -> Entry:
+        """Supplies what `entry` needs of the lost entries, where that can be inferred. Returns the entry to apply."""
         machine = self.machine
         if entry.kind == EntryKind.CONFIGURATION:
             epoch = decode_configuration(entry.value).epoch
             machine.configuration_epoch = max(machine.configuration_epoch, epoch - 1)
         if entry.kind != EntryKind.COMMAND:
-            return
-        try:
-            command = log_commands.codec.decode(entry.value)
-        except ProtocolError:
-            return  # the machine ignores it too
-        if isinstance(command, Attach):
-            self._reopen(command, entry)
-        elif isinstance(command, Call):
-            session = machine.sessions.get(command.session)
-            if session is None or command.handle not in session.handles:
-                self.orphaned_calls += 1
+            return entry
+        command = next(commands_in([entry.value]), None)
+        for call in calls_of(command):
+            if attach := objects.take_lost_attachment(call):
+                self._attach_again(attach, entry)
+        match command:
+            case Attach() as attach:
+                self._reopen(attach, entry)
+            case Call() as call:
+                session = machine.sessions.get(call.session)
+                if session is None or call.handle not in session.handles:
+                    self.orphaned_calls += 1
+            case log_commands.Ran() as ran:
+                for _, key, _ in ran.steps:
+                    leaver = leaver_of(key)
+                    if leaver is not None and leaver in machine.sessions:  # the entry that has ended it is lost
+                        self._apply(_with_command(entry, Close(leaver)))
+                obj = objects.find(ran)
+                return _with_command(entry, ran._replace(object=NO_OBJECT if obj is None else obj.number))
+        return entry
+
+    def _attach_again(self, attach: Attach, entry: Entry) -> None:
+        self._reopen(attach, entry)
+        if session := self.machine.sessions.get(attach.session):
+            top, session.handle_top = session.handle_top, 0  # otherwise it may be taken for a late duplicate
+            self._apply(_with_command(entry, attach))
+            session.handle_top = max(top, attach.handle)
 
     def _note_results(self, ran: log_commands.Ran, *, took_effect: bool) -> None:
         """Records whether the results of a user's methods could be applied after a gap."""
@@ -230,12 +254,15 @@ class _Replay:
             return
         self._reopened.add(slot)
         opening = Open(nonce=os.urandom(16), ttl_ms=0, namespace=attach.namespace, label="")
-        self.machine.applied = slot - 1
-        self.machine.apply(entry._replace(slot=slot, value=log_commands.codec.encode(opening)))
+        self._apply(_with_command(entry._replace(slot=slot), opening))
 
     def _is_lost(self, slot: int) -> bool:
         index = bisect_right(self.gaps, slot, key=lambda gap: gap.start) - 1
         return index >= 0 and slot in self.gaps[index]
+
+
+def _with_command(entry: Entry, command: log_commands.Logged) -> Entry:
+    return entry._replace(value=log_commands.codec.encode(command))
 
 
 def _report(replay: _Replay, remains: Remains) -> list[str]:
@@ -253,7 +280,7 @@ def _report(replay: _Replay, remains: Remains) -> list[str]:
         calls = _counted(replay.orphaned_calls, "later call, whose object is", "later calls, whose objects are")
         lines.append(f"lost as well: {calls} no longer known")
     if replay.stale_objects:
-        names = ", ".join(map(repr, replay.stale_objects.values()))
+        names = ", ".join(map(repr, dict.fromkeys(replay.stale_objects.values())))
         lines.append(f"lost as well: all later changes of {names}, since each depends on the one before")
     end = remains.end
     if end is None or not end.is_closed or end.last_slot < machine.applied:

@@ -214,8 +214,10 @@ def test_start_with_damaged_identity_exits_with_the_code_for_damage(commands: Co
 def restore_beside_another_group(commands: Commands) -> Path:
     """Gives `old` a snapshot with all items and a log with none. Returns the directory of a group without items."""
     other = commands.old.with_name("other")
-    make_group(Machine(ALONE), "other", 1000, other, "unix:/other")
     write(commands.old, queue_log())
+    machine = Machine(ALONE)
+    machine.applied = state(commands.old).applied  # so that its snapshot fits the log
+    make_group(machine, "other", 1000, other, "unix:/other")
     assert commands.recover().code == 0
     commands.continue_in_new()
     write(commands.old, queue_log(first_slot=state(commands.old).applied + 1)[:1])
@@ -257,7 +259,9 @@ def test_refusal_of_older_archive_names_the_end_mark_that_it_lacks(commands: Com
     *archived, last = queue_log()
     write(commands.old, archived)
     archive = (commands.old / LOG).read_bytes()
-    write(commands.old, [last])
+    with closing(Storage.open(Directory(commands.old))) as storage:
+        storage.set_has_peers(has_peers=False)
+        storage.sync([last])
     (commands.old / LOG).write_bytes(archive)
     assert "an archive without the file 'end'" in start(commands.old)
     (commands.old / "end").unlink()

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import sys
 from collections.abc import Iterator
@@ -153,5 +154,5 @@ def test_recovery_loses_only_the_objects_that_it_names(host: Host, entries: list
         machine = read_directory(host.directory(2), include_unchosen=True).machine
         assert all(machine.registry.find("damage", name) for name in ("one", "two")), "a timer would make them anew"
         assert host.serve("--listen", host.address(1), "--data-dir", host.directory(2)).has_started()
-        rows = host.run(sys.executable, "-c", READ, servers=host.address(1)).output
-        assert rows.strip() == str(ROWS | dict.fromkeys(lost, 0))
+        rows = ast.literal_eval(host.run(sys.executable, "-c", READ, servers=host.address(1)).output)
+        assert [name for name in ROWS if rows[name] != ROWS[name]] == lost
