@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands of docs/operations.md and docs/members.md, run as written, with the test's own addresses and folders."""
+"""The commands of operations.md, disks.md and members.md, run as written, with the test's own addresses and folders."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ import pytest
 from tests.system.guides.reader import DOCS, Command, Reader, steps_in
 from tests.system.programs import temporary_home, until
 
-PAGES = "".join((DOCS / name).read_text(encoding="utf-8") for name in ("operations.md", "members.md"))
+PAGES = "".join((DOCS / name).read_text(encoding="utf-8") for name in ("operations.md", "disks.md", "members.md"))
 
 
 def typed(heading: str) -> list[Command]:
     """Return the commands of a section, each with the output that the page shows for it."""
     _, found, rest = PAGES.partition(f"# {heading}\n")
-    assert found, f"neither page has the heading {heading!r}"
+    assert found, f"no page has the heading {heading!r}"
     section = re.split(r"^##+ ", rest, maxsplit=1, flags=re.MULTILINE)[0]
     return [step for step in steps_in(section) if isinstance(step, Command)]
 

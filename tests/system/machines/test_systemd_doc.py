@@ -14,7 +14,7 @@ from replicas.installing.systemd_service import CONFIG, DATA, SECRET
 from tests.system.deploy.install_helpers import can_install, service_in
 from tests.system.machines.group import ROOT, empty, until_well
 
-RUNBOOK = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8").partition("## A lost or damaged disk")[2]
+RUNBOOK = (ROOT / "docs" / "disks.md").read_text(encoding="utf-8")
 PAGE = (ROOT / "docs" / "systemd.md").read_text(encoding="utf-8") + RUNBOOK
 
 
