@@ -164,7 +164,7 @@ class Host:
     def _write(self, *arguments: int, servers: str) -> None:
         result = self.run(sys.executable, "-c", WRITE, *arguments, servers=servers)
         assert result.code == 0, result.output
-        self.fence = int(result.output.split()[0])
+        self.fence = int(next(line for line in result.output.splitlines() if line.isdigit()))  # not a warning
 
     def save(self) -> None:
         self.close()
