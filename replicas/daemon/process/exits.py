@@ -23,7 +23,7 @@ class ExitCode(IntEnum):
     TAKEN = 4
     """Another process holds the data directory. For the embedded group this is normal: it is running already."""
     DATA_GONE = 5
-    """The data is damaged, or the directory is empty although the group knows this replica. It must not vote again."""
+    """The data is damaged or gone, or the history differs from another member's. This replica must not vote again."""
     REMOVED = 6
     """This replica was removed from its group. Ids are never reused, so its directory cannot rejoin."""
     DIVERGED = 7
@@ -44,7 +44,7 @@ EXIT_CODES_HELP: Final = """exit codes:
   2  bad options, or an address, secret or data directory that cannot be used
   3  writing or syncing the log failed
   4  another process holds the data directory
-  5  its data is damaged, or its directory is empty although the group knows it
+  5  its data is damaged or gone, or its history differs from another member's
   6  this replica was removed from its group, and cannot rejoin it
   7  its state differs from the majority's, so it must be replaced
 """
