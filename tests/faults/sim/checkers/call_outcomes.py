@@ -91,7 +91,8 @@ class CallChecker:
         """The calls that their thread assumes never took effect."""
         self.to_undo: set[CallName] = set()
         """The calls whose thread has gone, so that their grant must be undone."""
-        self.given_up: list[tuple[SimulatedClient, Ask, PendingCall]] = []
+        self.given_up: list[tuple[SimulatedClient, Ask, PendingCall, Any, CallName]] = []
+        """The interrupted calls, each with its call slot and name, which a finished call no longer has."""
         self._giving: dict[tuple[Key, SimulatedClient], int] = {}
         """How many of a client's threads are releasing permits of a semaphore."""
         self._gave: dict[tuple[Key, SimulatedClient], int] = {}
@@ -159,10 +160,10 @@ class CallChecker:
 
     def abandons(self, client: SimulatedClient, ask: Ask, call: PendingCall) -> None:
         """Record that a call's thread was interrupted, so that its grant, now or later, must be undone."""
-        if ask.policy.hands_out and call.sent:
-            self.given_up.append((client, ask, call))
-            if call.session is not None and call.call_slot is not None:
-                self.to_undo.add((call.session.id, call.call_slot.index, call.number))
+        if ask.policy.hands_out and call.sent and call.session is not None and call.call_slot is not None:
+            name = (call.session.id, call.call_slot.index, call.number)
+            self.to_undo.add(name)
+            self.given_up.append((client, ask, call, call.call_slot, name))
         key = (ask.target.namespace, ask.target.name)
         self.beliefs[key] = [belief for belief in self.beliefs.get(key, []) if belief.call is not call]
 
@@ -317,18 +318,12 @@ class CallChecker:
         """Run the final checks, once every call has been answered."""
         for key in list(self.beliefs):
             self.beliefs_hold(key)
-        for client, ask, call in self.given_up:
-            if (
-                client.alive
-                and call.session is client.session
-                and call.call_slot is not None
-                and call.call_slot.undo is not call
-            ):
-                self._was_undone(ask, call, call.session, call.call_slot.index)
+        for client, ask, call, call_slot, name in self.given_up:
+            if client.alive and call.session is client.session and call_slot.undo is not call:
+                self._was_undone(ask, name)
 
-    def _was_undone(self, ask: Ask, call: PendingCall, session: ClientSession, call_slot: int) -> None:
+    def _was_undone(self, ask: Ask, name: CallName) -> None:
         """Check that an interrupted call has no remaining effect, once its live session has reused the call slot."""
-        name = (session.id, call_slot, call.number)
         decided = self.calls.get(name)
         nothing = decided is None or decided.status == Status.ERROR or decided.value is False
         index_stands = ask.target.kind == "Barrier"
