@@ -12,10 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from replicas.objects.timers import Timers
 
-__all__ = ["READING_AGES_SINCE", "SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "Time"]
-
-READING_AGES_SINCE: Final = 10
-"""The machine version from which the clock keeps the time of each reading."""
+__all__ = ["SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "Time"]
 
 SOON: Final = 0
 """The time of an alarm that is due at the next `Time` entry."""

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import MACHINE_VERSION, READING_AGES_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Time, codec
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Caller, Replicated, Services
-from replicas.objects.clock import READING_AGES_SINCE, SOON, WORK_AT_ONCE, HostClocks
+from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
 from replicas.objects.operations import operation
 from replicas.paxos.messages import Accepted
 from replicas.replica.timekeeper import DRIFT_MAX, RENEW_US, Timekeeper

@@ -17,7 +17,7 @@ SEEDS = range(6)
 OF_OLD_DATA = {log_commands.Tick, log_commands.Adopt, log_commands.Move, log_commands.Inherit}
 """These entries are logged only for the data of release 0.1.0, with which `tests/system/released` tests them."""
 
-OTHER_RUNS = {"elections": 0, "runs": 0, "colocated-clients": 0, "group": 0}
+OTHER_RUNS = {"elections": 0, "runs": 0, "colocated-clients": 1_000_000_000, "audits": 0, "group": 22}
 """Simulations that have the entries which operators do not cause."""
 
 
@@ -51,4 +51,4 @@ class _DeletingByQuery(OperatorsSimulation):
 def test_late_copy_of_the_query_is_noticed_if_the_name_is_used_again() -> None:
     """This is why programs make a call instead."""
     with pytest.raises(AssertionError, match="delete of 'jobs' takes effect again"):
-        _DeletingByQuery(plan_of(2)).run()
+        _DeletingByQuery(plan_of(4)).run()

@@ -23,6 +23,7 @@ from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.group.operator_actions import steps_of
 from tests.faults.sim.group.operators import Command, Steps
 from tests.faults.sim.group.plan import Action, Menu, Plan, drawn
+from tests.faults.sim.group.simulation import NOBODY
 from tests.faults.sim.scenarios.membership import MembershipSimulation
 from tests.faults.sim.workloads.base import Scene, Workload
 
@@ -154,11 +155,23 @@ def _remove_by_address(simulation: OperatorsSimulation, rng: random.Random) -> S
     simulation.lose(host)
     simulation.move_to_new_group(host, rng)
     listed = yield _query("list")
+    if not any(row["replica"] == replica for row in listed["members"]):
+        return  # another operator has replaced it meanwhile
     group = SimpleNamespace(request=lambda _verb: listed)
     answer = yield _query("remove", members._resolve_member(group, address))
     if answer.get("done"):
         assert answer["say"].startswith(f"replica {replica} "), f"replica {replica} was meant: {answer['say']}"
         simulation.kernel.seen["operators: a member was removed by its address"] += 1
+
+
+def _dismiss(simulation: OperatorsSimulation, rng: random.Random) -> Steps:
+    """Add a replica that never starts, and remove it again."""
+    address, incarnation = f"r{NOBODY}", b"never started"
+    yield _query("list")
+    while not (ids := [id for id, one in simulation.watch.members.learners.items() if one.address == address]):
+        yield Command("add", lambda: (address, incarnation), once=True)
+        yield rng.randint(0, 500_000)
+    yield _query("remove", str(ids[0]))
 
 
 ERRANDS: Final[dict[str, Callable[[OperatorsSimulation, random.Random], Steps]]] = {
@@ -167,6 +180,7 @@ ERRANDS: Final[dict[str, Callable[[OperatorsSimulation, random.Random], Steps]]]
     "delete by query": _delete_by_query,
     "add and remove a class": _add_and_remove_class,
     "remove by address": _remove_by_address,
+    "dismiss": _dismiss,
 }
 
 
