@@ -4,6 +4,7 @@
 import asyncio
 import copy
 import heapq
+import inspect
 import json
 import pickle
 import threading
@@ -288,12 +289,27 @@ def test_get_and_pop_take_a_sentinel(cls):
         mapping.pop("a")
 
 
-@pytest.mark.parametrize("default", [[], len, ("a",)])
-def test_inherited_get_and_pop_return_the_default_itself(default):
+@pytest.mark.parametrize("default", [len, [len], Job(1)])
+def test_inherited_get_and_pop_return_a_default_that_cannot_be_sent(default):
     assert private(Table).get(("a",), default) is default
     assert private(Recent).pop("a", default=default) is default
     assert asyncio.run(awaited(private(Table)).get("a", default)) is default
     assert next(iter(follow(private(Table).get, "a", default))) is default
+
+
+@pytest.mark.parametrize("cls", [Table, Recent, Prices, Wrapped])
+def test_inherited_get_and_pop_copy_a_default_that_can_be_sent(cls):
+    mapping, empty = private(cls), []
+    mapping.pop("a", empty).append(1)
+    assert empty == []
+    assert mapping.get("a", empty) is not empty
+
+
+@pytest.mark.parametrize("cls", [Prices, Wrapped])
+def test_pop_raises_if_a_wrapper_passes_its_own_default(cls):
+    pop = private(cls).pop
+    with pytest.raises(KeyError):
+        pop("a", inspect.signature(pop).parameters["default"].default)
 
 
 def test_override_of_get_receives_a_default_that_is_no_sentinel():

@@ -124,6 +124,32 @@ class Outbox:
         raise KeyError("refused", entry)
 
 
+class Memo:
+    def __init__(self):
+        self.lengths = {}
+
+    def __getstate__(self):
+        self.lengths.clear()
+        return vars(self)
+
+
+@replicated
+class Ruler(Memo):
+    def measure(self, words):
+        self.lengths.update({word: len(word) for word in words})
+        yield from self.lengths.values()
+
+
+@replicated
+class Tape:
+    def __init__(self):
+        self.memo = Memo()
+
+    def measure(self, words):
+        self.memo.lengths.update({word: len(word) for word in words})
+        yield from self.memo.lengths.values()
+
+
 @replicated
 class Series(SortedDict): ...
 
@@ -289,12 +315,21 @@ def test_generator_of_pickled_items_is_reported_at_exit(printed):
     assert [line.split()[1] for line in printed()] == ["Outbox.drain_as_ranges"]
 
 
-def test_generator_is_reported_under_awaited(printed):
-    async def main():
-        return next(await awaited(private(Outbox, range(3))).drain())
+@pytest.mark.parametrize("cls", [Ruler, Tape])
+def test_pickling_hook_does_not_run_inside_a_generator(cls):
+    assert list(private(cls).measure(["a", "bb"])) == [1, 2]
 
-    assert asyncio.run(main()) == 0
-    assert [line.split()[1] for line in printed()] == ["Outbox.drain"]
+
+@pytest.mark.parametrize("is_explaining", [False, True])
+def test_awaited_calls_keep_their_order_under_an_older_worker(monkeypatch, is_explaining):
+    monkeypatch.setattr(explain, "IS_ON", is_explaining)
+    monkeypatch.setattr(instance, "without_checks", lambda name: name.removesuffix("?"))  # as in release 0.11.0
+
+    async def main():
+        outbox = awaited(private(Outbox, range(3)))
+        return await asyncio.gather(outbox.drain(), outbox.pending)
+
+    assert [*map(list, asyncio.run(main()))] == [[0, 1, 2], []]
 
 
 @pytest.mark.usefixtures("explaining")
