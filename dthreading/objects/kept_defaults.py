@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the default of a mapping's `get` and `pop` in the calling process.
+"""Keeps the default of a mapping's `get` and `pop` in the calling process, if it cannot be sent.
 
-A default such as `object()`, which a mapping pattern passes too, cannot be sent, and a copy would have another
-identity. So the call sends a placeholder. If the method returns that, the caller gets its own default.
+An example is `object()`, which a mapping pattern passes too. The call sends a placeholder instead. If the method
+returns that, the caller gets its own default. Any other default is copied like any argument, since programs may rely
+on changing the result without changing their default.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.class_proxy import DEFAULT_PLACEHOLDER, Method
-from dthreading.wire.classes.data import SCALARS
+from dthreading.wire.classes.data import DataCodec, NotPlain
+from dthreading.wire.classes.marks import parameters_of
 
 __all__ = ["keeping_default"]
 
@@ -26,23 +28,33 @@ def keeping_default(stub: Callable[..., object], info: ClassInfo) -> Callable[..
     if stub.__name__ not in {"get", "pop"} or not issubclass(info.cls, Mapping):
         return stub
     only_returns_default = "inherited" in vars(stub) or stub.__module__ in _LIBRARIES
+    parameters = parameters_of(stub)
 
     def is_kept(default: object) -> bool:
-        if only_returns_default:
-            return type(default) not in SCALARS
-        # An override may store or call its default. It has no such use for a sentinel that its class does not know.
-        return type(default) is object and not info.codec.knows(default)
+        # An override may store or call its default, but has no such use for a bare sentinel.
+        if not (only_returns_default or type(default) is object) or _can_be_sent(default, info.codec):
+            return False
+        # A wrapper may pass the parameter's own default, by which `pop` knows that it has to raise.
+        return all(default is not parameter.default for parameter in parameters)
 
     @functools.wraps(stub)
     def method(self: object, /, *arguments: object, **named: object) -> object:
         if len(arguments) > 1 and is_kept(arguments[1]):
             key, default, *rest = arguments
             return stub(_WithDefault(self, default), key, DEFAULT_PLACEHOLDER, *rest, **named)
-        if is_kept(named.get("default")):
+        if "default" in named and is_kept(named["default"]):
             return stub(_WithDefault(self, named["default"]), *arguments, **named | {"default": DEFAULT_PLACEHOLDER})
         return stub(self, *arguments, **named)
 
     return method
+
+
+def _can_be_sent(value: object, codec: DataCodec) -> bool:
+    try:
+        codec.dumps(value)
+    except NotPlain:
+        return False
+    return True
 
 
 class _WithDefault(NamedTuple):
