@@ -42,5 +42,8 @@ class ObjectWatch:
         self.has_undone_change = self._image.differs_from_capture()
 
     def may_have_changed_after_first_item(self) -> bool:
-        """Call this once a change has been captured. A change before the first item happens in any plain loop too."""
+        """Call this once a change has been captured. A change before the first item happens in any plain loop too.
+
+        Without a preview of the state at that item, any change counts: a needless warning is better than lost items.
+        """
         return self._is_generator and self._root_at_first_item != self._image.root

@@ -26,13 +26,15 @@ from dthreading.wire.classes.instance_parts import State, begun, decompose, fill
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.tables import Table
 
-__all__ = ["Builders", "StatePickler"]
+__all__ = ["Builders", "HooklessPickler", "StatePickler"]
 
 _LOCKS: Final[dict[type, Callable[[], object]]] = {
     _thread.LockType: threading.Lock,
     type(threading.RLock()): threading.RLock,
 }
 """The factory of each type of lock. A lock in the state is loaded as a new, unlocked one."""
+
+_DUMPING_HOOKS: Final = ("__getnewargs__", "__getnewargs_ex__", "__getstate__", "__reduce__", "__reduce_ex__")
 
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__defaults__", "__kwdefaults__", "__dict__")
 
@@ -79,12 +81,12 @@ class StatePickler(pickled.Pickler):
         super().__init__(loaded.names | names)
         self._loaded = loaded
         self._builders = builders
-        has_own_reduce = _defines(loaded, "__reduce__", "__reduce_ex__")
+        has_own_reduce = _defines(loaded, loaded.cls, "__reduce__", "__reduce_ex__")
         self._container = loaded.cls if is_container(loaded.cls) and not has_own_reduce else None
         """The replicated class if it is a container. The `__reduce__` of its base might run `__init__` again, and drop
         attributes or items.
         """
-        self._has_state_hooks = _defines(loaded, "__getstate__", "__setstate__")
+        self._has_state_hooks = _defines(loaded, loaded.cls, "__getstate__", "__setstate__")
         self.tables_seen: set[int] = set()
         """The numbers of the tables that were pickled since the caller last cleared this set."""
         self._postponed: list[_Attributes] | None = None
@@ -194,6 +196,19 @@ class StatePickler(pickled.Pickler):
         return NotImplemented
 
 
+class HooklessPickler(StatePickler):
+    """Raises TypeError instead of running a pickling hook of the user's, so that it can be used in the middle of a call.
+
+    Such a hook may change its instance, as a `__getstate__` that empties a cache does.
+    """
+
+    def reduce(self, value: Any) -> object:
+        kind = type(value)
+        if kind not in self.classes_seen and _defines(self._loaded, kind, *_DUMPING_HOOKS):
+            raise TypeError(f"{kind.__name__} has a pickling hook")
+        return super().reduce(value)
+
+
 class _Attributes:
     """When it is unpickled, sets the attributes of an instance."""
 
@@ -214,9 +229,9 @@ class _After:
         return operator.getitem, (self._pair, 1)
 
 
-def _defines(loaded: LoadedProgram, *methods: str) -> bool:
-    """Whether the user has written one of these methods for the replicated class."""
-    return any(id(base) in loaded.names and not vars(base).keys().isdisjoint(methods) for base in loaded.cls.__mro__)
+def _defines(loaded: LoadedProgram, cls: type, *methods: str) -> bool:
+    """Whether the user has written one of these methods for `cls` or one of its bases."""
+    return any(id(base) in loaded.names and not vars(base).keys().isdisjoint(methods) for base in cls.__mro__)
 
 
 def _is_library_container(cls: type, loaded: LoadedProgram) -> bool:
