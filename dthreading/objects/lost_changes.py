@@ -120,9 +120,8 @@ def read_marks(subject: str, answer: Any) -> tuple[Any, bool]:
     """
     match answer:
         case bytes():
-            return _without_argument_mark(subject, answer.removeprefix(OBJECT_CHANGED)), answer.startswith(
-                OBJECT_CHANGED
-            )
+            has_generator_changed = answer.startswith(OBJECT_CHANGED)
+            return _without_argument_mark(subject, answer.removeprefix(OBJECT_CHANGED)), has_generator_changed
         case error_name, bytes(details), *place if details.startswith(OBJECT_CHANGED):
             if explain.IS_ON:
                 warn_once(

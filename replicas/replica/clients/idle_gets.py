@@ -53,6 +53,7 @@ class TaskEnds:
             return False
         if end.operation == "end_block":
             return True  # no client waits for the end of a block that has succeeded
+        # The caller's thread is the first argument of `task_done` and `tasks_done`, and the second of a get.
         is_same_thread = end.arguments[:1] == get.arguments[1:2]
         # Each get of a coroutine names a new thread. But if only one worker is between two jobs, the get is its own.
         return is_same_thread or self.without_get == 1
@@ -77,7 +78,7 @@ class IdleGets:
             end = ends.latest
             if end is not None and _is_unapplied(end.call, session) and ends.is_followed_by(end.call, call):
                 ends.was_not_awaited = True
-                end.until_ms = held.until_ms
+                end.until_ms = held.until_ms  # if that end is held, it now waits as long as this get
             ends.without_get = max(0, ends.without_get - 1)
         else:
             held = ends.latest = QueueCall(call, now_ms + HOLD_MS)
@@ -85,6 +86,7 @@ class IdleGets:
             ends.was_not_awaited = False
             ends.without_get += 1
         if may_hold and self._is_quiet(machine) and _affects_nobody(call, session):
+            # This is the latest time for any call. The end of a task is due at its own `until_ms`, if that is earlier.
             self._releases.hold(held, now_ms + hold_ms)
 
     def _is_quiet(self, machine: Machine) -> bool:
