@@ -197,7 +197,7 @@ class StatePickler(pickled.Pickler):
 
 
 class HooklessPickler(StatePickler):
-    """Raises TypeError instead of running a pickling hook of the user's, so that it can be used in the middle of a call.
+    """Raises TypeError instead of running a pickling hook of the user's, so that it is safe in the middle of a call.
 
     Such a hook may change its instance, as a `__getstate__` that empties a cache does.
     """

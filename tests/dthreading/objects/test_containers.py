@@ -289,7 +289,7 @@ def test_get_and_pop_take_a_sentinel(cls):
         mapping.pop("a")
 
 
-@pytest.mark.parametrize("default", [len, [len], Job(1)])
+@pytest.mark.parametrize("default", [len, [len], ValueError("a")])
 def test_inherited_get_and_pop_return_a_default_that_cannot_be_sent(default):
     assert private(Table).get(("a",), default) is default
     assert private(Recent).pop("a", default=default) is default
