@@ -19,6 +19,7 @@ from dthreading.errors import GroupUnreachable, NotAuthenticated
 from dthreading.wire.auth.grants import Grant, moment_of
 from dthreading.wire.auth.keys import Certificates, Key
 from tests.dthreading._client.log_messages import logged_by
+from tests.dthreading.wire.auth.admission import is_admitted
 
 TCP = Endpoint("127.0.0.1:7", socket.AF_INET, ("127.0.0.1", 7))
 UNIX = Endpoint("unix:/run/x", socket.AF_UNIX, "/run/x")
@@ -95,6 +96,18 @@ def test_unusable_secret_file_gives_last_key_and_one_warning_until_it_is_mended(
     secret_file.write_text("cd" * 32)
     secret_file.chmod(0o600)
     assert read_key(secret_file) == Key.of(bytes.fromhex("cd" * 32))
+
+
+def test_client_with_joined_secrets_reaches_a_replica_that_knows_either(secret_file, settings):
+    """A replica that has started since the file was changed knows only the whole line."""
+    added = b"n" * 32
+    read_key(secret_file)
+    secret_file.write_text(KEY.secret.hex() + added.hex())
+    for _ in range(2):
+        identity = with_credentials(settings, TCP).identity
+        assert is_admitted(identity, KEY.secret)
+        assert is_admitted(identity, KEY.secret + added)
+        assert not is_admitted(identity, added)
 
 
 def test_process_that_has_changed_its_user_keeps_its_key_without_a_warning(secret_file, monkeypatch, capsys):

@@ -8,10 +8,12 @@ from collections import deque
 import pytest
 
 import dthreading.asyncio
+from dthreading._client.calls import runtime
 from dthreading._client.proxies import lifetimes
 from dthreading._client.proxies.lifetimes import LINGER_S, Pin, travelling
 from dthreading._client.proxies.process_records import all_records
 from dthreading._client.session.calls import READ, Target
+from dthreading.errors import NotAllowed
 from dthreading.queue import Queue
 from dthreading.wire.messages import Lifetime
 
@@ -103,3 +105,30 @@ def test_queue_that_reuses_a_deleted_name_keeps_its_records(group):
     assert records_of("replies")
     Queue(name="replies").task_done()
     assert Queue(name="replies").unfinished_tasks == 0
+
+
+def test_get_from_a_new_queue_before_delete_returns_stays_on_record(group, monkeypatch):
+    delete = runtime.client().delete
+
+    def delete_before_another_thread_gets(_, *arguments):
+        existed = delete(*arguments)
+        Queue(name="replies").put("answer")
+        take_in_thread("replies")
+        return existed
+
+    monkeypatch.setattr(type(runtime.client()), "delete", delete_before_another_thread_gets, raising=False)
+    dthreading.delete("replies")
+    assert records_of("replies")
+
+
+def test_failed_delete_keeps_the_records(group, monkeypatch):
+    Queue(name="replies").put("answer")
+    take_in_thread("replies")
+
+    def refuse(*_):
+        raise NotAllowed("only operators delete")
+
+    monkeypatch.setattr(type(runtime.client()), "delete", refuse, raising=False)
+    with pytest.raises(NotAllowed):
+        dthreading.delete("replies")
+    assert records_of("replies")

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import StackReply, StackRequest
+from replicas.daemon.page import sections
 from replicas.daemon.page.overview import LISTED_MAX, Overview, PageQuery
 from replicas.daemon.page.round_cache import PATIENCE_S, ROUND_S
 from replicas.daemon.sockets.admin_client import MemberClient
@@ -147,3 +148,10 @@ def test_slow_member_is_shown_as_being_asked_until_its_first_result(
         running.loop.advance(ROUND_S)
     assert roles[0] == "being asked"
     assert roles[2:] == [role] * 3
+
+
+def test_member_that_is_known_to_be_silent_is_shown_so_while_it_is_being_asked(running: Running) -> None:
+    own = running.health.status()
+    own["servers"], own["ids"] = ["far:1"], [2]
+    (member,) = sections.members(own, {}, silent={2: "far:1"}, awaited={"far:1"})
+    assert member["role"] == "silent"

@@ -14,6 +14,7 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.credentials import Credentials, Unencrypted
 from replicas.daemon.startup.initial_credentials import load_credentials
+from tests.dthreading.wire.auth.admission import is_admitted
 from tests.replicas.daemon.certificate_authority import Authority
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -108,6 +109,34 @@ def test_two_secrets_on_one_line_are_reported_and_lock_nobody_out(secret_file: P
     write(secret_file, OLD.hex(), NEW.hex())
     assert loaded.reload().startswith("the secret file has changed")
     assert (loaded.keys, loaded.error) == (Keys.of(OLD, NEW), "")
+
+
+def test_revocation_in_a_file_with_joined_secrets_takes_effect(secret_file: Path) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    write(secret_file, OLD.hex() + NEW.hex(), "revoked intern")
+    assert "revoked is intern" in loaded.reload()
+    assert loaded.keys == Keys.of(OLD, OLD + NEW)._replace(revoked=frozenset({"intern"}))
+    assert "on a line of its own" in loaded.error
+
+
+@pytest.mark.parametrize("longer", [OLD + NEW[:31], NEW[:31] + OLD, NEW + OLD + NEW], ids=["end", "start", "both"])
+def test_longer_secret_that_is_not_two_secrets_replaces_the_former_one(secret_file: Path, longer: bytes) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    write(secret_file, longer.hex())
+    assert loaded.reload().startswith("the secret file has changed")
+    assert (loaded.keys, loaded.error) == (Keys.of(longer), "")
+
+
+@pytest.mark.parametrize("known", [OLD, OLD + NEW], ids=["former file", "restarted"])
+def test_replica_with_joined_secrets_reaches_a_peer_that_knows_either(secret_file: Path, known: bytes) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    write(secret_file, OLD.hex() + NEW.hex())
+    loaded.reload()
+    (identity,) = loaded.identities(Address.parse("127.0.0.1:7"))
+    assert is_admitted(identity, known)
 
 
 def test_joined_secret_is_dropped_when_the_former_file_is_put_back(secret_file: Path, tmp_path: Path) -> None:

@@ -50,3 +50,22 @@ def test_short_lived_certificate_is_warned_of_only_if_it_is_presented_near_its_e
     certificates.add(1, use(days_valid), share_used * days_valid * DAY_S)
     certificates.check(0.99 * days_valid * DAY_S)
     assert len(logged) == warnings
+
+
+@pytest.mark.parametrize(
+    ("name", "address", "issued_day", "warnings"),
+    [("orders", "web1:50001", 60, 0), ("orders", "web2:50001", 60, 1), ("billing", "web1:50001", 60, 1),
+     ("orders", "web1:50001", 5, 1)],
+    ids=["renewed", "another host", "another name", "issued before the first connection"],
+)  # fmt: skip
+def test_open_connection_is_not_warned_of_once_its_host_has_presented_a_renewed_certificate(
+    logged: list[str], name: str, address: str, issued_day: int, warnings: int
+) -> None:
+    certificates = ExpiringCertificates()
+    certificates.add(1, use(90), 10 * DAY_S)
+    validity = Validity(int(issued_day * DAY_S), int(150 * DAY_S))
+    certificates.add(2, CertificateUse(name, validity, address), 61 * DAY_S)
+    certificates.remove(2)
+    for day in (62, 80):
+        certificates.check(day * DAY_S)
+    assert len(logged) == warnings
