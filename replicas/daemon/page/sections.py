@@ -190,9 +190,9 @@ def members(
     newest = max((status.get("chosen", 0) for status in statuses.values()), default=0)
     for address, replica in zip(own["servers"], own["ids"], strict=True):
         status = by_id.get(replica, {})
-        absence = "silent" if replica in silent else "no answer"
-        if address in awaited:
-            absence = BEING_ASKED
+        absence = BEING_ASKED if address in awaited else "no answer"
+        if replica in silent:  # this is known without waiting for the query's timeout
+            absence = "silent"
         behind = None
         if "applied" in status:
             behind = newest - status["applied"]
