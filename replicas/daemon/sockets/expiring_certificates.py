@@ -6,7 +6,8 @@ programs with that certificate lose their locks.
 
 A replica sees only the certificate with which a connection began, and cannot tell whether its file was renewed since.
 A *short-lived* certificate is renewed so often that most connections have an outdated one. So it causes a warning only
-if a new connection presents it shortly before its end.
+if a new connection presents it shortly before its end. Any other causes none once a later connection from the same host
+has shown that it was renewed.
 """
 
 from __future__ import annotations
@@ -39,13 +40,21 @@ class CertificateUse(NamedTuple):
     validity: Validity
     address: str
 
+    @property
+    def owner(self) -> tuple[str, str]:
+        """The certificate's name and the host. Connections that share both are assumed to read the same file."""
+        host, _, _ = self.address.rpartition(":")
+        return self.name, host
+
 
 class ExpiringCertificates:
     """The certificates of the open connections. All times are Unix times."""
 
     def __init__(self) -> None:
-        self._uses: dict[int, CertificateUse] = {}
-        """By the number of the connection. Short-lived certificates are left out."""
+        self._uses: dict[int, tuple[CertificateUse, float]] = {}
+        """By the number of the connection, its certificate and when it began. Short-lived ones are left out."""
+        self._newest: dict[tuple[str, str], Validity] = {}
+        """The certificate that was issued last, for each `owner` in `_uses`."""
         self._warned_s: dict[str, float] = {}
         """When each warning of the last day was logged, by the certificate's name."""
         self._check_at_s = 0.0
@@ -54,7 +63,8 @@ class ExpiringCertificates:
         """Notes a new connection, and warns at once if that is due, since it may close before the next check."""
         begins_s, ends_s = use.validity
         if ends_s - begins_s > SHORT_LIVED_S:
-            self._uses[connection] = use
+            self._uses[connection] = use, now_s
+            self._newest[use.owner] = max(use.validity, self._newest.get(use.owner, use.validity))
             self._check_use(use, now_s)
         elif ends_s - now_s < OVERDUE_SHARE * (ends_s - begins_s):
             self._warn(use, now_s)
@@ -69,8 +79,11 @@ class ExpiringCertificates:
             return
         self._check_at_s = now_s + CHECK_S
         self._warned_s = {name: at_s for name, at_s in self._warned_s.items() if now_s < at_s + DAY_S}
-        for use in self._uses.values():
-            self._check_use(use, now_s)
+        self._newest = {use.owner: self._newest[use.owner] for use, _ in self._uses.values()}
+        for use, connected_s in self._uses.values():
+            was_renewed = self._newest[use.owner].begins_s > connected_s
+            if not was_renewed:
+                self._check_use(use, now_s)
 
     def _check_use(self, use: CertificateUse, now_s: float) -> None:
         warnings_begin_s = use.validity.ends_s - ENDS_SOON_S
