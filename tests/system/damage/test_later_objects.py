@@ -10,9 +10,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from dthreading.wire.kinds.deletions import deletion_in
 from dthreading.wire.messages import Attach, Call, Close
 from replicas.daemon.disk.directory_contents import read_directory
-from replicas.machine.log_commands import Delete, Ran, codec
+from replicas.machine.log_commands import Ran, codec
 from replicas.paxos.values import EntryKind
 from replicas.storage import batches
 from replicas.storage.files import SECTOR
@@ -109,7 +110,7 @@ def damage(host: Host, *descriptions: str) -> None:
         "first attachment": attachments("shared")[0],
         "second attachment": attachments("shared")[1],
         "end of a session": Close(attachments("visited")[0].session),
-        "deletion": next(each for each in commands if isinstance(each, Delete)),
+        "deletion": next(each for each in commands if isinstance(each, Call) and deletion_in(each)),
         "change": next(each for each in commands if is_change_of(each, attachments("plain")[0])),
     }
     for description in descriptions:
