@@ -17,7 +17,7 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
 from dthreading.wire.auth.rights import OPERATOR, Rights
-from dthreading.wire.messages import Call, Query, QueryAnswer, Reply
+from dthreading.wire.messages import Call, ConnectorRole, Query, QueryAnswer, Reply
 from replicas.daemon.disk.backup_sender import Backups
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
@@ -26,7 +26,7 @@ from replicas.replica.core import Replica
 from replicas.storage import MemoryStorage
 from tests.cluster import Cluster, Node
 from tests.command_runner import run
-from tests.raw_client import Raw
+from tests.raw_client import Raw, Refused
 from tests.system.programs import Programs
 
 CALL_SLOTS = 100
@@ -123,6 +123,28 @@ def test_restored_group_does_not_reuse_session_ids(tmp_path: Path) -> None:
         with cluster.client() as client:
             client.open()
             assert client.session > former.session
+
+
+def test_snapshot_damaged_during_download_fails_that_backup_and_not_the_next(tmp_path: Path) -> None:
+    count = 8
+    with Cluster(1, directory=tmp_path / "cluster") as cluster:
+        (node,) = cluster.nodes
+        with cluster.client() as client:
+            client.open(600_000)
+            for number in range(count):
+                client.call(client.attach("SimpleQueue", f"jobs {number}"), "put", True, bytes(PART_BYTES))
+        with Raw(node.address, cluster.secret, ConnectorRole.ADMIN) as operator:
+            operator.ask("backup.begin")
+            cluster.until(lambda: operator.ask("backup.next"))
+            with (node.data / "snapshot").open("r+b") as file:
+                file.seek((count - 1) * PART_BYTES)
+                file.write(b"damage")
+            with pytest.raises(Refused, match="damaged while it was being sent: try again"):
+                list(iter(lambda: operator.ask("backup.next"), b""))
+        backup(cluster, tmp_path / "backup")
+        assert b"damage" not in (tmp_path / "backup").read_bytes()
+        assert node.stop() == 0
+        assert server("--check", str(node.data)).returncode == 0
 
 
 @pytest.mark.timeout(900)  # the larger case takes over six minutes on a slow, busy machine
