@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.messages import Attach, Call, Lifetime, Open
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas import cli
@@ -190,6 +191,26 @@ def test_calls_whose_attachment_is_lost_are_reported(commands: Commands) -> None
     write(commands.old, queue_log())
     zero_batch(commands.old, 1)
     assert f"lost as well: {ITEMS} later calls" in commands.recover().output
+
+
+@pytest.mark.parametrize(("file", "lost"), [(LOG, b"item-3"), (LOG, b"operator"), ("identity", b"nowhere")])
+@pytest.mark.parametrize("is_call", [False, True])
+def test_deletion_is_recovered_and_not_reported_as_lost(
+    commands: Commands, file: str, lost: bytes, is_call: bool
+) -> None:
+    """Its session attaches to nothing, and only the identity says that the group's version has the call."""
+    entries = queue_log()
+    session = len(entries) + 1
+    call = Call(session, 0, 1, NO_HANDLE, DELETE, tuple(Deletion("test", "jobs")), False)
+    deletion = call if is_call else log_commands.Delete("test", "jobs")
+    for command in Open(b"o" * 16, 10_000, "test", "operator"), deletion:
+        entries.append(entries[-1]._replace(slot=len(entries) + 1, value=log_commands.codec.encode(command)))
+    write(commands.old, entries, ALONE._replace(settings=Limits(machine_version=MACHINE_VERSION).to_settings()))
+    flip(commands.old / file, lost)
+    report = commands.recover().output
+    assert "is damaged" in report
+    assert "kept: 0 objects" in report
+    assert "lost as well" not in report
 
 
 def test_damaged_identity_costs_no_entry(commands: Commands) -> None:
