@@ -10,11 +10,13 @@ import itertools
 import os
 from bisect import bisect_right
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from dthreading.wire.kinds.deletions import deletion_in
 from dthreading.wire.messages import Attach, Call, Close, Open
-from dthreading.wire.versions import EMBEDDED_VERSION
+from dthreading.wire.versions import DELETE_ONCE_SINCE, EMBEDDED_VERSION
 from replicas.classes.worker_messages import leaver_of
 from replicas.daemon.disk.directory_contents import DirectoryContents, admission_and_mark, refusing_unreadable
 from replicas.daemon.disk.new_group import end_sessions
@@ -189,7 +191,7 @@ class _Replay:
         before_gap = self.gaps[0].start - self.first_slot - 1 if self.gaps else len(self.entries)
         objects = LoggedObjects(machine, self.entries if self.gaps else ())
         for entry in self.entries[:before_gap]:
-            machine.apply(entry)
+            self._apply(entry)
         objects.on_first_gap()
         for entry in self.entries[before_gap:]:
             effects = self._apply(self._make_up_for_gaps(entry, objects))
@@ -199,8 +201,17 @@ class _Replay:
         machine.applied = self._last_slot
 
     def _apply(self, entry: Entry) -> Effects:
-        self.machine.applied = entry.slot - 1
-        return self.machine.apply(entry)
+        machine = self.machine
+        machine.applied = entry.slot - 1
+        limits = machine.limits
+        if limits.machine_version >= DELETE_ONCE_SINCE or not _is_deletion_call(entry):
+            return machine.apply(entry)
+        # The group's version may be lost, with the identity or with the entry of an upgrade. At a lower one this call
+        # would be refused, and the deleted object would return.
+        machine.limits = replace(limits, machine_version=DELETE_ONCE_SINCE)
+        effects = machine.apply(entry)
+        machine.limits = limits
+        return effects
 
     def _make_up_for_gaps(self, entry: Entry, objects: LoggedObjects) -> Entry:
         """Supplies what `entry` needs of the lost entries, where that can be inferred. Returns the entry to apply."""
@@ -216,7 +227,9 @@ class _Replay:
                 self._attach_again(attach, entry)
         match command:
             case Attach() as attach:
-                self._reopen(attach, entry)
+                self._reopen(attach.session, attach.namespace, entry)
+            case Call() as call if deletion := deletion_in(call):  # it names its object, and has no attachment
+                self._reopen(call.session, deletion.namespace, entry)
             case Call() as call:
                 session = machine.sessions.get(call.session)
                 if session is None or call.handle not in session.handles:
@@ -231,7 +244,7 @@ class _Replay:
         return entry
 
     def _attach_again(self, attach: Attach, entry: Entry) -> None:
-        self._reopen(attach, entry)
+        self._reopen(attach.session, attach.namespace, entry)
         if session := self.machine.sessions.get(attach.session):
             top, session.handle_top = session.handle_top, 0  # otherwise it may be taken for a late duplicate
             self._apply(_with_command(entry, attach))
@@ -247,18 +260,23 @@ class _Replay:
         else:
             self.stale_objects[ran.object] = obj.name
 
-    def _reopen(self, attach: Attach, entry: Entry) -> None:
+    def _reopen(self, session: int, namespace: str, entry: Entry) -> None:
         """Opens the session if the entry that opened it is lost, which would otherwise cost all of its calls."""
-        slot = attach.session  # a session's id is the slot that opened it
+        slot = session  # a session's id is the slot that opened it
         if slot in self._reopened or not self._is_lost(slot):
             return
         self._reopened.add(slot)
-        opening = Open(nonce=os.urandom(16), ttl_ms=0, namespace=attach.namespace, label="")
+        opening = Open(nonce=os.urandom(16), ttl_ms=0, namespace=namespace, label="")
         self._apply(_with_command(entry._replace(slot=slot), opening))
 
     def _is_lost(self, slot: int) -> bool:
         index = bisect_right(self.gaps, slot, key=lambda gap: gap.start) - 1
         return index >= 0 and slot in self.gaps[index]
+
+
+def _is_deletion_call(entry: Entry) -> bool:
+    command = next(commands_in([entry.value]), None) if entry.kind == EntryKind.COMMAND else None
+    return isinstance(command, Call) and deletion_in(command) is not None
 
 
 def _with_command(entry: Entry, command: log_commands.Logged) -> Entry:
