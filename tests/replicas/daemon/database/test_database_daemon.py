@@ -10,6 +10,7 @@ import sys
 import time
 import urllib.request
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -116,6 +117,33 @@ def test_older_server_names_the_newer_machine_version_and_the_cure(
         assert f"machine version {MACHINE_VERSION + 1}" in message
         assert "upgrade this replica" in message
         assert "Traceback" not in node.log()
+
+
+@pytest.mark.deep
+def test_running_server_that_loads_newer_snapshot_names_the_version_and_the_cure(postgres: Postgres) -> None:
+    with Servers(postgres.url) as group:
+        newer = group.leader()
+        (older,) = (node for node in group.nodes if node is not newer)
+        group.pause(older)
+        newer.stop()
+        newer.program = "tests.replicas.daemon.database.newer_server"
+        newer.start()
+        group.until(lambda: newer.ask("status")["group_machine_version"] > MACHINE_VERSION)
+        upgraded = newer.ask("status")["applied"]
+        for _ in range(2):  # the log is kept back to the previous snapshot
+            with group.client(newer) as client:
+                client.open()
+            saved = f"SELECT slot >= {newer.ask('backup.begin')} FROM dthreading_group"
+            group.until(partial(postgres.primary.ask, saved))
+        group.until(lambda: not postgres.primary.ask(f"SELECT count(*) FROM dthreading_log WHERE first <= {upgraded}"))
+        newer.stop()
+        group.resume(older)
+        assert older.wait() == 2, older.log()
+        message = older.log().splitlines()[-1]
+        assert "the group's snapshot cannot be loaded" in message
+        assert f"machine version {MACHINE_VERSION + 1}" in message
+        assert "upgrade this replica" in message
+        assert "Traceback" not in older.log()
 
 
 @pytest.mark.deep
