@@ -50,7 +50,7 @@ class Time(NamedTuple):
     round: int
     replica: int
     is_leaders: bool
-    """Whether the reading is the leader's. A follower's reading only updates `GroupClock.offsets`."""
+    """Whether the reading is the leader's. A follower's reading only updates `GroupClock.offsets` and `read_at`."""
     is_brief: bool = False
     """Whether it does only a fraction of `WORK_AT_ONCE`. Any number of such entries may be in flight."""
 
@@ -103,6 +103,8 @@ class GroupClock:
         """How long before `now_us` the offset of that clock of `host` was read; None if that is unknown."""
         if clock_id in self.read_at:
             return max(0, self.now_us - self.read_at[clock_id])
+        # Below READING_AGES_SINCE, the age is known only for the host whose entry has set `now_us`. The offset of its
+        # wall clock identifies that host.
         has_set_now = self.offsets.get(host.host) == self.now_us - self.wall_us
         if has_set_now and clock_id in self.offsets:
             return 0
@@ -111,6 +113,7 @@ class GroupClock:
     def dump(self) -> tuple[object, ...]:
         """Its state as plain values. Each alarm is saved with its object."""
         state = self.now_us, self.wall_us, self.slot, self.is_current, tuple(self.offsets.items())
+        # Below READING_AGES_SINCE nothing is appended, so that older releases can load the state and have its digest.
         return *state, *self.read_at.items()
 
     def load(self, state: tuple[Any, ...]) -> None:
