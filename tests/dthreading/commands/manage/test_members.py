@@ -54,9 +54,10 @@ def test_denial_by_all_replicas_is_not_retried(command, fake_group) -> None:
 
 def test_replace_sends_address_and_incarnation_of_learner(command, fake_group) -> None:
     fake_group.statuses[FOURTH] = status(FOURTH, role="joining", cluster="", incarnation=b"new")
+    fake_group.answer("members.list", DONE | {"ticket": (1,)})
     fake_group.answer("members.replace", DONE)
     assert command("members", "replace", 3, FOURTH).code == 0
-    assert fake_group.queries == [(FIRST, "members.replace", "3", FOURTH, b"new")]
+    assert fake_group.queries == [(FIRST, "members.list"), (FIRST, "members.replace", "3", FOURTH, b"new", (1,))]
 
 
 @pytest.mark.usefixtures("_no_pauses")

@@ -3,6 +3,8 @@
 
 import json
 import sys
+import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -39,9 +41,10 @@ def test_list_sorts_by_name_and_namespace(command, fake_group):
 @pytest.mark.parametrize("place", ["added_jobs.py:Jobs", "added_jobs:Jobs"])
 def test_add_sends_class_of_file_or_module_until_done(command, fake_group, monkeypatch, place):
     monkeypatch.setattr(objects, "POLL_S", 0)
+    fake_group.answer("objects.list", DONE | {"classes": []})
     fake_group.answer("objects.add", {"say": "proposed"}, DONE)
     assert command("objects", "add", place) == (0, "it is done\n", "")
-    first, again = fake_group.queries
+    _, first, again = fake_group.queries
     _, _, namespace, version, program, *_ = first
     assert (namespace, version, Program.decode(program).name) == ("shop", 2, "added_jobs.Jobs")
     assert again == first
@@ -71,6 +74,27 @@ def test_remove_uses_configured_or_given_namespace(command, fake_group, options,
     assert fake_group.queries[-1] == (FIRST, "objects.remove", namespace, "shop.Jobs")
 
 
+def test_remove_gets_its_ticket_from_a_query_that_leads_to_the_leader(command, fake_group, monkeypatch):
+    """A server that shares a database with the leader answers "members.list" itself, and never with a ticket."""
+    monkeypatch.setattr(objects, "TIMEOUT_S", 0)
+    fake_group.answer("members.list", {"elsewhere": True, "say": "another replica leads"})
+    fake_group.answer("objects.list", DONE | {"classes": CLASSES, "ticket": (1,)})
+    fake_group.answer("objects.remove", DONE)
+    assert command("objects", "remove", "shop.Jobs").code == 0
+    assert fake_group.queries[-1] == (FIRST, "objects.remove", "shop", "shop.Jobs", (1,))
+
+
+def test_remove_uses_a_new_ticket_without_a_pause(command, fake_group, monkeypatch):
+    """Programs that register their classes would make the ticket invalid during each pause."""
+    pauses = []
+    monkeypatch.setattr(objects, "time", SimpleNamespace(monotonic=time.monotonic, sleep=pauses.append))
+    fake_group.answer("objects.list", DONE | {"classes": CLASSES, "ticket": (1,)})
+    fake_group.answer("objects.remove", *({"say": "proposed", "ticket": (number,)} for number in (2, 3, 3)), DONE)
+    assert command("objects", "remove", "shop.Jobs").code == 0
+    assert [query[-1] for query in fake_group.queries[-4:]] == [(1,), (2,), (3,), (3,)]
+    assert pauses == [objects.POLL_S]
+
+
 def test_remove_of_unknown_class_suggests_name(command, fake_group):
     fake_group.answer("objects.list", DONE | {"classes": CLASSES})
     result = command("objects", "remove", "Jobs")
@@ -83,4 +107,4 @@ def test_remove_in_embedded_group_uses_configured_namespace(command, monkeypatch
     monkeypatch.setattr(objects, "_ask", lambda _, *request: asked.append(request) or DONE | {"classes": CLASSES})
     config.configure(namespace="mill")
     command("objects", "remove", "shop.Jobs")
-    assert asked[-1] == ("remove", "mill", "shop.Jobs")
+    assert asked[-1] == ("objects.remove", "mill", "shop.Jobs")
