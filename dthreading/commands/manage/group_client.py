@@ -80,6 +80,10 @@ class GroupClient:
             self._check_can_retry(answer, deadline)
             time.sleep(POLL_S)
 
+    def fetch_ticket(self) -> None:
+        """Gets a ticket for the next request, which keeps a late copy of that from having an effect."""
+        self.request("list")
+
     def fetch_status(self, address: str) -> ReplicaStatus:
         """Returns the status of the replica at that address, which need not be a member. May raise `NoAnswer`."""
         status: ReplicaStatus = ask_one(self._settings, address, "status")
