@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import OP_BYTES_MAX
 
-__all__ = ["QUERIES", "Part", "Repeat", "Row", "check_arguments", "row_of", "unknown_query"]
+__all__ = ["QUERIES", "Part", "QueryRow", "Repeat", "check_arguments", "row_of", "unknown_query"]
 
 Part = Enum("Part", "STATUS PAGE TRACE STACKS BACKUP EMBEDDED REPORT RECORD ORDER MEMBERS CLASSES")
 """The part of a replica that answers a query. For MEMBERS and CLASSES, a follower relays the query to the leader."""
@@ -17,7 +17,7 @@ Repeat = Enum("Repeat", "READS SAFE WITH_TICKET UNSAFE")
 """Whether a late copy of a query does harm. For WITH_TICKET, it does unless it has a `RequestAnswer`'s ticket."""
 
 
-class Row(NamedTuple):
+class QueryRow(NamedTuple):
     """One query. Only operators may send any."""
 
     part: Part
@@ -38,40 +38,40 @@ class Row(NamedTuple):
 
 
 QUERIES: Final = {
-    "status": Row(Part.STATUS, more=object),
-    "page": Row(Part.PAGE, more=str),
-    "overview": Row(Part.PAGE, (str,)),
-    "trace": Row(Part.TRACE, (str, str), needs_namespace=True),
-    "where": Row(Part.STACKS, more=object),
-    "backup.begin": Row(Part.BACKUP),
-    "backup.next": Row(Part.BACKUP),
-    "ends": Row(Part.EMBEDDED, more=object),
-    "home": Row(Part.EMBEDDED, (str, str, str, str)),
-    "locks": Row(Part.REPORT, (str, int, list), optional=3, more=object),
-    "sessions": Row(Part.REPORT, (int,), optional=1, more=object),
-    "endangered": Row(Part.REPORT, (int, list)),
-    "holds": Row(Part.REPORT, (int,), more=object),
-    "contents": Row(Part.REPORT, (str, str, int, tuple, int), optional=2, needs_namespace=True),
-    "record": Row(Part.RECORD, (str, str, str, str), Repeat.SAFE, is_signed=True),
-    "delete": Row(Part.ORDER, (str, str, str), Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True),
-    "release": Row(Part.ORDER, (str, str, int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
-    "end": Row(Part.ORDER, (int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
-    "members.list": Row(Part.MEMBERS),
-    "members.add": Row(Part.MEMBERS, (str, bytes), Repeat.WITH_TICKET, address_at=0),
-    "members.replace": Row(Part.MEMBERS, (str, str, bytes), Repeat.WITH_TICKET, address_at=1),
-    "members.join": Row(Part.MEMBERS, (str, bytes, str, int), Repeat.SAFE, address_at=0),
-    "members.remove": Row(Part.MEMBERS, (str,), Repeat.SAFE),  # if it names an id, as the command does
-    "members.transfer": Row(Part.MEMBERS, (str, int), Repeat.SAFE),
-    "objects.list": Row(Part.CLASSES, needs_leader=True),
-    "objects.constants": Row(Part.CLASSES, (str, bytes), needs_leader=True),
-    "objects.add": Row(Part.CLASSES, (str, int, bytes, bool), Repeat.WITH_TICKET, more=object, needs_leader=True),
-    "objects.remove": Row(Part.CLASSES, (str, str), Repeat.WITH_TICKET, needs_leader=True),
+    "status": QueryRow(Part.STATUS, more=object),
+    "page": QueryRow(Part.PAGE, more=str),
+    "overview": QueryRow(Part.PAGE, (str,)),
+    "trace": QueryRow(Part.TRACE, (str, str), needs_namespace=True),
+    "where": QueryRow(Part.STACKS, more=object),
+    "backup.begin": QueryRow(Part.BACKUP),
+    "backup.next": QueryRow(Part.BACKUP),
+    "ends": QueryRow(Part.EMBEDDED, more=object),
+    "home": QueryRow(Part.EMBEDDED, (str, str, str, str)),
+    "locks": QueryRow(Part.REPORT, (str, int, list), optional=3, more=object),
+    "sessions": QueryRow(Part.REPORT, (int,), optional=1, more=object),
+    "endangered": QueryRow(Part.REPORT, (int, list)),
+    "holds": QueryRow(Part.REPORT, (int,), more=object),
+    "contents": QueryRow(Part.REPORT, (str, str, int, tuple, int), optional=2, needs_namespace=True),
+    "record": QueryRow(Part.RECORD, (str, str, str, str), Repeat.SAFE, is_signed=True),
+    "delete": QueryRow(Part.ORDER, (str, str, str), Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True),
+    "release": QueryRow(Part.ORDER, (str, str, int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
+    "end": QueryRow(Part.ORDER, (int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
+    "members.list": QueryRow(Part.MEMBERS),
+    "members.add": QueryRow(Part.MEMBERS, (str, bytes), Repeat.WITH_TICKET, address_at=0),
+    "members.replace": QueryRow(Part.MEMBERS, (str, str, bytes), Repeat.WITH_TICKET, address_at=1),
+    "members.join": QueryRow(Part.MEMBERS, (str, bytes, str, int), Repeat.SAFE, address_at=0),
+    "members.remove": QueryRow(Part.MEMBERS, (str,), Repeat.SAFE),  # if it names an id, as the command does
+    "members.transfer": QueryRow(Part.MEMBERS, (str, int), Repeat.SAFE),
+    "objects.list": QueryRow(Part.CLASSES, needs_leader=True),
+    "objects.constants": QueryRow(Part.CLASSES, (str, bytes), needs_leader=True),
+    "objects.add": QueryRow(Part.CLASSES, (str, int, bytes, bool), Repeat.WITH_TICKET, more=object, needs_leader=True),
+    "objects.remove": QueryRow(Part.CLASSES, (str, str), Repeat.WITH_TICKET, needs_leader=True),
 }
 
 
-def row_of(query_name: str) -> Row:
+def row_of(query_name: str) -> QueryRow:
     """Returns the query's row. An unknown request goes the way of its relatives, since a newer leader may know it."""
-    return QUERIES.get(query_name) or QUERIES.get(f"{query_name.partition('.')[0]}.list") or Row(Part.REPORT)
+    return QUERIES.get(query_name) or QUERIES.get(f"{query_name.partition('.')[0]}.list") or QueryRow(Part.REPORT)
 
 
 def check_arguments(query_name: str, arguments: tuple[object, ...]) -> None:
