@@ -43,7 +43,7 @@ QUERIES: Final = {
     "overview": QueryRow(Part.PAGE, (str,)),
     "trace": QueryRow(Part.TRACE, (str, str), needs_namespace=True),
     "where": QueryRow(Part.STACKS, more=object),
-    "backup.begin": QueryRow(Part.BACKUP),
+    "backup.begin": QueryRow(Part.BACKUP),  # refused unless the operator's credential covers all namespaces
     "backup.next": QueryRow(Part.BACKUP),
     "ends": QueryRow(Part.EMBEDDED, more=object),
     "home": QueryRow(Part.EMBEDDED, (str, str, str, str)),

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon import status_service
 from replicas.daemon.page.round_cache import ROUND_S
@@ -85,6 +86,7 @@ def test_statuses_asked_during_a_search_share_the_next(nearly_full: Running, mon
 def test_status_is_answered_after_a_search_has_failed(nearly_full: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(status_service, "name_largest_objects", Mock(side_effect=MemoryError))
+        patch.setattr(nearly_full.daemon.clients, "rights", lambda _: Rights())
         with pytest.raises(MemoryError):
             nearly_full.daemon.admin.on_query(0, Query(1, "status", ()), b"")
     assert nearly_full.operator().query("status")["quotas"][0]["largest"] == ("d", "c", "a")

@@ -681,10 +681,11 @@ def test_lock_stays_kept_when_older_proxy_is_collected(start: Programs) -> None:
 
 
 def test_deleting_own_kept_lock_gives_new_lock(start: Programs) -> None:
-    """This works although the recall arrives late."""
+    """This works although the recall arrives late. It can do so after the query, which has a connection of its own."""
     program = start(
         keeping("""
-        from dthreading._client.calls import runtime
+        from dthreading._client.calls import deletion, runtime
+        deletion.try_delete = lambda *_: None  # as in a group of the previous release
         never_idle()
         hold_kept(old := threading.Semaphore(name="x"))
         is_busy, is_done = threads.Event(), threads.Event()
