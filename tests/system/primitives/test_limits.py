@@ -35,6 +35,23 @@ def test_session_over_limit_is_refused_until_there_is_room(tmp_path: Path) -> No
         assert said == "True"
 
 
+def test_deletion_without_room_for_a_session_logs_nothing(tmp_path: Path) -> None:
+    with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
+        address = f"unix:{home}/socket"
+        start.run(["-c", SMALL, "--memory", "--listen", address]).hears()
+        start.environment["DTHREADING_SERVERS"] = address
+        start("queue.Queue(name='jobs').put(1)\nsay('open')\ntold()", script="first").hears("open")
+        janitor = start("""
+            import logging
+            from dthreading._client.connection import session_events
+            session_events.LONG_S = 0  # so that the time without a session counts as an outage at once
+            logging.basicConfig()
+            say(threading.delete("jobs"))
+            say(threading.delete("jobs"))
+        """)
+        janitor.ends(says=("True", "False"))
+
+
 LARGE = """
     import random
     image = random.Random(1).randbytes(9_000_000)

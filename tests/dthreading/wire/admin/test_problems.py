@@ -4,6 +4,7 @@
 import pytest
 
 from dthreading.wire.admin.problems import ENDS_SOON_S, ProblemKind, problems_of
+from dthreading.wire.auth.keys import joined_secrets_text
 
 NOW_S = 1_800_000_000
 HEALTHY = {
@@ -55,6 +56,7 @@ def test_healthy_replica_has_no_problems(changes):
         ({"sought": ("g2", 3)}, ProblemKind.TWO_GROUPS, "--replace 3"),
         ({"certificate_ends": NOW_S}, ProblemKind.CERTIFICATE_ENDS, "2027-01-15 08:00 UTC"),
         ({"credentials_error": "line 2"}, ProblemKind.CREDENTIALS_UNUSABLE, "or revocation is in force: line 2"),
+        ({"credentials_error": joined_secrets_text("s")}, ProblemKind.CREDENTIALS_UNUSABLE, "a:1: the secret file s"),
         ({"disk_free": 5_000_000}, ProblemKind.DISK_FULL, "5 MB left"),
         ({"directory_gone": True, "disk_free": 0}, ProblemKind.DIRECTORY_GONE, "without its data directory, /data"),
         ({"cannot_store": "its disk hangs"}, ProblemKind.CANNOT_STORE, "its disk hangs. Stop no other member"),
