@@ -8,10 +8,10 @@ its locks.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
+from dthreading._system.platforms import IS_POSIX
 from dthreading.errors import NotAuthenticated
 
 __all__ = ["LastLoaded"]
@@ -51,4 +51,4 @@ class LastLoaded(Generic[T]):
 
 
 def _user() -> int:
-    return 0 if sys.platform == "win32" else os.geteuid()
+    return os.geteuid() if IS_POSIX else 0
