@@ -30,7 +30,8 @@ print(embedded.directory())
 def prepared(*, is_killed: bool) -> Iterator[Host]:
     with new_host() as host:
         folder = host.run(sys.executable, "-c", CREATE_FOLDER).output.strip()
-        server = host.serve("--embedded", folder, program=SMALL_SEGMENTS)
+        # If it exited while idle, a program would start one with large segments, which `stop` does not reach.
+        server = host.serve("--embedded", folder, "--idle-exit", 3600, program=SMALL_SEGMENTS)
         assert server.has_started()
         host.write_snapshot(directory_of(host))
         host.write_rest(killing=[server] if is_killed else [])
