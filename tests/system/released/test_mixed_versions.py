@@ -168,6 +168,7 @@ def test_old_and_new_clients_share_objects(
         holder, fence = left_there(cluster, start(cluster, other))
         for arguments in ("locks",), ("members", "list"):
             now, before = (json.loads(typed(cluster, each, *arguments, "--json")) for each in (ROOT, previous_release))
+            before.pop("ticket", None)  # the old command prints a field of the protocol that it does not know
             assert has_all(now, before)
         taken_up(holder, fence, start(cluster, tree))
 
