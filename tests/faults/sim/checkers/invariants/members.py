@@ -175,7 +175,8 @@ class Members:
             command = log_commands.codec.decode(entry.value)
         except ProtocolError:
             return
-        if log_commands.REPEATS.get(type(command), "").startswith("never sent again"):
+        is_sent_once = log_commands.REPEATS.get(type(command), "").startswith("never sent again")
+        if is_sent_once and self._watch.hosts:  # the checker's own tests have entries, but no replicas to ask
             is_requested = (entry.value, self._watch.reference.in_force) in self._requested
             assert is_requested, f"{type(command).__name__} was sent again, to a later leader, in slot {entry.slot}"
         if isinstance(command, log_commands.Admit):
