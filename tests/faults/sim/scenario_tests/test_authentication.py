@@ -34,6 +34,7 @@ class Door:
         self.complaints: list[tuple[int, str]] = []
         self.heard: list[Any] = []
         host: Any = SimpleNamespace(
+            set_client_rights=lambda *_: None,
             now_s=lambda: 0.0,
             on_connection_accepted=lambda: None,
             welcome=lambda: Welcome("c", 1, "", ()),
