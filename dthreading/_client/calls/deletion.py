@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Deletes an object by a call in a session, which takes effect once however often it is resent.
 
-The embedded group, and a group with replicas of an earlier release, get the query "delete" instead. A late copy of that
-can delete a newer object of the same name, so it is sent only if the call cannot have any effect.
+The query "delete" is sent instead to the embedded group, to a group with replicas of an earlier release, and by a
+process that can open no session. A late copy of the query can delete a newer object of the same name, so it is sent
+only if the call cannot have any effect.
 """
 
 from __future__ import annotations
