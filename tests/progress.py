@@ -4,16 +4,18 @@
     python -m pytest -p tests.progress -n 4 tests
 
 With -n the tests of a file stay in one process, since they share what they have started; tests that share nothing
-go to any free process.
+go to any free process. If FAILED_TESTS names a file, a line for each failure is appended to it.
 """
 
 from __future__ import annotations
 
+import os
 import resource
 import threading
 import time
 from collections import Counter
 from collections.abc import Generator, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -104,6 +106,7 @@ class Progress:
         self.reporter = config.pluginmanager.get_plugin("terminalreporter")
         self.began = time.monotonic()
         self.total = self.done = self.failed = 0
+        self.failures_file = os.environ.pop("FAILED_TESTS", None)  # removed, since tests run suites that must fail
         self.running: dict[str, float] = {}
         self.over = threading.Event()
         self.thread = threading.Thread(target=self.print_lines, name="progress", daemon=True)
@@ -145,6 +148,9 @@ class Progress:
         if report.failed:
             self.failed += 1
             self.reporter.write_line(f"FAILED {report.nodeid}")
+            if self.failures_file:
+                with Path(self.failures_file).open("a", encoding="utf-8") as file:
+                    print(f"FAILED {report.nodeid}: {cause_of(report)}", file=file)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_report_teststatus(self) -> Generator[None, Any, tuple[str, str, Any]]:
@@ -157,6 +163,12 @@ class Progress:
         self.over.set()
         if self.thread.ident is not None:
             self.thread.join()
+
+
+def cause_of(report: pytest.TestReport) -> str:
+    """Return the place and the first line of a failure's exception. A crashed worker leaves only a message."""
+    cause = str(getattr(report.longrepr, "reprcrash", report.longrepr))
+    return cause.partition("\n")[0][:200]
 
 
 def format_duration(seconds: float) -> str:

@@ -77,6 +77,16 @@ def test_stages_go_on_after_failure_and_report_it_with_their_part(tmp_path: Path
     assert ran.stdout.endswith("part 2 of 4 of the long tests. To repeat it: .ci/run test-all PART=2\n")
 
 
+def test_stages_end_with_the_failed_tests_and_their_causes(tmp_path: Path) -> None:
+    (tmp_path / "test_suite.py").write_text(SUITE, encoding="utf-8")
+    (tmp_path / "Makefile").write_text(
+        f"bad:\n\t@{sys.executable} -m pytest -p tests.progress -n 1\n", encoding="utf-8"
+    )
+    ran = run(ROOT / ".ci/stages", "bad", cwd=tmp_path, PYTHONPATH=str(ROOT))
+    failure = f"FAILED test_suite.py::test_seed[5]: {tmp_path}/test_suite.py:7: assert 5 != 5"
+    assert ran.stderr.splitlines()[-2:] == [failure, "Failed: bad"]
+
+
 @pytest.mark.parametrize(("ci", "status"), [("", 0), ("true", 2)])
 def test_missing_interpreter_fails_only_in_ci(ci: str, status: int) -> None:
     ran = run("make", "test-on-3.99", CI=ci)
