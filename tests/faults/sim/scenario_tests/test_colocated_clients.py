@@ -42,3 +42,10 @@ def test_dead_local_clients_session_ends_before_its_lease(seed: int) -> None:
     ).machine.sessions
     assert seen
     assert [client.name for client in seen if client.session.id in living] == []
+
+
+@pytest.mark.deep
+def test_history_allows_for_a_counter_that_is_forgotten_with_its_last_proxy() -> None:
+    simulation = Neighbourhood(plan_of(1086768717))
+    simulation.run()
+    assert simulation.kernel.seen["black box: BoundedSemaphore linearizable"]

@@ -29,12 +29,12 @@ def test_semaphore_try_acquire_succeeds_with_free_permit(history_of):
 
 @pytest.mark.parametrize("counts", [True, False])
 def test_semaphore_permits_return_on_session_loss_unless_used_as_counter(history_of, counts):
-    history = history_of("Semaphore", 1)
+    history = history_of("Semaphore", 1 if counts else 2)
     if counts:
         history.call("B", "release")
-        history.call("B", "acquire", gives=True)
     history.call("A", "acquire", gives=True)
     history.session_lost("A")
+    history.call("B", "acquire", gives=True)
     history.call("B", "acquire", gives=True)
     assert history.is_valid() is not counts
 
@@ -53,19 +53,18 @@ def test_signal_passes_on_only_if_its_acquire_never_returned(history_of, is_rece
     assert history.is_valid() is not is_received
 
 
-@pytest.mark.parametrize("unused", [True, False])
-def test_unused_semaphore_stops_acting_as_counter(history_of, unused):
-    """An unused semaphore in its initial state is dropped, and the next caller makes a new one."""
-    history = history_of("BoundedSemaphore", 1)
+@pytest.mark.parametrize("is_initial", [True, False])
+def test_semaphore_may_stop_acting_as_counter_only_at_its_initial_value(history_of, is_initial):
+    """The group forgets it then if its last proxy is gone, which a history does not show."""
+    history = history_of("BoundedSemaphore", 1 if is_initial else 2)
     history.call("A", "acquire", gives=True)
+    if not is_initial:
+        history.call("A", "acquire", gives=True)
     history.call("B", "release")
-    if unused:
-        history.session_lost("A")
-        history.session_lost("B")
     history.call("C", "acquire", gives=True)
     history.session_lost("C")
     history.call("D", "acquire", gives=True)
-    assert history.is_valid() is unused
+    assert history.is_valid() is is_initial
 
 
 @pytest.mark.parametrize("seen", [True, False])
