@@ -45,7 +45,8 @@ class Semaphore(Model):
 
     def do_acquire(self, state: Permits, call: Call) -> Answers:
         if state.free > 0:
-            yield True, self._count_taken(state._replace(free=state.free - 1), call.session, 1)
+            for found in self._as_found(state):
+                yield True, self._count_taken(found._replace(free=found.free - 1), call.session, 1)
             if state.is_counter and not call.is_settled and call.session in self.ending:
                 # A signal that its caller never received may pass on when the session ends.
                 taken = dict(state.taken)
@@ -69,7 +70,19 @@ class Semaphore(Model):
     def do_resize(self, state: Permits, call: Call) -> Answers:
         limit = call.argument(0, default=0)
         added = limit - self.value
-        yield None, state._replace(free=state.free + added - state.added, added=added)
+        for found in self._as_found(state):
+            yield None, found._replace(free=found.free + added - found.added, added=added)
+
+    def _as_found(self, state: Permits) -> Iterable[Permits]:
+        """The states in which the next caller may find the semaphore.
+
+        The group forgets one that has its initial value once its last proxy is gone, which a history does not show.
+        The next caller then creates it anew, no longer as a counter.
+        """
+        yield state
+        has_initial_value = state.free == self.value and not state.added
+        if state.is_counter and has_initial_value:
+            yield self.initial()
 
     def _is_invalid_release(self, state: Permits, n: int) -> bool:
         """Whether `release(n)` raises ValueError. Only in `BoundedSemaphore` does that depend on `state`."""
@@ -91,10 +104,6 @@ class Semaphore(Model):
         taken = dict(state.taken)
         returning = taken.pop(session, 0)
         yield state._replace(free=state.free + returning, taken=tuple(sorted(taken.items())))
-        has_initial_value = state.free == self.value and not state.added
-        if state.is_counter and has_initial_value:
-            # The group may drop such a semaphore. The next caller then creates it anew, no longer as a counter.
-            yield self.initial()
 
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:
         """Gives back the permit of an abandoned acquire, unless that would exceed the bound."""
