@@ -63,19 +63,51 @@ def nothing_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "CONTENTION_S_MAX", 0.0)
 
 
+class ReservableRole(ReadRole):
+    """A read role that a test can keep from the service thread until the next caller has taken it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._changing = threading.RLock()
+        self._reserved_at: int | None = None
+        """The count of acquisitions at which it was reserved."""
+
+    def reserve(self) -> bool:
+        """Returns False if the service thread has the role."""
+        with self._changing:
+            if self.with_service:
+                return False
+            self._reserved_at = self.acquisitions
+            return True
+
+    def take(self) -> bool:
+        with self._changing:
+            return self._reserved_at != self.acquisitions and super().take()
+
+    def leave(self) -> None:
+        with self._changing:
+            super().leave()
+
+
+@pytest.fixture(autouse=True)
+def reservable_roles(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dthreading._client.connection.link, "ReadRole", ReservableRole)
+
+
 @pytest.fixture
 def client(fake: Fake, make_client: MakeClient) -> Client:
     """No keepalive is due in a test."""
     return make_client(fake, lease=LONG_S)
 
 
-def role_of(client: Client) -> ReadRole:
+def role_of(client: Client) -> ReservableRole:
     link = client._service.dialer.link
     assert link is not None
+    assert isinstance(link.role, ReservableRole)
     return link.role
 
 
-def leave_to_callers(client: Client, lock: Target) -> ReadRole:
+def leave_to_callers(client: Client, lock: Target) -> ReservableRole:
     """Makes calls until the service thread leaves reading to the callers."""
 
     def lingers() -> bool:
@@ -87,11 +119,20 @@ def leave_to_callers(client: Client, lock: Target) -> ReadRole:
     return role_of(client)
 
 
+def leave_to_next_caller(client: Client, lock: Target) -> ReadRole:
+    """As `leave_to_callers`, and makes sure that the next call on `lock` reads its own answer.
+
+    A caller sends before it takes the role. If the service thread is still awake, it could take the role in between.
+    """
+    until(lambda: leave_to_callers(client, lock).reserve())
+    return role_of(client)
+
+
 def parked_reader(fake: Fake, client: Client, name: str) -> Caller:
     """Returns a caller that has the read role, and waits for a lock that another client holds."""
     lock = target(name)
     fake.state.lock(name).holder = (1, 1, 1)
-    role = leave_to_callers(client, lock)
+    role = leave_to_next_caller(client, lock)
     caller = Caller(client, lock, "acquire", (True, 1), ACQUIRE)
     until(lambda: fake.state.things[name].waiting and role.reader is not None)
     return caller
@@ -298,7 +339,7 @@ def test_signal_handler_can_call_while_its_thread_reads(fake: Fake, client: Clie
         grant(fake, "orders")
 
     on_signal(handle)
-    role = leave_to_callers(client, lock)
+    role = leave_to_next_caller(client, lock)
     connections = fake.connections
     poker = poke(lambda: fake.state.things["orders"].waiting and role.reader is not None)
     # The outer call is woken through its lock, and would otherwise return only at its timeout.
@@ -338,7 +379,7 @@ def test_signal_handler_call_during_other_threads_write_completes(
     on_signal(handle)
     jobs = target("jobs")
     client.call(jobs, "echo", (0,), READ)  # attaches it, so that the next caller writes its own frame
-    role = leave_to_callers(client, lock)
+    role = leave_to_next_caller(client, lock)
     link = client._service.dialer.link
     assert link is not None
     writing, thread = threading.Event(), threading.Thread(target=write)
@@ -356,7 +397,7 @@ def test_nested_call_during_reply_handling_uses_new_connection(
 ) -> None:
     """A finalizer may call while the outer call has read frames that no other thread can see."""
     lock = target()
-    leave_to_callers(client, lock)
+    leave_to_next_caller(client, lock)
     connections = fake.connections
     inside: list[Any] = []
     real = Link.receive
@@ -384,7 +425,7 @@ def test_ctrl_c_during_read_keeps_connection(fake: Fake, client: Client, on_sign
         raise KeyboardInterrupt
 
     on_signal(handle)
-    role = leave_to_callers(client, lock)
+    role = leave_to_next_caller(client, lock)
     connections = fake.connections
     poker = poke(lambda: fake.state.things["orders"].waiting and role.reader is not None)
     with pytest.raises(KeyboardInterrupt):
@@ -400,7 +441,7 @@ def test_signal_handler_error_during_decoding_propagates(
 ) -> None:
     """A TimeoutError from a handler of `signal.alarm` must not be mistaken for invalid bytes."""
     lock = target()
-    leave_to_callers(client, lock)
+    leave_to_next_caller(client, lock)
     alarms = [TimeoutError("alarm")]
     real = codec.unpackb
 
