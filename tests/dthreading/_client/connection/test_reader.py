@@ -147,7 +147,7 @@ def grant(fake: Fake, name: str) -> None:
 
 def test_single_caller_reads_without_waking_service_thread(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     lock = target()
-    role = leave_to_callers(client, lock)
+    role = leave_to_next_caller(client, lock)
     wakes: list[int] = []
     monkeypatch.setattr(client._service, "wake", lambda: wakes.append(1))
     before = role.acquisitions
@@ -319,8 +319,10 @@ def poke(condition: Callable[[], Any]) -> threading.Thread:
     """Sends a signal to the main thread once `condition` holds."""
 
     def run() -> None:
-        until(condition)
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+        try:
+            until(condition)
+        finally:  # only the signal ends the main thread's wait, so the test would hang instead of failing
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
 
     thread = threading.Thread(target=run)
     thread.start()
