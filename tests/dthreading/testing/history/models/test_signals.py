@@ -5,6 +5,9 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading.testing.history import History
+from dthreading.testing.history.linearizability import Verdict
+
 
 @pytest.mark.parametrize("permits", [1, 2])
 def test_semaphore_grants_at_most_its_permits(history_of, permits):
@@ -65,6 +68,21 @@ def test_semaphore_may_stop_acting_as_counter_only_at_its_initial_value(history_
     history.session_lost("C")
     history.call("D", "acquire", gives=True)
     assert history.is_valid() is is_initial
+
+
+def test_semaphore_that_may_be_forgotten_needs_no_higher_limit():
+    """The search tries all 256 subsets of the acquires, and would try each once more for a forgotten semaphore."""
+    history = History()
+    history.declare("slots", "Semaphore", 20)
+    history.returned(history.invoke("A", "slots", "acquire"), True)
+    history.returned(history.invoke("B", "slots", "release"))
+    slow = history.invoke("B", "slots", "value")
+    for call in [history.invoke(process, "slots", "acquire") for process in "CDEFGHIJ"]:
+        history.returned(call, True)
+    history.returned(slow, 20)
+    history.session_lost("A")
+    _, finding = history.judge("slots", configurations_max=300)
+    assert finding.verdict is Verdict.LINEARIZABLE
 
 
 @pytest.mark.parametrize("seen", [True, False])
