@@ -290,6 +290,8 @@ def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MA
 
     """
     finding = _Search(model, calls, most, ends_idle=settled).run()
+    if finding.verdict is Verdict.VIOLATION and (complete := model.with_rare_steps()) is not None:
+        return search(complete, calls, most=most, settled=settled)
     if finding.culprit is None:
         return finding
     return _shorten(model, calls, finding, most)

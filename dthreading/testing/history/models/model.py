@@ -120,6 +120,13 @@ class Model:
         owner = call.session if call.session in self.ending else ""
         return (call.operation, call.outcome, owner, freeze(call.arguments))
 
+    def with_rare_steps(self) -> Model | None:
+        """Returns the complete model, if this one leaves out rare steps to keep the search small.
+
+        A violation counts only if the search finds it with the complete model too.
+        """
+        return None
+
     def estimates(self, calls: Calls) -> Estimates:
         """Guesses when some of the calls took effect. They only guide the search, and may be wrong."""
         return {}

@@ -7,6 +7,7 @@ The model of Barrier is re-exported, since the table of kinds names this module 
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -39,6 +40,15 @@ class Semaphore(Model):
     def __init__(self, value: int = 1, *_: object) -> None:
         super().__init__()
         self.value = value
+        self._has_rare_steps = False
+        """Whether the group may forget the semaphore between any two calls, and not only at the end of a session."""
+
+    def with_rare_steps(self) -> Semaphore | None:
+        if self._has_rare_steps or not self.ending:  # if no session ends, it makes no difference
+            return None
+        complete = copy.copy(self)
+        complete._has_rare_steps = True  # noqa: SLF001 - an instance of this class
+        return complete
 
     def initial(self) -> Permits:
         return Permits(free=self.value, taken=(), is_counter=False)
@@ -76,10 +86,14 @@ class Semaphore(Model):
     def _as_found(self, state: Permits) -> Iterable[Permits]:
         """The states in which the next caller may find the semaphore.
 
-        The group forgets one that has its initial value once its last proxy is gone, which a history does not show.
-        The next caller then creates it anew, no longer as a counter.
+        The group may have forgotten it when its last proxy went, which a history does not show.
         """
         yield state
+        if self._has_rare_steps:
+            yield from self._forgotten(state)
+
+    def _forgotten(self, state: Permits) -> Iterable[Permits]:
+        """The group forgets an unused semaphore that has its initial value. A caller creates it anew, as no counter."""
         has_initial_value = state.free == self.value and not state.added
         if state.is_counter and has_initial_value:
             yield self.initial()
@@ -104,6 +118,7 @@ class Semaphore(Model):
         taken = dict(state.taken)
         returning = taken.pop(session, 0)
         yield state._replace(free=state.free + returning, taken=tuple(sorted(taken.items())))
+        yield from self._forgotten(state)
 
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:
         """Gives back the permit of an abandoned acquire, unless that would exceed the bound."""
