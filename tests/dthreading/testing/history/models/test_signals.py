@@ -70,19 +70,44 @@ def test_semaphore_may_stop_acting_as_counter_only_at_its_initial_value(history_
     assert history.is_valid() is is_initial
 
 
-def test_semaphore_that_may_be_forgotten_needs_no_higher_limit():
-    """The search tries all 256 subsets of the acquires, and would try each once more for a forgotten semaphore."""
-    history = History()
-    history.declare("slots", "Semaphore", 20)
+def add_overlapping_acquires(history, *, value_seen):
+    """The search tries all 256 subsets of the acquires, and each once more if it allows for a forgotten semaphore."""
     history.returned(history.invoke("A", "slots", "acquire"), True)
     history.returned(history.invoke("B", "slots", "release"))
     slow = history.invoke("B", "slots", "value")
     for call in [history.invoke(process, "slots", "acquire") for process in "CDEFGHIJ"]:
         history.returned(call, True)
-    history.returned(slow, 20)
+    history.returned(slow, value_seen)
     history.session_lost("A")
+
+
+def test_semaphore_that_may_be_forgotten_needs_no_higher_limit():
+    history = History()
+    history.declare("slots", "Semaphore", 20)
+    add_overlapping_acquires(history, value_seen=20)
     _, finding = history.judge("slots", configurations_max=300)
     assert finding.verdict is Verdict.LINEARIZABLE
+
+
+def test_violation_of_semaphore_that_may_be_forgotten_needs_no_higher_limit():
+    history = History()
+    history.declare("slots", "Semaphore", 20)
+    add_overlapping_acquires(history, value_seen=99)
+    with pytest.raises(AssertionError, match=r"! #3 B: slots.value\(\) -> 99"):
+        history.check(configurations_max=300)
+
+
+def test_call_that_a_forgotten_semaphore_explains_is_not_blamed_at_the_limit():
+    history = History()
+    history.declare("slots", "Semaphore", 20)
+    history.returned(history.invoke("X", "slots", "acquire"), True)
+    history.returned(history.invoke("Y", "slots", "release"))
+    history.returned(history.invoke("Z", "slots", "acquire"), True)
+    history.session_lost("Z")
+    history.returned(history.invoke("Y", "slots", "value"), 20)  # Z's permit has returned, so it was no counter
+    add_overlapping_acquires(history, value_seen=20)
+    _, finding = history.judge("slots", configurations_max=100)
+    assert finding.verdict is Verdict.UNDECIDED
 
 
 @pytest.mark.parametrize("seen", [True, False])
