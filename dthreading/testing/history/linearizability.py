@@ -290,11 +290,27 @@ def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MA
 
     """
     finding = _Search(model, calls, most, ends_idle=settled).run()
-    if finding.verdict is Verdict.VIOLATION and (complete := model.with_rare_steps()) is not None:
-        return search(complete, calls, most=most, settled=settled)
-    if finding.culprit is None:
+    if finding.verdict is not Verdict.VIOLATION:
         return finding
-    return _shorten(model, calls, finding, most)
+    complete = model.with_rare_steps()
+    if complete is None:
+        return _shorten(model, calls, finding, most)
+    repeated = search(complete, calls, most=most, settled=settled)
+    if repeated.verdict is not Verdict.UNDECIDED:
+        return repeated
+    # The complete model needs more configurations, and that alone must not hide a violation. So the first finding
+    # stands, unless the rare steps are known to explain its culprit.
+    finding = _shorten(model, calls, finding, most)
+    if finding.culprit is not None and _explains(complete, calls, finding.culprit, most):
+        return repeated
+    return finding
+
+
+def _explains(model: Model, calls: Sequence[Call], culprit: Call, configurations_max: int) -> bool:
+    """Whether the search finds an order for the prefix of the history that ends when `culprit` returns."""
+    assert culprit.returned is not None
+    prefix = beginning(calls, culprit.returned)
+    return _Search(model, prefix, configurations_max, ends_idle=False).run().verdict is Verdict.LINEARIZABLE
 
 
 def _shorten(model: Model, calls: Sequence[Call], finding: Finding, configurations_max: int) -> Finding:
@@ -303,6 +319,8 @@ def _shorten(model: Model, calls: Sequence[Call], finding: Finding, configuratio
     The search of the whole history knew the later answers of pending calls, and may have blamed too early a call
     because of them. If a prefix is not linearizable, no longer prefix is, so bisection finds the shortest.
     """
+    if finding.culprit is None:
+        return finding  # a lost wake-up shows only at the end of the whole history
     ends = sorted(call.returned for call in calls if call.is_settled and call.returned is not None)
 
     def judge(end: int) -> Finding:

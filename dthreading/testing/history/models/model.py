@@ -123,7 +123,7 @@ class Model:
     def with_rare_steps(self) -> Model | None:
         """Returns the complete model, if this one leaves out rare steps to keep the search small.
 
-        A violation counts only if the search finds it with the complete model too.
+        Before it reports a violation, the search tries to explain the history with the complete model.
         """
         return None
 
