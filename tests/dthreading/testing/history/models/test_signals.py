@@ -97,6 +97,21 @@ def test_violation_of_semaphore_that_may_be_forgotten_needs_no_higher_limit():
         history.check(configurations_max=300)
 
 
+def test_violation_of_semaphore_that_may_be_forgotten_names_its_first_culprit_near_the_limit():
+    history = History()
+    history.declare("slots", "Semaphore", 20)
+    history.returned(history.invoke("A", "slots", "acquire"), True)
+    history.returned(history.invoke("B", "slots", "release"))
+    refused = [history.invoke(process, "slots", "acquire", (False,)) for process in "XY"]
+    for call in [history.invoke(process, "slots", "acquire") for process in "CDEFGHIJ"]:
+        history.returned(call, True)
+    history.session_lost("A")
+    for call in refused:
+        history.returned(call, False)
+    with pytest.raises(AssertionError, match=r"! #3 X: slots.acquire"):
+        history.check(configurations_max=1000)
+
+
 def test_call_that_a_forgotten_semaphore_explains_is_not_blamed_at_the_limit():
     history = History()
     history.declare("slots", "Semaphore", 20)
