@@ -281,10 +281,12 @@ class _Search:
 def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MAX, settled: bool = False) -> Finding:
     """Looks for an order of `calls` that `model` explains.
 
+    If there is none, and the model has left out rare steps, a second search includes them.
+
     Args:
         model: the model of the object that was called. Used for this search only.
         calls: in any order.
-        most: how many configurations to try before giving up.
+        most: how many configurations each search tries before giving up.
         settled: the program is idle at the end of the history. So a call that has not returned must be unable to go
             on, or a wake-up was lost.
 
@@ -292,17 +294,17 @@ def search(model: Model, calls: Sequence[Call], *, most: int = CONFIGURATIONS_MA
     finding = _Search(model, calls, most, ends_idle=settled).run()
     if finding.verdict is not Verdict.VIOLATION:
         return finding
-    complete = model.with_rare_steps()
-    if complete is None:
-        return _shorten(model, calls, finding, most)
-    repeated = search(complete, calls, most=most, settled=settled)
-    if repeated.verdict is not Verdict.UNDECIDED:
-        return repeated
-    # The complete model needs more configurations, and that alone must not hide a violation. So the first finding
-    # stands, unless the rare steps are known to explain its culprit.
+    lenient = model.with_rare_steps()
     finding = _shorten(model, calls, finding, most)
-    if finding.culprit is not None and _explains(complete, calls, finding.culprit, most):
-        return repeated
+    if lenient is None:
+        return finding
+    lenient_finding = search(lenient, calls, most=most, settled=settled)
+    if lenient_finding.verdict is Verdict.LINEARIZABLE:
+        return lenient_finding
+    # The lenient model needs more configurations, so its search may give up or blame too late a call. The first finding
+    # therefore stands, unless the rare steps are known to explain its culprit.
+    if finding.culprit is not None and _explains(lenient, calls, finding.culprit, most):
+        return lenient_finding
     return finding
 
 

@@ -121,9 +121,9 @@ class Model:
         return (call.operation, call.outcome, owner, freeze(call.arguments))
 
     def with_rare_steps(self) -> Model | None:
-        """Returns the complete model, if this one leaves out rare steps to keep the search small.
+        """Returns a model that also has the rare steps which this one leaves out to keep the search small.
 
-        Before it reports a violation, the search tries to explain the history with the complete model.
+        It is called after `prepare`, and returns None if this model leaves nothing out.
         """
         return None
 

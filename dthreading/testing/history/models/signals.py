@@ -37,18 +37,19 @@ class Permits(NamedTuple):
 class Semaphore(Model):
     """`threading.Semaphore(value)`. A session's permits return at its end, unless it is used as a counter."""
 
+    _has_rare_steps = False
+    """Whether the group may forget the semaphore between any two calls, and not only at the end of a session."""
+
     def __init__(self, value: int = 1, *_: object) -> None:
         super().__init__()
         self.value = value
-        self._has_rare_steps = False
-        """Whether the group may forget the semaphore between any two calls, and not only at the end of a session."""
 
     def with_rare_steps(self) -> Semaphore | None:
         if self._has_rare_steps or not self.ending:  # if no session ends, it makes no difference
             return None
-        complete = copy.copy(self)
-        complete._has_rare_steps = True  # noqa: SLF001 - an instance of this class
-        return complete
+        lenient = copy.copy(self)
+        lenient._has_rare_steps = True  # noqa: SLF001 - an instance of this class
+        return lenient
 
     def initial(self) -> Permits:
         return Permits(free=self.value, taken=(), is_counter=False)
