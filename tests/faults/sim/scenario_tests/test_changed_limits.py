@@ -20,3 +20,10 @@ def test_changed_limits_agree_with_reference_model(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(100, 116))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
     LimitsSimulation(plan_of(seed)).run()
+
+
+@pytest.mark.deep
+def test_permit_is_released_through_an_attachment_that_two_proxies_share() -> None:
+    simulation = LimitsSimulation(plan_of(1987472400))
+    simulation.run()
+    assert simulation.kernel.seen["limits: another proxy kept the attachment"]

@@ -33,3 +33,11 @@ def test_permanent_queue_becomes_temporary_only_without_a_backlog() -> None:
 @pytest.mark.parametrize("seed", [2, 4, 8, 10])
 def test_invariants_hold_under_faults(seed: int) -> None:
     RunsSimulation(plan_of(seed)).run()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", [1987472390, 1987472415])
+def test_process_that_gives_up_its_session_early_still_begins_a_new_run(seed: int) -> None:
+    simulation = RunsSimulation(plan_of(seed))
+    simulation.run()
+    assert simulation.kernel.seen["runs: a new one began"]
