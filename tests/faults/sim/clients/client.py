@@ -57,6 +57,8 @@ class SimulatedClient:
         """How many of the next answers are interrupted just before they reach their threads."""
         self.lost = 0
         self.calls = 0
+        self.jumped_s = 0.0
+        """The sum of its clock's jumps."""
         self._kernel = kernel
         self._ttl_ms = ttl_ms
         drawn = rng.choice((*RATES, rng.uniform(*RATES)))
@@ -117,6 +119,7 @@ class SimulatedClient:
     def jump(self, span_us: int) -> None:
         """Make its clock jump forward."""
         self._offset += span_us / 1_000_000
+        self.jumped_s += span_us / 1_000_000
         self._wake()
 
     def disconnect(self, *, silently: bool = False, avoiding: bool = False) -> None:

@@ -86,7 +86,8 @@ class Runs(Workload):
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         began = client.now()
         self._began_us[client.name] = self.scene.kernel.now_us
-        client.send_notes(lambda: Note(client.name, age_ms=int(1000 * (client.now() - began))))
+        # A jump only serves to end a lease early. A real process's age grows only by time that has passed.
+        client.send_notes(lambda: Note(client.name, age_ms=int(1000 * (client.now() - client.jumped_s - began))))
         module = f"module{int(rng.random() < 0.2)}"
         unnamed = calls.Target("simulated", f"{module}.items", "SimpleQueue", (), int(Lifetime.AUTOMATIC))
         unnamed.owner = module
