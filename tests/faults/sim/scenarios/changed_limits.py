@@ -26,6 +26,8 @@ from tests.faults.sim.scenarios import kept_locks, user_programs
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from tests.faults.sim.workloads.base import Scene
+
 __all__ = ["LimitsSimulation", "plan_of"]
 
 FAULTS_US: Final = 8_000_000
@@ -47,6 +49,11 @@ def plan_of(seed: int) -> Plan:
 
 class Releases(Program):
     """Each iteration acts as a release of a program with its own limit, and uses a named or unnamed object."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._in_use: dict[int, Any] = {}
+        """The proxies of the iterations that are under way, by their id."""
 
     def _make(self, rng: random.Random, name: str, limit: int) -> Any:
         """Make the object. A limit of 0 is left out."""
@@ -70,6 +77,7 @@ class Releases(Program):
             limited._proxy_set_name(Name(limited.name, Lifetime.AUTOMATIC), limited._proxy_target.arguments)
         limited._proxy_resolve()  # this takes a real lock, under which no thread may be suspended
         proxies.append(limited)
+        self._in_use[id(limited)] = limited
         for _ in range(rng.choice((2, 8))):
             try:
                 if rng.random() < 0.05:
@@ -84,9 +92,17 @@ class Releases(Program):
                 process.sleep(0.05)
             except LOSSES:
                 pass
+        self._drop(process, limited)
+
+    def _drop(self, process: Process, limited: Any) -> None:
+        """Act as if the proxy had been collected. One that has used a kept semaphore may share its attachment."""
         if (kept := limited._proxy_taken.kept) is not None:
             kept.close()
-        process.forget(limited._proxy_target)
+        del self._in_use[id(limited)]
+        if any(other._proxy_target is limited._proxy_target for other in self._in_use.values()):
+            process.saw("limits: another proxy kept the attachment")
+        else:
+            process.forget(limited._proxy_target)
 
 
 class Semaphores(Releases):
