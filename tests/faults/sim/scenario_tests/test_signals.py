@@ -35,3 +35,8 @@ def test_invariants_hold_for_further_seeds(seed: int) -> None:
 @pytest.mark.deep
 def test_waiter_that_is_paused_again_while_it_gives_a_permit_back_logs_the_loss() -> None:
     assert run_group(4439910, Options("signals")).kernel.seen["signals: a permit could not be given back"]
+
+
+@pytest.mark.deep
+def test_forgotten_semaphore_gains_the_permit_of_a_holder_that_dies_before_a_release() -> None:
+    assert run_group(1987472493, Options("signals")).kernel.seen["signals: a permit returned before the first release"]
