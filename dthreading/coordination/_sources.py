@@ -3,6 +3,9 @@
 
 A *mark* identifies the state that a follower has last given, and is None before the first. It is never changed in
 place, so the calls may be abandoned at any point.
+
+For a method, the call waits until that has another result. For a `Dict` it waits for any change, and then reads the
+entries that were written since. A loop's calls are tied to one session, so that it notices a loss, and starts afresh.
 """
 
 # ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names

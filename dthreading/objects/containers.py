@@ -2,6 +2,8 @@
 """What the proxy of a subclass of dict, list, set or deque has beyond that of any other class.
 
 It derives from none of them, since C code would then read and write a second, empty storage.
+
+The worker stores such a container as its items and attributes, whatever its base's `__reduce__` says.
 """
 
 # ruff: noqa: SLF001 - a proxy's members are private only to avoid users' names

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chooses the version of a class that runs an object, and takes the calls of the versions which that one serves."""
+"""Chooses the version of a class that runs an object, and takes the calls of the versions which that one serves.
+
+The programs of a served version stay attached, and their calls carry their version.
+"""
 
 from __future__ import annotations
 

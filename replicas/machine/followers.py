@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Followers of methods: the calls of `follow` loops, which wait in the leader's worker without a log entry.
 
+If they were all logged, each change would add an entry for every loop.
+
 The leader notes them at their objects and sessions, where listings and quotas count them as waiters. They are no part
 of the replicated state, so no entry's outcome may depend on them.
 

@@ -3,6 +3,9 @@
 
 A former class is needed while its programs are served, or while an object has state that it wrote. The others are
 dropped at the next change of the class.
+
+Former classes are kept in a reserved namespace, so that a worker can translate their state. Below machine version 7,
+the leader logs that as ordinary entries.
 """
 
 from __future__ import annotations

@@ -1,5 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The election timer: which leader was heard, how long ago, and when this replica starts an election."""
+"""The election timer: which leader was heard, how long ago, and when this replica starts an election.
+
+No election times out for a slow disk. A candidate keeps its ballot until a quorum has promised it, or a member reports
+a higher one. A replica whose promise is not durable yet neither stands nor grants a pre-vote. It then waits several
+times as long as that sync took, since the candidate may need further syncs. The wait is bounded, and ends when the
+replica hears a leader.
+"""
 
 from __future__ import annotations
 

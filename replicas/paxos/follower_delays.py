@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Measures how long a leader's followers take to store an entry, so that the leader can compare its own disk."""
+"""Measures how long a leader's followers take to store an entry, so that the leader can compare its own disk.
+
+A leader hands over for its disk only if that is much slower than the quickest follower has recently been. Of the
+followers with the most entries, it then chooses the one that stored them first. Whether a follower is reachable is
+judged only by its answers to heartbeats, which wait for no disk.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 
 A count of entries would say nothing, since a thousand of them may be a few bytes or gigabytes. So the follower notes
 the leader's last chosen slot as its *target*, and measures how long it takes to apply that. Then it notes the next one.
+
+A member that answers heartbeats may still store nothing. The result decides only what the follower reports, as in
+`status` and `/readyz`, and never a vote.
 """
 
 from __future__ import annotations

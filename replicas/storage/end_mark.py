@@ -6,7 +6,17 @@ is durable, and is never synced itself. So whatever a power cut leaves of it, it
 
     the fields of `End` | CRC32 of the incarnation and the fields
 
+A replica whose log is behind its mark refuses to start. There are two exceptions for a lone replica, so the mark
+records whether the replica had peers, which a shortened log may not show:
+
+- If its snapshot covers the lost slots, it has lost nothing, and starts.
+- It may have run while its log, and then its mark, were copied. So it warns and starts, unless it has stopped cleanly,
+  or the marked segment is missing or short. The embedded replica's exit when idle does not count as a clean stop, since
+  it may happen during any copy. Fences then jump, as after a restore (`daemon/disk/unclean_end.py`).
+
 A mark that is missing, unreadable or unwritable is ignored. So is one that a former replica left in the directory.
+Releases up to 0.10.0 leave the mark as it is, which only makes it older. Without a current mark, only a segment that is
+cut short shows a loss. A replica with peers then refuses to start, and a lone one warns.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 """The runs that a process has joined.
 
 A *run* keeps the unnamed objects of a module while any process uses them. The group counts the sessions in a run, so
-each later session of this process has to join it again.
+each later session of this process has to join it again. On servers, a client with runs therefore reopens a lost
+session at once.
 """
 
 from __future__ import annotations

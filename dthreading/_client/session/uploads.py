@@ -3,6 +3,10 @@
 
 Such a frame may wait in either end's kernel although the outbox is empty, and an exit would lose it. A call that the
 group has reported as parked has been read, and delays nothing.
+
+So if an item's acknowledgement may be behind uploads, an exiting process empties its outbox, sends a keepalive, and
+waits for the answer. An acknowledgement that left with no upload ahead needs no such confirmation, unless the client
+has reconnected since.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The marks that a call may put around a method's name, after its version.
 
-A worker of 0.10.0 takes a mark for a part of the name. So it refuses the call, and runs nothing.
+A worker of 0.10.0 takes a mark for a part of the name. So it refuses the call, and runs nothing, and marks need no
+machine version. If a worker refuses a mark that only asks for a check, the client repeats the call without it.
 """
 
 from typing import Final
@@ -36,7 +37,7 @@ ARGUMENT_CHANGED: Final = b"\xc1"
 CHECK_OBJECT: Final = "!"
 """A suffix that asks whether the method changes its object in a generator, or before it raises.
 
-It stands before any `CHECK_ARGUMENTS`. A worker of 0.11.0 refuses it.
+Calls of generator methods always have it. It stands before any `CHECK_ARGUMENTS`. A worker of 0.11.0 refuses it.
 """
 
 OBJECT_CHANGED: Final = 2 * ARGUMENT_CHANGED

@@ -2,7 +2,8 @@
 """Saves and loads the snapshots that `DatabaseLog` asks for, on threads, and keeps their outcome for the status.
 
 An upload may take minutes, so it leaves the snapshots' thread free for backups and for later snapshots. Each of those
-replaces the previous one in the storage, and only the newest is uploaded next.
+replaces the previous one in the storage, and only the newest is uploaded next. The end of the leader's term abandons
+the upload.
 
 A failover of the database may lose the end of the log. The last leader then *gives back* the lost entries by saving its
 snapshot. Any other replica has to *renew* the group, which ends all sessions.

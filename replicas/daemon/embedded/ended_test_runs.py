@@ -2,7 +2,7 @@
 """Finds the classes that test runs have left in the embedded group.
 
 Each test run has namespaces of its own, and registers its classes there. Its objects end with it, but its classes would
-add up to `CLASSES_MAX`.
+add up to `CLASSES_MAX`. A client that still needs a forgotten class registers it again.
 """
 
 from __future__ import annotations

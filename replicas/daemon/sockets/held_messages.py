@@ -4,6 +4,10 @@
 One reply for each call slot costs little: the replicated state keeps that of a logged call anyway, and the reads of a
 full connection are put off (`read_backlog.py`). A client reuses a call slot only after reading its reply, so only the
 other messages count towards the limit.
+
+If they were encoded at once, a burst of large answers could fill the replica's memory, and delay its heartbeats until
+others elect a new leader. Messages are held in order. Only the renewal of a lease and news of the leader overtake them
+(`clients.py`).
 """
 
 from __future__ import annotations

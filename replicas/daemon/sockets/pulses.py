@@ -6,6 +6,9 @@ and wait for no disk, so normally only a dead link or a paused peer stops them. 
 new connection, which only a running peer answers. A link that stays silent although its probe is answered is dead.
 
 Silence is counted in checks, not in seconds, so that a pause of this process does not count.
+
+A timeout alone would also end links that are merely slow. Below machine version 9 a peer may send no pulses, so a link
+is checked only after its first one.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 """Lists objects for operators in slices, if the state has too many to search them in one step.
 
 One pass over a million objects takes longer than the election timeout, and the replica would send no heartbeats.
+
+A long search sends its asker a message now and then, so that the waiting command does not time out.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 
 Commands are held back briefly for two reasons: nobody is waiting for their answers (`EarlyReleases`), or more commands
 are about to come (`Gathering`).
+
+A *round* is one iteration of a replica's loop with one sync, and costs as much as several commands.
 """
 
 from __future__ import annotations

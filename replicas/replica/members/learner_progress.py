@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Measures how fast a learner catches up, and describes its progress to operators."""
+"""Measures how fast a learner catches up, and describes its progress to operators.
+
+A learner is promoted when it is near the end of the log, and no entry that admits or dismisses a learner is waiting to
+be applied.
+"""
 
 from __future__ import annotations
 
