@@ -4,13 +4,16 @@
 from __future__ import annotations
 
 import gc
+import subprocess
+import sys
 from typing import Any
 
 import numpy as np
 import pytest
 
 from dthreading.errors import LimitExceeded, ObjectMismatch
-from dthreading.objects import items, named, replicated, reset, within
+from dthreading.objects import items, named, ready, replicated, reset, within
+from dthreading.objects.bundling.bundler import pack, plain_class
 from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
 from dthreading.testing.local.local_group import LocalGroup
 from tests.dthreading.objects.ready_helpers import Picture, group, later
@@ -257,3 +260,28 @@ def test_fractional_rate_stretches_the_period(group: LocalGroup, calls: float, b
     assert admitted(limiter) == 0
     later(group, 101)
     assert admitted(limiter) == burst
+
+
+# --- packing
+
+
+@pytest.mark.parametrize("name", ready.__all__)
+def test_class_can_be_packed(name: str) -> None:
+    """`@replicated` checks users' classes in this way, and leaves these to this test."""
+    cls = plain_class(getattr(ready, name))
+    assert pack(cls).program.name == pack(cls, is_exact=False).program.name == f"{ready.__name__}.{name}"
+
+
+def test_import_packs_no_class_and_first_use_opens_no_file() -> None:
+    program = """
+import sys
+from unittest import mock
+import dthreading.objects
+with mock.patch("dthreading.objects.pack", side_effect=AssertionError):
+    from dthreading.objects.ready import Claim
+opened = []
+sys.addaudithook(lambda event, arguments: opened.append(arguments[0]) if event == "open" else None)
+assert Claim._shared_known.digest
+assert not opened, opened
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=300)
