@@ -135,3 +135,16 @@ def test_invalid_options_are_usage_errors(pytester: pytest.Pytester, options: li
     result = pytester.runpytest_subprocess(*options)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     assert message in result.stderr.str()
+
+
+REWRITTEN = """
+def test_modules():
+    assert "@pytest_ar" in globals()
+    assert "@pytest_ar" not in vars(dthreading.queue)
+"""
+
+
+def test_asserts_of_the_package_are_not_rewritten(pytester: pytest.Pytester) -> None:
+    """Rewriting compiles each module anew. pytest marks the package for that only if it is installed from a wheel."""
+    pytester.makepyfile(as_from_wheel="import pytest; pytest.register_assert_rewrite('dthreading')")
+    run(pytester, REWRITTEN, "-p", "as_from_wheel", passed=1)
