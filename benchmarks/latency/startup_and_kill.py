@@ -3,12 +3,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
+import resource
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgpack
@@ -19,6 +23,8 @@ from tests.system.programs import Group, Programs
 
 FIRST_LOCK_MS_MAX = 35
 DEATH_S_MAX = 0.1
+READY_MADE_RATIO_MAX = 2.5
+IN_TEST_RATIO_MAX = 2
 
 FIRST = """
 import time
@@ -30,6 +36,28 @@ loaded = time.process_time()
 with lock:
     print(imported - began, loaded - imported, time.process_time() - loaded)
 """
+
+LOCK_JOB = "import dthreading\nwith dthreading.Lock(name='job'): pass"
+READY_MADE_JOBS = {
+    "Claim": "from dthreading.objects import named, ready\nnamed('day', ready.Claim).take(1)",
+    "Election": "from dthreading.coordination import Election, named\nwith named('leader', Election).leading(): pass",
+}
+
+TEST = """
+import time
+
+def test_lock():
+    began = time.process_time()
+    import dthreading
+    with dthreading.Lock(name="first"):
+        print("CPU time:", time.process_time() - began)
+
+if __name__ == "__main__":
+    test_lock()
+"""
+
+AS_FROM_WHEEL = "import pytest; pytest.register_assert_rewrite('dthreading')"
+"""A plugin that does for an editable installation what pytest does for the packages of a plugin's wheel."""
 
 HOLDS = """
     lock = threading.Lock(name="held")
@@ -43,12 +71,14 @@ def run(options: Options) -> Section:
     section = Section("Process start-up, and a killed lock holder")
     section.notes.append(
         "CPU time of a process that imports dthreading, creates its first lock, which loads the modules that a call"
-        " needs, and acquires it. Then the time from the SIGKILL of a lock's holder until a waiter has it, on"
-        " the replicas' own machine."
+        " needs, and acquires it; of whole jobs with a ready-made class; and of the first lock under pytest. Then the"
+        " time from the SIGKILL of a lock's holder until a waiter has it, on the replicas' own machine."
     )
     with group(memory=False) as cluster:
         firsts = [(*parts, sum(parts)) for parts in _firsts(cluster, options.pick(20, 2))]
         imports, loads, takes, together = (1000 * statistics.median(times) for times in zip(*firsts, strict=True))
+        lock_s, *ready_made_s = _jobs(cluster, options.pick(10, 1))
+        outside_s, in_test_s = _outside_and_in_test(cluster, options.pick(10, 1))
         deaths = _deaths(cluster, options.pick(15, 2))
     death = statistics.median(deaths)
     section.goal(
@@ -58,6 +88,22 @@ def run(options: Options) -> Section:
         measured=f"{together:.1f} ms",
         floor="none: absolute",
         at_most=FIRST_LOCK_MS_MAX,
+    )
+    section.goal(
+        "a job with a `Claim` or an `Election`, whichever costs more: CPU",
+        max(ready_made_s) / lock_s,
+        "x",
+        measured=f"{1000 * max(ready_made_s):.0f} ms",
+        floor=f"a job with a `Lock`: {1000 * lock_s:.0f} ms",
+        at_most=READY_MADE_RATIO_MAX,
+    )
+    section.goal(
+        "the import and the first shared lock in a test: CPU",
+        in_test_s / outside_s,
+        "x",
+        measured=f"{1000 * in_test_s:.0f} ms",
+        floor=f"outside pytest: {1000 * outside_s:.0f} ms",
+        at_most=IN_TEST_RATIO_MAX,
     )
     section.goal(
         "time from killing a holder until a waiter has the lock",
@@ -83,15 +129,62 @@ def _firsts(cluster: Cluster, count: int) -> list[list[float]]:
     """
     assert msgpack.__file__ is not None
     places = os.pathsep.join(map(str, (ROOT, Path(msgpack.__file__).parent.parent)))
-    command = [sys.executable, "-S", "-c", FIRST]
+    with _caching_bytecode(cluster) as environment:
+        outputs = [_output(["-S", "-c", FIRST], {**environment, "PYTHONPATH": places}) for _ in range(count + 1)]
+    return [[float(word) for word in output.split()] for output in outputs[1:]]  # the first run compiles the modules
+
+
+def _jobs(cluster: Cluster, count: int) -> list[float]:
+    """Return the least CPU time of a whole process with a lock, and then those with each ready-made class."""
+
+    def cpu_s(program: str, environment: dict[str, str]) -> float:
+        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+        _output(["-c", program], environment)
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+    programs = [LOCK_JOB, *READY_MADE_JOBS.values()]
+    with _caching_bytecode(cluster) as environment:
+        turns = [[cpu_s(program, environment) for program in programs] for _ in range(count + 1)]
+    return [min(times) for times in zip(*turns, strict=True)]
+
+
+def _outside_and_in_test(cluster: Cluster, count: int) -> tuple[float, float]:
+    """Return the least CPU time of the first lock in a script, and in a test.
+
+    As in a container, the modules are precompiled, and pytest cannot cache those whose asserts it rewrites.
+    """
+
+    def cpu_s(arguments: list[str], environment: dict[str, str]) -> float:
+        (seconds,) = re.findall(r"CPU time: (\S+)", _output(arguments, environment))
+        return float(seconds)
+
+    with _caching_bytecode(cluster) as environment, tempfile.TemporaryDirectory() as folder:
+        test = Path(folder, "test_lock.py")
+        test.write_text(TEST, encoding="utf-8")
+        Path(folder, "as_from_wheel.py").write_text(AS_FROM_WHEEL, encoding="utf-8")
+        environment["PYTHONPATH"] = folder
+        script, pytest = [str(test)], ["-m", "pytest", "-qs", "-p", "as_from_wheel", str(test)]
+        _output(script, environment)
+        _output([*pytest, "--assert=plain"], environment)
+        environment["PYTHONDONTWRITEBYTECODE"] = "1"
+        turns = [(cpu_s(script, environment), cpu_s(pytest, environment)) for _ in range(count)]
+    outside, in_test = zip(*turns, strict=True)
+    return min(outside), min(in_test)
+
+
+@contextlib.contextmanager
+def _caching_bytecode(cluster: Cluster) -> Iterator[dict[str, str]]:
+    """Yield a client's environment in which modules are compiled only by the first process that imports them."""
     with tempfile.TemporaryDirectory() as compiled:
-        environment = {**cluster.client_environment(), "PYTHONPATH": places, "PYTHONPYCACHEPREFIX": compiled}
+        environment = {**cluster.client_environment(), "PYTHONPYCACHEPREFIX": compiled}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        runs = [
-            subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
-            for _ in range(count + 1)
-        ]
-    return [[float(word) for word in done.stdout.split()] for done in runs[1:]]  # the first run compiles the modules
+        yield environment
+
+
+def _output(arguments: list[str], environment: dict[str, str]) -> str:
+    """Run Python with these arguments, and return what it prints."""
+    return subprocess.check_output([sys.executable, *arguments], env=environment, text=True)
 
 
 def _deaths(cluster: Cluster, count: int) -> list[float]:
