@@ -48,3 +48,8 @@ def test_lock_is_not_kept_beside_another_hold(kind: int) -> None:
 @pytest.mark.parametrize("seed", range(100, 112))
 def test_invariants_hold_for_further_seeds(program: str, seed: int) -> None:
     run(program, seed)
+
+
+@pytest.mark.deep
+def test_two_answers_of_one_entry_may_report_the_same_grant() -> None:
+    run("signalled", 1049865313)
