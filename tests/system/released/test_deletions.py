@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs of this release and the previous one delete objects while their group is upgraded."""
+"""Programs of this release and of 0.11.0, which deletes by a query, delete objects while their group is upgraded."""
 
 from __future__ import annotations
 
@@ -35,9 +35,10 @@ DELETER = """
 """
 
 
-def test_deletions_go_on_during_rolling_upgrade_and_then_become_calls(previous_release, start):
-    with group(previous_release, 3) as cluster:
-        trees = {"old": previous_release, "new": revisions.ROOT}
+def test_deletions_go_on_during_rolling_upgrade_and_then_become_calls(unpacked, start):
+    release = unpacked(revisions.RELEASES["0.11.0"])
+    with group(release, 3) as cluster:
+        trees = {"old": release, "new": revisions.ROOT}
         deleters = [start(cluster, tree)(DELETER.replace("{PROGRAM}", age)) for age, tree in trees.items()]
 
         def check_progress():
