@@ -13,6 +13,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,6 +21,7 @@ from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.messages import Attach, Call, Lifetime, Open
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas import cli
+from replicas.daemon import offline
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.disk.directory_contents import read_directory
 from replicas.daemon.disk.new_group import SLOT_LEAP, make_group
@@ -431,19 +433,51 @@ def test_damaged_member_is_not_recovered_while_the_others_are_a_majority(command
     assert "--join and --replace" in result.output
 
 
-@pytest.mark.parametrize("step", ["begin_snapshot", "form"])
-def test_interrupted_recovery_can_be_repeated(commands: Commands, step: str) -> None:
+def start_on(directory: Path) -> None:
+    with open_storage(parse(["--listen", "unix:/new", "--data-dir", str(directory)], {})):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [(offline, "salvage_directory"), (Storage, "format"), (Storage, "begin_snapshot"), (Storage, "form")],
+)
+def test_interrupted_recovery_is_refused_until_it_is_repeated(commands: Commands, owner: object, step: str) -> None:
     write(commands.old, queue_log())
     flip(commands.old / LOG, b"item-3")
 
-    def interrupt(*_: object) -> None:
-        raise KeyboardInterrupt
-
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Storage, step, interrupt)
+        patch.setattr(owner, step, Mock(side_effect=KeyboardInterrupt))
         assert commands.recover().code == cli.INTERRUPTED
+    for use in start_on, state:
+        with pytest.raises(FatalError, match=r"has not finished\. Repeat that command"):
+            use(commands.new)
     assert commands.recover().code == 0
     assert items(commands.new) == ITEMS - 1
+    assert not (commands.new / "unfinished").exists()
+    start_on(commands.new)
+
+
+@pytest.mark.parametrize("was_unfinished", [False, True])
+def test_refused_restore_leaves_directory_as_it_was(tmp_path: Path, was_unfinished: bool) -> None:
+    new = tmp_path / "parent/new"
+    if was_unfinished:
+        new.mkdir(parents=True)
+        (new / "unfinished").touch()
+    before = set(tmp_path.rglob("*"))
+    words = ["--restore", str(tmp_path / "missing"), "--data-dir", str(new), "--listen", "unix:/new"]
+    assert cli.main(words) == cli.ExitCode.REFUSED
+    assert set(tmp_path.rglob("*")) == before
+
+
+def test_leftover_mark_neither_refuses_nor_frees_a_complete_directory(commands: Commands) -> None:
+    """A crash may come just before the mark is removed, and an earlier release never removes it."""
+    write(commands.old, queue_log())
+    assert commands.recover().code == 0
+    (commands.new / "unfinished").touch()
+    start_on(commands.new)
+    assert "is not empty" in commands.recover().output
+    assert items(commands.new) == ITEMS
 
 
 def test_new_directory_may_be_a_new_file_system_but_not_a_damaged_replica(commands: Commands) -> None:
