@@ -21,10 +21,13 @@ from replicas.storage.segments import (
 )
 from replicas.storage.snapshot_file import SNAPSHOT_ASIDE, SNAPSHOT_NAME, SNAPSHOT_RECEIVED
 
-__all__ = ["check_empty", "create_first_segment", "remove_temporary_files"]
+__all__ = ["UNFINISHED_NAME", "check_empty", "create_first_segment", "remove_temporary_files"]
+
+UNFINISHED_NAME: Final = "unfinished"
+"""An empty file that marks a directory while a restore or a recovery writes it."""
 
 _TEMPORARY_FILES: Final = (IDENTITY_ASIDE, SEGMENT_ASIDE, SNAPSHOT_ASIDE, SNAPSHOT_RECEIVED)
-_IGNORED_FILES: Final = frozenset({"lock", "lost+found", END_MARK_NAME})
+_IGNORED_FILES: Final = frozenset({"lock", "lost+found", END_MARK_NAME, UNFINISHED_NAME})
 
 
 def check_empty(disk: Disk, names: list[str]) -> None:

@@ -15,6 +15,7 @@ from replicas.daemon.disk.data_directory import (
     damage_of,
     exit_on_storage_error,
     explaining_unreadable,
+    require_finished,
 )
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.disk.unclean_end import configuration_after
@@ -24,6 +25,7 @@ from replicas.paxos.values import Configuration, Durable, Entry
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.replica.members.admission import Admission
 from replicas.storage import Identity, SnapshotHeader, Storage, StorageLocked
+from replicas.storage.directory_setup import UNFINISHED_NAME
 from replicas.storage.disk import LOCK_NAME
 from replicas.storage.identity_file import IDENTITY_NAME
 from replicas.storage.read_only import ReadOnlyDirectory
@@ -66,6 +68,7 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
     with refusing_unreadable(path), contextlib.closing(Storage.open(disk, check=damage_of)) as storage:
         if damage := storage.recovered.rot or storage.recovered.loss:
             raise DirectoryDamaged(ExitCode.DATA_GONE, damage)
+        require_finished(path, storage)
         return _replay(path, storage, include_unchosen=include_unchosen)
 
 
@@ -74,7 +77,7 @@ def _require_data_directory(path: Path) -> None:
         names = os.listdir(path)  # noqa: PTH208 - names are wanted, not paths
     except (FileNotFoundError, NotADirectoryError):
         raise FatalError(ExitCode.REFUSED, f"{path} is not a directory") from None
-    if {IDENTITY_NAME, LOCK_NAME, SNAPSHOT_NAME}.isdisjoint(names) and not segment_indexes(names):
+    if {IDENTITY_NAME, LOCK_NAME, SNAPSHOT_NAME, UNFINISHED_NAME}.isdisjoint(names) and not segment_indexes(names):
         raise FatalError(ExitCode.REFUSED, f"{path} is no replica's data directory: it has no identity file")
 
 
