@@ -33,3 +33,15 @@ def test_failed_write_reports_error_output(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(StepFailed, match="has failed: install: "):
         perform([write("it", str(tmp_path / "file/below"), "644", b"")], run_locally)
+
+
+@pytest.mark.parametrize("received", [0, 3, 6])
+def test_write_whose_input_is_cut_keeps_former_file(tmp_path: Path, received: int) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(b"former")
+    step = write("it", str(path), "644", b"newer\0\n")
+    with pytest.raises(StepFailed, match="has failed: the input is incomplete"):
+        perform([step._replace(stdin=step.stdin[:received])], run_locally)
+    assert {file: file.read_bytes() for file in tmp_path.iterdir()} == {path: b"former"}
+    perform([step], run_locally)
+    assert {file: file.read_bytes() for file in tmp_path.iterdir()} == {path: step.stdin}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replacing a member waits for a running election, since the loss of that member often causes one."""
+"""Changing the members with simulated hosts: during an election, and after an interrupted run."""
 
 from __future__ import annotations
 
@@ -44,6 +44,7 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
             advertised=host,
             error="",
             facts=facts,
+            bootstrap={},
             run_dthreading=ask,
             find_problems=Mock(side_effect=AcceptedError),
         )
@@ -88,3 +89,45 @@ def test_replace_is_refused_when_election_times_out(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(monitor, "ELECTION_S", 0)
     with pytest.raises(BadOptions, match="the group does not serve"):
         replace_the_first({"two": None, "three": None}, folder=tmp_path)
+
+
+def group_with_joining_host(bootstrap: dict[str, str], folder: Path) -> tuple[DeployedGroup, dict[str, Mock]]:
+    """Three members, an idle spare, and a replica that an interrupted run has started. It ends at `members`."""
+    alike = {"member": True, "cluster": "c", "epoch": 1, "servers": HOSTS, "ids": [1, 2, 3], "behind": 0, "leader": 1}
+    answers = [{**alike, "address": host, "replica": number} for number, host in enumerate(HOSTS, 1)]
+    answers.append({"address": "joining", "replica": 0, "cluster": ""})
+
+    def run(verb: str, *words: str) -> CommandResult:
+        if verb == "members":
+            raise AcceptedError(" ".join(words))
+        return CommandResult(0, json.dumps({"replicas": answers, "worries": []}))
+
+    hosts = {}
+    for name in (*HOSTS, "idle", "joining"):
+        facts = SimpleNamespace(is_running=name != "idle", has_data=name != "idle", version="1", files={})
+        hosts[name] = Mock(address=name, advertised=name, error="", facts=facts, run_dthreading=run, zone="")
+        hosts[name].configure_mock(name=name, bootstrap=bootstrap if name == "joining" else {})
+        hosts[name].find_problems.return_value = []
+    return DeployedGroup(Mock(secret_file=folder / "secret", replicas=4), list(hosts.values())), hosts
+
+
+@pytest.mark.parametrize("successor", ["", "joining"])
+def test_repeated_replace_goes_on_with_the_joining_replica(successor: str, tmp_path: Path) -> None:
+    group, hosts = group_with_joining_host({"join": "two,three", "replace": "one"}, tmp_path)
+    with pytest.raises(AcceptedError, match="replace one joining --servers"):
+        group.replace("one", successor)
+    assert not any(host.configure.called for host in hosts.values())
+
+
+@pytest.mark.parametrize("successor", ["idle", "one"])
+def test_second_successor_is_refused_while_the_first_is_joining(successor: str, tmp_path: Path) -> None:
+    group, _ = group_with_joining_host({"join": "two,three", "replace": "one"}, tmp_path)
+    with pytest.raises(BadOptions, match="joining is taking the place of one"):
+        group.replace("one", successor)
+
+
+def test_repeated_up_goes_on_with_the_joining_replica(tmp_path: Path) -> None:
+    group, hosts = group_with_joining_host({"join": "one,two,three"}, tmp_path)
+    with pytest.raises(AcceptedError, match="add joining --servers"):
+        group.up()
+    assert not any(host.configure.called for host in hosts.values())

@@ -144,6 +144,32 @@ def test_up_grows_group_across_zones_and_replaces_lost_members(simulation: Simul
     assert simulation.type(sys.executable, "-c", GET) == "kept\n"
 
 
+def test_interrupted_replace_is_finished_by_repeating_it(simulation: Simulation) -> None:
+    ssh = simulation.folder / "bin/ssh"
+    usual = ssh.read_text()
+
+    def fail_at(pattern: str, *words: str) -> None:
+        simulation.script(ssh, f'case "$*" in {pattern}) exit 255;; esac\n{usual}')
+        simulation.up(*words, code=1)
+        ssh.write_text(usual)
+
+    def finish(*words: str, new: str, retired: str) -> None:
+        follow(simulation, simulation.up(*words))
+        assert members(simulation).keys() == {"two", "three", "spare"}
+        assert "replace" not in tomllib.loads((simulation.home(new) / FOLDER / "server.toml").read_text())
+        assert len([*(simulation.home(retired) / FOLDER).glob("data-*")]) == 1
+
+    simulation.add("one", "two", "three", "spare")
+    simulation.write(**dict.fromkeys(simulation.hosts, ""))
+    simulation.up()
+    for pattern in "*members?replace*", "*mv?-T*", "*/server.toml*":
+        fail_at(pattern, "replace", "one")
+    finish("replace", "one", new="spare", retired="one")
+    for pattern in "*background?start*", "*members?replace*":
+        fail_at(pattern, "replace", "two", "two")
+    finish("replace", "two", "two", new="two", retired="two")
+
+
 def test_running_member_whose_folder_is_gone_is_replaced(simulation: Simulation) -> None:
     simulation.add("one", "two", "three")
     simulation.write(one="", two="", three="")
