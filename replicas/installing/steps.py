@@ -11,12 +11,14 @@ from typing import Final, NamedTuple, TypeAlias
 __all__ = ["InstallStep", "Runner", "StepFailed", "output_of", "perform", "run_locally", "write"]
 
 
-# Writes standard input to the path $2 with the mode $1, by way of a file that only its owner can read.
-# `tail -c +1` copies the whole input to that file. `install` cannot take /dev/stdin instead: not every implementation
-# reads from it, and not every login may open it.
+# Writes the $1 bytes of standard input to the path $3 with the mode $2, by way of files that only their owner can read.
+# `tail -c +1` copies the whole input. `install` cannot take /dev/stdin instead: not every implementation reads from it,
+# and not every login may open it. A cut link looks like the end of the input, so `tail` then looks for the last byte.
 _WRITE: Final = (
-    'test -d "${2%/*}" || install -d "${2%/*}" || exit; (umask 077; tail -c +1 > "$2.new")'
-    ' && install -m "$1" "$2.new" "$2" && rm "$2.new"'
+    'test -d "${3%/*}" || install -d "${3%/*}" || exit; umask 077; input="$3.input.new" new="$3.new";'
+    ' trap \'rm -f "$input" "$new"\' EXIT; tail -c +1 > "$input" && tail -c "+$1" "$input" > "$new" || exit;'
+    ' test "$1" = 0 || test -s "$new" || { echo "the input is incomplete" >&2; exit 1; };'
+    ' install -m "$2" "$input" "$new" && sync "$new" && mv -f "$new" "$3"'
 )
 
 
@@ -34,11 +36,11 @@ class InstallStep(NamedTuple):
 
 
 def write(what: str, path: str, mode: str, text: bytes) -> InstallStep:
-    """Returns the step that writes a file with the octal `mode`, and makes its parent folders.
+    """Returns the step that writes a file with the octal `mode`, whole or not at all, and makes its parent folders.
 
     `what` names the file in the description of the step.
     """
-    return InstallStep(f"write {what}", ("sh", "-c", _WRITE, "sh", mode, path), text)
+    return InstallStep(f"write {what}", ("sh", "-c", _WRITE, "sh", str(len(text)), mode, path), text)
 
 
 Runner: TypeAlias = Callable[[Sequence[str], bytes], "subprocess.CompletedProcess[bytes]"]
