@@ -17,6 +17,8 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 import dthreading
+from dthreading._client.calls import runtime
+from dthreading._client.settings import config
 from tests.system.situations import interrupts, kept_locks, pauses, second_process
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
@@ -74,6 +76,23 @@ def other_group(subjects: list[Subject]) -> None:
 
     for subject in subjects:
         report(subject, for_each_use(subject, check))
+
+
+def after_deletion(subjects: list[Subject]) -> None:
+    """Each subject's uses are the first of a forked child, which has deleted an object and then changed its lease."""
+
+    def delete_and_use(subject: Subject) -> None:
+        dthreading.delete("the last run's")
+        lease_s = config.current().lease + 1
+        dthreading.configure(lease=lease_s)
+        failures = for_each_use(subject, check_plain)
+        report(subject, failures if runtime.client().settings.lease == lease_s else [*failures, "the lease is old"])
+
+    for subject in subjects:
+        child = multiprocessing.get_context("fork").Process(target=delete_and_use, args=(subject,))
+        child.start()
+        child.join()
+        assert child.exitcode == 0
 
 
 def kept(subjects: list[Subject]) -> None:

@@ -70,18 +70,31 @@ def pause(subjects: list[Subject]) -> dict[str, list[str]]:
         return _reports(child, subjects)
 
 
-def failover(subjects: list[Subject]) -> dict[str, list[str]]:
-    with Cluster(3, memory=True) as cluster, Programs(cluster.client_environment(), Path(cluster.directory)) as start:
+@contextlib.contextmanager
+def _servers(count: int) -> Iterator[tuple[Cluster, Programs]]:
+    with (
+        Cluster(count, memory=True) as cluster,
+        Programs(cluster.client_environment(), Path(cluster.directory)) as start,
+    ):
         for name in ("Shelf", "Stock"):
             add_class = ["-m", "dthreading.commands", "objects", "add", f"tests.system.situations.shelf:{name}"]
             adding = start.run(add_class, PYTHONPATH=ROOT)
             adding.hears()
             adding.ends()
-        with _child(start, "failover", subjects) as child:
-            child.hears("ready")
-            leader = cluster.leader()
-            cluster.pause(leader)
-            child.tell()
-            child.hears("begun")
-            cluster.kill(leader)
-            return _reports(child, subjects)
+        yield cluster, start
+
+
+def after_deletion(subjects: list[Subject]) -> dict[str, list[str]]:
+    with _servers(1) as (_, start), _child(start, "after_deletion", subjects) as child:
+        return _reports(child, subjects)
+
+
+def failover(subjects: list[Subject]) -> dict[str, list[str]]:
+    with _servers(3) as (cluster, start), _child(start, "failover", subjects) as child:
+        child.hears("ready")
+        leader = cluster.leader()
+        cluster.pause(leader)
+        child.tell()
+        child.hears("begun")
+        cluster.kill(leader)
+        return _reports(child, subjects)

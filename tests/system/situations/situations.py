@@ -148,6 +148,7 @@ SITUATIONS = [
     in_child("exit_behind_uploads", second_process.why_no_early_return),
     Situation("pause", processes.pause, is_batch=True),
     Situation("failover", processes.failover, is_batch=True),
+    Situation("after_deletion", processes.after_deletion, why_not_in_flight, is_batch=True),
     Situation("many_large_answers", pressure.many_large_answers, pressure.why_no_transfer, is_batch=True),
     Situation(
         "slow_link", pressure.slow_link, pressure.why_no_transfer, is_batch=True, why_skipped=pressure.why_no_slow_link
