@@ -40,7 +40,7 @@ def delete_object(settings: Settings, namespace: str, name: str) -> bool:
     """Deletes an object and its failed items, whatever their state. Returns whether there were any."""
     if not settings.embedded:
         status = _upgraded.pop(settings, None)
-        if status is None or not _is_connected(settings):  # the group may be down, or may have been replaced
+        if status is None or not runtime.is_connected(settings.key):  # the group may be down, or may have been replaced
             status = ask_any(settings, "status", ())
         outcome = try_delete(settings, status, Deletion(namespace, name))
         if outcome is not None:
@@ -58,28 +58,22 @@ def try_delete(settings: Settings, status: ReplicaStatus, deletion: Deletion) ->
     # A replica without a leader may have missed an upgrade, so its version says nothing.
     if settings.embedded or (status.get("leader") and status.get("group_machine_version", 0) < DELETE_ONCE_SINCE):
         return None
-    if sys.is_finalizing() and not _is_connected(settings):  # a first connection needs imports, which fail by now
+    if sys.is_finalizing() and not runtime.is_connected(settings.key):  # connecting needs imports, which fail by now
         return None
     granted = tuple(status.get("granted", ()))
     if Rights(namespaces=granted).forbids_namespace(settings.namespace):
         # An operator may delete anywhere, but can open a session only in a granted namespace. A pattern covers itself.
         return _call_in_own_session(settings._replace(namespace=granted[0]), deletion)
-    client = runtime.client(settings.key)
-    known_id = client.service.dialer.cluster
-    if known_id and status["cluster"] and known_id != status["cluster"]:
-        # The group was replaced. The process's client refuses the new one, but a deletion depends on no earlier state.
-        return _call_in_own_session(settings, deletion)
-    return _call(client, deletion)
-
-
-def _is_connected(settings: Settings) -> bool:
-    """Whether this process's client has a connection to that group."""
-    client = runtime.clients.get(settings.key)
-    return client is not None and client.service.dialer.link is not None
+    with runtime.client_for_deletion(settings) as client:
+        known_id = client.service.dialer.cluster
+        if known_id and status["cluster"] and known_id != status["cluster"]:
+            # The group was replaced. That client refuses the new one, but a deletion depends on no earlier state.
+            return _call_in_own_session(settings, deletion)
+        return _call(client, deletion)
 
 
 def _call_in_own_session(settings: Settings, deletion: Deletion) -> DeletionOutcome | None:
-    with closing(Client(settings)) as client:
+    with closing(Client(settings._replace(on_lost=None))) as client:
         return _call(client, deletion)
 
 
