@@ -11,6 +11,8 @@ from tests.cluster import Cluster
 from tests.command_runner import run
 
 FIRST, LEADER, THIRD, FOURTH = (f"127.0.0.1:{port}" for port in range(1, 5))
+SERVERS = f"--servers {FIRST},{LEADER},{THIRD}"
+"""The option by which an advised command names the fake group."""
 
 
 class Result(NamedTuple):

@@ -7,6 +7,7 @@ import errno
 import fcntl
 import io
 import os
+import shlex
 import shutil
 import socket
 import time
@@ -348,6 +349,20 @@ def test_recovery_omits_start_command_only_for_embedded_group(
     output = commands.recover(address=address.format(folder=tmp_path)).output
     assert ("The embedded group uses it" in output) == is_embedded
     assert ("dthreading-server --listen" in output) != is_embedded
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--secret-file '/my secret'",
+        "--tls-cert /cert --tls-ca /ca --tls-names /names --tls-key /key",
+        "--advertise 127.0.0.2:7450",
+    ],
+)
+def test_start_command_after_recovery_repeats_credentials_and_address(commands: Commands, options: str) -> None:
+    write(commands.old, queue_log())
+    output = commands.recover(("--yes", *shlex.split(options)), address="127.0.0.1:7450").output
+    assert f"  dthreading-server --listen 127.0.0.1:7450 --data-dir {commands.new} {options}\n" in output
 
 
 def test_check_takes_no_server_for_embedded_group_beside_another_version_file(

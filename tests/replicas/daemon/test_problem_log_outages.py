@@ -63,7 +63,7 @@ def test_data_loss_of_joined_member_is_reported_with_working_fix(whom_it_joined:
         for _ in range(2):
             was = victim.ask("status")["replica"]
             restart_without_data(victim)
-            advice = f"run `dthreading members replace {was} {victim.address}`"
+            advice = f"run `dthreading members replace {was} {victim.address} --servers "
             silence = f"does not hear replica {was} at "
             cluster.until(lambda: advice in victim.log_text() and silence in first.log_text())
             assert advice in status(cluster)

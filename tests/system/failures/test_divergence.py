@@ -69,6 +69,7 @@ def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> No
     message = f"this replica, {victim.number}, differs from that of the majority in Lock 'precious' of namespace '"
     lines = [line for line in victim.log_text().splitlines() if message in line]
     assert len(lines) == 2, "expected one log line and the exit message"
+    assert all(f"`dthreading members replace {victim.number} ADDRESS --servers 127." in line for line in lines)
     said = f"replica {victim.number} differs from that of the majority in Lock 'precious'"
     cluster.until(lambda: said in leader.log_text())
 

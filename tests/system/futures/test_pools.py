@@ -141,7 +141,7 @@ def test_submitter_without_workers_warns_once_and_can_cancel(start: Programs) ->
     until(program.complaints)
     program.tell()
     program.ends(says=("[True, True, True]",), complains=None)
-    assert program.complaints().count("`dthreading worker 'my pool'`") == 1
+    assert program.complaints().count("`dthreading worker 'my pool' --namespace ") == 1
 
 
 def test_function_of_script_needs_import_and_shares_its_objects_in_embedded_group() -> None:

@@ -134,7 +134,7 @@ def test_remove_is_idempotent(three: Cluster) -> None:
 def test_replace_with_existing_member_is_refused(three: Cluster) -> None:
     said = refused(three, "replace", "1", three.nodes[1].address)
     assert f"{three.nodes[1].address} is a member already, replica 2" in said
-    assert "`dthreading members remove 1`" in said
+    assert "`dthreading members remove 1 --servers " in said
     assert "cannot replace itself" in refused(three, "replace", "2", three.nodes[1].address)
 
 
@@ -249,7 +249,7 @@ def test_member_with_lost_disk_rejoins_only_by_operator_command(three: Cluster) 
     victim.data.rename(victim.data.with_name("lost"))
     victim.joins = leader.address
     victim.start(wait=False)
-    message = f"if its data is gone, run `dthreading members replace {was} {victim.address}`"
+    message = f"if its data is gone, run `dthreading members replace {was} {victim.address} --servers "
     three.until(lambda: "has lost its disk" in victim.log_text())
     assert message in refused(three, "add", victim.address)
     highest = max(ids(three))
@@ -312,7 +312,11 @@ def test_concurrent_replace_of_one_member_keeps_group_size(three: Cluster) -> No
     loser = codes.index(2) if 2 in codes else None
     if loser is not None:
         (message,) = [line for line in ended_with[loser][1].splitlines() if not line.startswith("waiting: ")]
-        told = (f"the place of replica {victim}", "nobody can take its place", f"`dthreading members remove {victim}`")
+        told = (
+            f"the place of replica {victim}",
+            "nobody can take its place",
+            f"`dthreading members remove {victim} --servers ",
+        )
         assert any(words in message for words in told), message
         done(three, "remove", (first, second)[loser].address)
     else:  # the second came after the change, so it added a member and was told so

@@ -264,7 +264,7 @@ def test_hand_over_survives_an_interrupt_at_any_place(start, interrupted):
 
         def forget_clients():
             runtime._clients.popitem()[1].close()
-            runtime.close_provisional_clients()
+            runtime._provisional.popitem()[1].close()
 
         threading.delete("jobs")  # these two load the modules
         queue.Queue(name="jobs").put(1)

@@ -162,3 +162,21 @@ def test_new_folder_beside_another_hosts_warns_once_if_named_after_host(
     assert len(caplog.messages) == warnings
     for message in caplog.messages:
         assert all(part in message for part in (first, "hostname:", "DTHREADING_SERVERS"))
+
+
+@pytest.mark.parametrize(("is_chosen", "expected"), [(False, [False, True, False]), (True, [False, False, False])])
+def test_node_that_makes_its_group_in_a_shared_home_is_warned_unless_it_has_chosen_that(
+    monkeypatch: pytest.MonkeyPatch,
+    home: Path,
+    capfd: pytest.CaptureFixture[str],
+    is_chosen: bool,
+    expected: list[bool],
+) -> None:
+    def is_warned_on(node: str) -> bool:
+        (home / "machine-id").write_text(node * 32)
+        embedded.ensure_private_folder(embedded._find_directory())
+        return "shares no lock or queue with the other machines" in capfd.readouterr().err
+
+    monkeypatch.setattr(embedded, "MACHINE_ID_FILES", [f"{home}/machine-id"])
+    monkeypatch.setattr(config, "_bound", config.Settings(servers=(), allows_embedded=is_chosen or None))
+    assert list(map(is_warned_on, "abb")) == expected

@@ -132,3 +132,27 @@ def test_failed_delete_keeps_the_records(group, monkeypatch):
     with pytest.raises(NotAllowed):
         dthreading.delete("replies")
     assert records_of("replies")
+
+
+@pytest.mark.parametrize(
+    ("make", "argument"),
+    [
+        (lambda: 42, '"NAME"'),
+        (lambda: b"jobs", '"NAME"'),
+        (lambda: dthreading.Lock(private=True), '"NAME"'),
+        (lambda: Queue(name="jobs"), "'jobs'"),
+        (lambda: dthreading.Namespace(name="jobs"), "'jobs'"),
+        (lambda: dthreading.asyncio.Queue(name="jobs"), "'jobs'"),
+        (lambda: dthreading.Group(namespace="trial").Queue(name="jobs"), "group.name('jobs')"),
+    ],
+)
+def test_delete_of_anything_but_a_name_says_what_to_write(group, make, argument):
+    given = make()
+    with pytest.raises(TypeError) as raised:
+        dthreading.delete(given)
+    assert str(raised.value) == f"name must be a str, not {type(given).__name__}: write delete({argument})"
+
+
+def test_delete_refuses_a_namespace_of_another_type(group):
+    with pytest.raises(TypeError, match="namespace must be a str, not int"):
+        dthreading.delete("jobs", namespace=7)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import dthreading
 from dthreading._client.settings import config
 from dthreading._system import start_directory
 from dthreading.errors import WrongGroup
@@ -155,6 +156,16 @@ def test_non_str_namespace_raises_type_error(namespace: object) -> None:
     with pytest.raises(TypeError, match=f"namespace must be a str, not {type(namespace).__name__}"):
         config.configure(namespace=namespace)  # type: ignore[arg-type]
     assert "DTHREADING_NAMESPACE" not in os.environ
+
+
+@pytest.mark.parametrize(("value", "wrong"), [(7450, "int"), (b"a:1", "bytes"), ([("a", 7450)], "tuple")])
+def test_addresses_of_another_type_raise_type_error_that_names_the_argument(value, wrong: str) -> None:
+    advice = f'must be a str such as "host:port", or a list of them, not {wrong}$'
+    for argument in "servers", "nameservers":
+        with pytest.raises(TypeError, match=f"^{argument} {advice}"):
+            config.configure(**{argument: value})
+    with pytest.raises(TypeError, match=f"^servers {advice}"):
+        dthreading.Group(value)
 
 
 def test_invalid_on_lost_raises() -> None:

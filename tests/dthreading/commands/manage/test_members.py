@@ -8,7 +8,7 @@ import pytest
 from dthreading.commands.manage import group_client, members
 from dthreading.errors import NotAllowed
 from tests.cluster import Cluster
-from tests.dthreading.commands.harness import FIRST, FOURTH, LEADER, ask, status
+from tests.dthreading.commands.harness import FIRST, FOURTH, LEADER, SERVERS, ask, status
 
 
 def test_member_is_recognized_by_any_address_spelling() -> None:
@@ -44,6 +44,17 @@ def test_request_goes_on_to_next_replica_and_refusal_ends_it(command, fake_group
     fake_group.answer("members.remove", {"elsewhere": True, "say": "no leader"}, {"refused": True, "say": "too few"})
     assert command("members", "remove", 3) == (2, "", "dthreading: too few\n")
     assert fake_group.queries == [(FIRST, "members.remove", "3"), (LEADER, "members.remove", "3")]
+
+
+@pytest.mark.usefixtures("_no_pauses")
+def test_commands_in_the_leaders_answers_name_the_group(command, fake_group) -> None:
+    advice = "run `dthreading members remove 4`"
+    learner = {"replica": 4, "address": FOURTH, "role": "newcomer", "state": advice}
+    fake_group.answer("members.list", DONE | {"members": [learner]})
+    fake_group.answer("members.remove", {"say": advice}, {"refused": True, "say": advice})
+    completed = f"run `dthreading members remove 4 {SERVERS}`"
+    assert command("members", "remove", 3).err == f"waiting: {completed}\ndthreading: {completed}\n"
+    assert completed in command("members", "list").out
 
 
 def test_denial_by_all_replicas_is_not_retried(command, fake_group) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
-from tests.dthreading.commands.harness import entry, party
+from tests.dthreading.commands.harness import SERVERS, entry, party
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 PATIENCE_S = "600"
@@ -202,7 +202,7 @@ def test_why_says_how_to_clear_what_an_earlier_run_has_ended(programs: Programs)
     until(lambda: "  It was shut down by an earlier run\n" in why(programs.environment, "spent"))
     said = why(programs.environment, "aborted")
     assert "  It was broken by an earlier run\n" in said
-    assert "`dthreading delete aborted --namespace shop` clears it" in said
+    assert "`dthreading delete aborted --namespace shop --servers 127.0.0.1:" in said
 
 
 def test_why_shows_each_open_block_with_its_line(programs: Programs) -> None:
@@ -260,7 +260,8 @@ def test_why_shows_transaction_that_waits_for_room(group: Cluster, programs: Pro
 
 def test_why_gives_command_that_shows_failed_items(command, fake_group) -> None:
     fake_group.objects = [entry("my jobs", "Queue", size=0, unfinished=0, max_deliveries=1, failed=2)]
-    assert "  `dthreading show 'my jobs'` says why items have failed" in command("why", "my jobs").out.splitlines()
+    advice = f"  `dthreading show 'my jobs' --namespace shop {SERVERS}` says why items have failed"
+    assert advice in command("why", "my jobs").out.splitlines()
 
 
 @pytest.mark.parametrize(
@@ -283,7 +284,8 @@ def test_why_says_that_served_backlog_has_no_max_deliveries(command, fake_group,
 
 def test_why_counts_entries_of_container(command, fake_group) -> None:
     fake_group.objects = [entry("prices", "Dict", entries=2)]
-    assert command("why", "prices").out.endswith(" has 2 entries: see `dthreading show`\n")
+    show = f"dthreading show prices --namespace shop {SERVERS}"
+    assert command("why", "prices").out.endswith(f" has 2 entries: see `{show}`\n")
 
 
 def test_why_shows_command_of_dthreading_lock_and_no_stack(command, fake_group) -> None:

@@ -179,7 +179,7 @@ def test_data_is_marked_stale_when_replica_is_gone(browser: Browser) -> None:
 def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
     with piled_up(group):
         browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest ")
-        browser.shows("#urgent", "has 1 failed: dthreading show jobs says why")
+        browser.shows("#urgent", "has 1 failed: dthreading show jobs --namespace")
 
 
 def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, programs: Programs) -> None:
