@@ -35,7 +35,7 @@ class Group:
         tls_ca: as for `configure`.
 
     Raises:
-        TypeError: there are no servers, and either credentials or no namespace.
+        TypeError: a server is not a string; or there are no servers, and either credentials or no namespace.
         ValueError: a value is invalid.
 
     """
@@ -141,7 +141,7 @@ class _Constructor:
 
 
 def _servers(value: str | list[str] | tuple[str, ...]) -> tuple[str, ...]:
-    text = str.__str__(value) if isinstance(value, str) else ",".join(value)
+    text = setting_parsers.joined("servers", value)
     servers = setting_parsers.servers("servers", text) if text else ()
     if not servers:
         raise ValueError("servers is empty: name them, or use Group.embedded()")

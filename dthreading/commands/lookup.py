@@ -12,6 +12,7 @@ import contextlib
 from collections.abc import Iterable
 from pathlib import Path
 
+from dthreading._client.discovery.advised_commands import advised, given_credentials
 from dthreading._client.settings.config import Settings
 from dthreading._client.settings.projects import shown
 from dthreading._system.modules.project_root import project_of
@@ -27,6 +28,7 @@ from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 __all__ = [
     "add_name_arguments",
     "add_projects",
+    "command_for",
     "find_failed_queue",
     "find_one",
     "in_place",
@@ -88,6 +90,11 @@ def _why_not_found(settings: Settings, server: str, name: str, listed: list[Show
         return f"too many names contain {name!r} to find it: dthreading.delete(name, namespace=...) needs no search"
     hint = similar_name_hint(settings, server, name) or "; `dthreading locks` lists all objects"
     return f"there is no object of the name {name!r} (an empty queue that nobody uses is forgotten){hint}"
+
+
+def command_for(subcommand: str, entry: ObjectName) -> str:
+    """The line that runs the subcommand on that object, with this command's group and credentials."""
+    return advised(subcommand, entry["name"], namespace=entry["namespace"], options=given_credentials())
 
 
 def in_place(entries: list[ShownObject], place: str | None) -> list[ShownObject]:

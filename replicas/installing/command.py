@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from dthreading._system.advice import command_line
 from dthreading._system.text import rows_of
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings import option_table, options
@@ -164,13 +165,12 @@ def _usage_message(parsed: options.Options, root: str, *, uses_secret: bool, is_
     if is_new_secret and len(parsed.cluster) > 1:
         summary += f" Give the other members a copy of {SECRET}, by --secret-file."
     servers = ",".join(map(str, parsed.join or parsed.cluster))
-    use = f"dthreading use {servers}"
-    status = f"dthreading status --servers {servers}"
     if uses_secret:
-        use += " --secret-file COPY_OF_THE_SECRET"
-        status += f" --secret-file {SECRET}"
+        use = command_line("use", servers, options=[("--secret-file", "COPY_OF_THE_SECRET")])
+        status = command_line("status", options=[("--servers", servers), ("--secret-file", SECRET)])
     else:
-        use += " --tls-cert CERTIFICATE --tls-ca AUTHORITY"
+        use = command_line("use", servers, options=[("--tls-cert", "CERTIFICATE"), ("--tls-ca", "AUTHORITY")])
+        status = command_line("status", options=[("--servers", servers)])
     return f"{summary} On each host that runs programs:\n    {use}\nTo see its group:\n    {status}"
 
 

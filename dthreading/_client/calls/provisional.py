@@ -11,15 +11,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dthreading._client.calls.client import Client
+from dthreading._client.session.core import ClientSession
 from dthreading._client.session.lease import State
+from dthreading._client.settings.config import Settings
 from dthreading._system.os_calls import monotonic, sleep
-
-if TYPE_CHECKING:
-    from dthreading._client.session.core import ClientSession
-    from dthreading._client.settings.config import Settings
 
 __all__ = ["ProvisionalClient"]
 

@@ -10,6 +10,7 @@ import contextlib
 import time
 from typing import Final, NamedTuple
 
+from dthreading._client.discovery.advised_commands import with_group
 from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.printing import print_error
@@ -119,6 +120,10 @@ class GroupClient:
                     denials.append(str(error))
                 continue
             self._servers += [other for other in answer.get("servers", ()) if other not in self._servers]
+            if "say" in answer:
+                answer["say"] = with_group(answer["say"])
+            for member in answer.get("members", ()):
+                member["state"] = with_group(member["state"])
             if answer.get("refused"):
                 raise CommandRefused(answer["say"])
             if not answer.get("elsewhere"):

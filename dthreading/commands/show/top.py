@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from dthreading._client.discovery.advised_commands import with_group
 from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import CommandFailed
 from dthreading.commands.json_entries import object_for_json
@@ -96,6 +97,9 @@ class _Overviews:
         overview: OverviewDocument = json.loads(ask_one(self._settings, server, "overview", self._name_filter))
         self._server = server
         add_projects(self._settings, overview["objects"])
+        overview["worries"] = list(map(with_group, overview["worries"]))
+        for event in overview["events"]:
+            event["text"] = with_group(event["text"])
         return overview
 
     def fetch_complete(self) -> OverviewDocument:

@@ -29,6 +29,8 @@ class OverviewDocument(TypedDict):
     """The group's counts of "sessions", "objects" and "waiting"; empty if `namespaces` restricts the viewer."""
     members: list[OverviewMember]
     deadlocks: list[ShownDeadlock]
+    release_command: str
+    """The command that ends a deadlock in this group, once it is given a lock's name."""
     worries: list[str]
     """The text of each current `Problem`. The key is part of the released format."""
     objects: list[OverviewObject]

@@ -5,26 +5,17 @@ from __future__ import annotations
 
 import itertools
 import os
-import shlex
 import sys
 from pathlib import Path
 from typing import Final
 
+from dthreading._system.advice import shell_line
 from dthreading._system.embedded_folder import EmbeddedFolder
 from dthreading._system.version_file import has_unmarked_release
 from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
 
-__all__ = [
-    "RUNBOOK",
-    "access_cure",
-    "embedded_cure",
-    "history_cure",
-    "is_embedded",
-    "server_cure",
-    "shell_line",
-    "unfinished_cure",
-]
+__all__ = ["RUNBOOK", "access_cure", "embedded_cure", "history_cure", "is_embedded", "server_cure", "unfinished_cure"]
 
 RUNBOOK: Final = f"See {DISK_RUNBOOK}."
 
@@ -119,14 +110,6 @@ def access_cure(directory: Path) -> str | None:
     take_back = shell_line("chown", "-R", os.getuid(), directory)
     allow = shell_line("chmod", "-R", "u+rwX", directory)
     return f"The data may be intact. Run this, as root if a file is another user's: `{take_back} && {allow}`."
-
-
-def shell_line(program: str, *arguments: object) -> str:
-    """A command as it is typed into this system's shell."""
-    words = [program, *map(str, arguments)]
-    if sys.platform == "win32":
-        return " ".join(word if shlex.quote(word) == word else f'"{word}"' for word in words)
-    return shlex.join(words)
 
 
 def _embedded_address(directory: Path) -> Address:

@@ -15,6 +15,7 @@ import time
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from dthreading._system.advice import command_line, with_options
 from dthreading.wire.admin.answers import ShownObject, ShownSession
 from dthreading.wire.admin.listing import by_urgency
 from dthreading.wire.admin.overview import OverviewDocument
@@ -147,6 +148,9 @@ class Overview:
         if not view.namespaces:  # a restricted viewer must not learn of other namespaces from the totals
             totals = {"sessions": freshest["sessions"], "objects": freshest["objects"], "waiting": freshest["waiting"]}
         now_s = time.time()
+        problems = [*sections.member_problems(statuses, now_s, rights), *sections.queue_problems(busiest)]
+        events = [event for event in self._health.timeline() if sections.is_visible(event, rights)]
+        servers = [("--servers", ",".join(own["servers"]))]
         return {
             "at": now_s,
             "group": own["cluster"],
@@ -155,9 +159,10 @@ class Overview:
             "totals": totals,
             "members": list(sections.members(own, statuses, self._health.silent(), awaited)),
             "deadlocks": deadlocks,
-            "worries": [*sections.member_problems(statuses, now_s, rights), *sections.queue_problems(busiest)],
+            "release_command": command_line("release --force", options=servers),
+            "worries": [with_options(problem, servers) for problem in problems],
             "objects": objects,
             "is_cut": len(objects) == LISTED_MAX,
             "endangered": endangered,
-            "events": [event for event in self._health.timeline() if sections.is_visible(event, rights)],
+            "events": [event | {"text": with_options(event["text"], servers)} for event in events],
         }

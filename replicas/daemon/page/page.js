@@ -110,7 +110,7 @@ function stuckCard(object) {
 
 const letter = (index) => h("span.letter", String.fromCharCode(97 + index));
 
-function deadlock({ size, waits }) {
+function deadlock({ size, waits }, command) {
   const wait = (one, index) => h("li", letter(index), h("div",
     h("p", one.operation ? [program(one), " waits at ", named(one)] : "One of another namespace waits",
       " for ", one.waits_for.length ? one.waits_for.map(letter) : "one that is not listed"),
@@ -121,12 +121,12 @@ function deadlock({ size, waits }) {
       h("h2", size === 1 ? "Deadlock: it waits for itself" : "Deadlock: they wait for each other"),
       h("ol.cycle", waits.map(wait)),
       h("p.first", size > waits.length && `And ${number(size - waits.length)} more. `,
-        sentence("None goes on by itself. End one of these programs, or use `dthreading release --force`."))));
+        "None goes on by itself. End one of these programs, or use ", h("code", command), ".")));
 }
 
 function urgent(overview) {
   const notices = [
-    overview.deadlocks.map(deadlock),
+    overview.deadlocks.map((one) => deadlock(one, overview.release_command)),
     overview.worries.map((problem) => h("p.notice", sentence(problem))),
     overview.endangered.map((session) => h("p.notice", program(session), " is silent: its lease ends in ",
       h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`),

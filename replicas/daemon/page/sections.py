@@ -7,11 +7,11 @@ their *chain*: the object that the holder waits for, the one that its holder wai
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from dthreading._system.advice import command_line
 from dthreading.wire.admin.answers import ShownObject, ShownParty
 from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait
 from dthreading.wire.admin.listing import (
@@ -169,16 +169,17 @@ def _problems_of_queue(entry: ShownObject) -> Iterator[str]:
     queue = f"Queue {name!r}"
     if entry["namespace"]:
         queue += f" of {entry['namespace']}"
+    options = [("--namespace", entry["namespace"])]
     is_companion = entry["name"].endswith(FAILED_SUFFIX)
     failed = entry["size"] if is_companion else entry.get("failed")
     if failed:
-        yield f"{queue} has {failed} failed: `dthreading show {shlex.quote(name)}` says why"
+        yield f"{queue} has {failed} failed: `{command_line('show', name, options=options)}` says why"
     if is_unserved(entry):
         yield f"{queue} has {entry['size']} queued and no consumers: check that its workers run"
     if is_stalled(entry):
         yield (
             f"{queue} has {entry['size']} queued, and none was taken for {entry['stalled_s']:.0f} s. Its workers"
-            f" are busy or hang: `dthreading why {shlex.quote(name)}` shows where"
+            f" are busy or hang: `{command_line('why', name, options=options)}` shows where"
         )
 
 

@@ -36,7 +36,8 @@ def check_existing(plan: Plan, hosts: list[RemoteHost]) -> None:
     for host in hosts:
         check_secret_of(plan, host)
         if host.advertised != host.address:
-            raise BadOptions(f"{host.name} is known at {host.advertised}: `replace {host.name} {host.name}` moves it")
+            move = plan.command("replace", host.name, host.name)
+            raise BadOptions(f"{host.name} is known at {host.advertised}: `{move}` moves it")
 
 
 def check_secret_of(plan: Plan, host: RemoteHost) -> None:
@@ -58,12 +59,14 @@ def check_members(plan: Plan, hosts: list[RemoteHost], status: GroupStatus) -> N
     for member in status.members:
         host = by_address.get(member)
         if host is None:
-            raise StepFailed(f"the member at {member} is not in {plan.file}: add it, or `replace {member}`")
+            raise StepFailed(
+                f"the member at {member} is not in {plan.file}: add it, or `{plan.command('replace', member)}`"
+            )
         answer = status.answers.get(member)
         has_lost_disk = answer is not None and answer.get("disk_lost")
         if host.error or not host.facts.has_data or has_lost_disk:
             why = host.error or "its data is gone"
-            raise StepFailed(f"{host.name}: {why}. `dthreading up {plan.file} replace {host.name}` replaces it")
+            raise StepFailed(f"{host.name}: {why}. `{plan.command('replace', host.name)}` replaces it")
 
 
 def ensure_secret(path: Path) -> None:

@@ -7,6 +7,7 @@ import shlex
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from dthreading._system.advice import command_line
 from dthreading._system.hosts_files import SSH_ADVICE, read_hosts_file
 from dthreading._system.text import family_of
 from dthreading.wire.auth.keys import default_secret_path
@@ -59,6 +60,10 @@ class Plan(NamedTuple):
     secret_file: Path
     modules: tuple[str, ...]
     """The user's modules that replicated classes import."""
+
+    def command(self, *arguments: str) -> str:
+        """The line that runs `dthreading up` on this file."""
+        return command_line("up", self.file, *arguments)
 
 
 def read_plan(file: str) -> Plan:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dthreading._system.advice import command_line
 from replicas.machine.audit import HEAD, AuditDigester
 
 __all__ = ["names_of", "own_divergence_text", "peer_divergence_text", "undecided_text"]
@@ -25,18 +26,20 @@ def names_of(parts: list[int], digester: AuditDigester) -> str:
 
 def own_divergence_text(replica: int, names: str, slot: int) -> str:
     """The reason that a diverged replica gives for its exit. `names` is from `names_of`."""
+    replace = command_line("members replace", replica, "ADDRESS")
     return (
         f"the state of this replica, {replica}, differs from that of the majority in {names}, as it was in slot {slot}:"
         " its memory has gone bad, or its program, so it takes no further part; let a learner on an empty data"
-        f" directory take its place (dthreading members replace {replica} ADDRESS), and test the machine's memory"
+        f" directory take its place (`{replace}`), and test the machine's memory"
     )
 
 
 def peer_divergence_text(replica: int, names: str, slot: int) -> str:
     """The notice that the other replicas log about a diverged one."""
+    replace = command_line("members replace", replica, "ADDRESS")
     return (
         f"the state of replica {replica} differs from that of the majority in {names}, as it was in slot {slot}: it"
-        f" stops by itself; let a learner take its place (dthreading members replace {replica} ADDRESS)"
+        f" stops by itself; let a learner take its place (`{replace}`)"
     )
 
 

@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes a command that a client advises act on the group and namespace that its message is about.
+
+It names both, since its reader may be on another host. `--namespace` alone would be worse than nothing: it turns off
+the question that `delete` asks about another namespace's object.
+
+Credentials are the reader's own, unless the reader has just given them. A program's are for another role than an
+operator's, and in a file on its host.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+from dthreading._client.discovery import embedded
+from dthreading._client.settings import config
+from dthreading._system.advice import Options, command_line, with_options
+from dthreading.errors import GroupUnreachable
+
+__all__ = ["advised", "advised_worker", "given_credentials", "with_group"]
+
+
+def advised(subcommand: str, *arguments: object, namespace: str, group: str = "", options: Options = ()) -> str:
+    """The line that runs the subcommand in that namespace of the group with that key."""
+    settings = config.of_group(group)
+    servers = _servers_option(settings)
+    is_project = settings.by_project and os.path.isabs(namespace)  # noqa: PTH117 - pathlib is slow to import
+    if settings.embedded and not is_project:  # only the embedded group has projects
+        with contextlib.suppress(GroupUnreachable):  # a test's group inside the process needs no folder
+            servers = [("--servers", embedded.server_name())]
+    return command_line(subcommand, *arguments, options=[("--namespace", namespace), *servers, *options])
+
+
+def advised_worker(pool: str, module: str | None) -> str:
+    """The line that starts a worker for this process's pool.
+
+    It lacks the embedded group's socket, with which a worker would neither start the replica nor find its project.
+    """
+    settings = config.current()
+    imports = [("--import", module)] if module else []
+    namespace = [] if settings.by_project else [("--namespace", settings.namespace)]
+    return command_line("worker", pool, options=[*imports, *namespace, *_servers_option(settings), *given_credentials()])
+
+
+def with_group(text: str) -> str:
+    """Adds the command line's group to the commands in a finished text, such as a replica's answer.
+
+    A command that only reads gets no more than the command line had.
+    """
+    try:
+        servers = _servers_option(config.current())
+        given = [*(servers if config.is_argument("servers") else []), *given_credentials()]
+    except ValueError:  # the settings are invalid, which may be what the text says
+        return text
+    return with_options(text, given, for_changes=servers)
+
+
+def given_credentials() -> Options:
+    """The options for the files of credentials that `configure` or the command line was given."""
+    settings = config.current()
+    if settings.embedded:
+        return []
+    if settings.certificates is None:
+        is_given = settings.secret and config.is_argument("secret")
+        return [("--secret-file", str(settings.secret))] if is_given else []
+    paths = zip(("cert", "key", "ca"), settings.certificates, strict=True)
+    return [(f"--tls-{name}", path) for name, path in paths if path and config.is_argument(f"tls_{name}")]
+
+
+def _servers_option(settings: config.Settings) -> Options:
+    return [("--servers", ",".join(settings.servers))] if settings.servers else []

@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Spells the commands that messages advise. `tests/project/test_advice.py` checks that no message does so itself.
+
+People paste such a command into a shell whose settings may name another group and namespace. So a command says which it
+means. A client uses `advised_commands` for that, and a replica adds its group's servers with `with_options`.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+from collections.abc import Sequence
+from typing import Final, TypeAlias
+
+__all__ = ["Options", "command_line", "option_words", "quoted", "shell_line", "with_options"]
+
+Options: TypeAlias = Sequence[tuple[str, str]]
+"""Each option with its value, as `("--namespace", "shop")`."""
+
+_CHANGING: Final = ("members", "release", "resize")
+_READING: Final = ("backup", "locks", "sessions", "show", "status", "top", "why")
+"""With `_CHANGING`, the subcommands that take a group and occur in finished texts."""
+
+_WORD: Final = r"""(?:[^\s`'"]|'[^']*'|"[^"]*")+"""
+_COMMAND: Final = rf"(?<=`)dthreading (?P<subcommand>{'|'.join(_CHANGING + _READING)})(?: {_WORD})*(?=`)"
+_USERS_NAME: Final = r"""(?<!\w)(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
+"""A name as `repr` shows it. A command in there is the user's text."""
+_UNQUOTED_ADDRESS: Final = r"""(dthreading members (?:add|replace \d+) )((?:\[|unix:)[^'"]*)"""
+"""A leader's refusal has such a command. Its text is the same in all releases."""
+
+
+def command_line(subcommand: str, *arguments: object, options: Options = ()) -> str:
+    """The line that runs `dthreading` in a shell.
+
+    The options come last where they can, so that the line begins in the same way for every group and namespace.
+    """
+    start = ["dthreading", *subcommand.split()]
+    if any(str(argument).startswith("-") for argument in arguments):
+        return shell_line(*start, *option_words(options), "--", *arguments)
+    return shell_line(*start, *arguments, *option_words(options))
+
+
+def with_options(text: str, options: Options, *, for_changes: Options = ()) -> str:
+    """Adds options to the commands in a finished text, whose author did not know them. A command keeps those it has.
+
+    Only a command that changes something gets `for_changes`.
+    """
+
+    def completed(found: re.Match[str]) -> str:
+        if found["subcommand"] is None:
+            return found[0]
+        command = found[0]
+        if " --servers " not in command and (reply := re.fullmatch(_UNQUOTED_ADDRESS, command)):
+            command = reply[1] + quoted(reply[2])
+        words = re.findall(_WORD, command)
+        end = words.index("--") if "--" in words else len(words)
+        wanted = dict([*for_changes, *options] if found["subcommand"] in _CHANGING else options)
+        missing = [(name, value) for name, value in wanted.items() if name not in words[:end]]
+        return " ".join([*words[:end], *map(quoted, option_words(missing)), *words[end:]])
+
+    return re.sub(f"{_USERS_NAME}|{_COMMAND}", completed, text) if "`dthreading " in text else text
+
+
+def option_words(options: Options) -> list[str]:
+    """The options as arguments of a program. A value that begins with a dash would look like an option on its own."""
+    words = []
+    for name, value in options:
+        words += [f"{name}={value}"] if value.startswith("-") else [name, value]
+    return words
+
+
+def shell_line(*words: object) -> str:
+    """A command as it is typed into this system's shell."""
+    return " ".join(quoted(str(word)) for word in words)
+
+
+def quoted(word: str) -> str:
+    """A word as it is typed into this system's shell."""
+    if sys.platform == "win32" and shlex.quote(word) != word:
+        return f'"{word}"'
+    return shlex.quote(word)
