@@ -18,6 +18,7 @@ from datetime import timedelta
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
+from dthreading._system.added_methods import prefer_users_attributes
 from dthreading.futures._batch_sizes import name_of
 from dthreading.futures._calls import CallFuture, SubmittedCall
 from dthreading.futures._runner import RunnerOptions
@@ -55,11 +56,7 @@ class Executor(concurrent.futures.Executor):
 
     def __init_subclass__(cls, /, **options: Any) -> None:
         super().__init_subclass__(**options)
-        later_bases = cls.__mro__[cls.__mro__.index(Executor) + 1 :]
-        for name in _ADDED_METHODS:
-            inherited = [vars(base)[name] for base in later_bases if name in vars(base)]
-            if inherited and getattr(cls, name) is getattr(Executor, name):
-                setattr(cls, name, inherited[0])
+        prefer_users_attributes(cls, _ADDED_METHODS, asks_getattr=False)
 
     def __init__(
         self,

@@ -15,7 +15,7 @@ from dthreading._moved import MOVED
 
 @pytest.mark.parametrize("former", MOVED)
 def test_former_path_is_alias_of_present_module(former: str) -> None:
-    present = importlib.import_module(f"dthreading._client.{MOVED[former]}")
+    present = importlib.import_module(f".{MOVED[former]}", "dthreading._client")
     assert importlib.import_module(f"dthreading.{former}") is present
     assert present.__spec__.name == present.__name__
 

@@ -6,9 +6,9 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from numbers import Number
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
-from dthreading._client.containers import added_methods, steps
+from dthreading._client.containers import steps
 from dthreading._client.containers.base import Container
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Step, Steps
@@ -42,14 +42,6 @@ class _MissingError(Exception):
 
 class Expiring(Container):
     """A container whose entries may have a time to live. Its methods take encoded keys."""
-
-    _proxy_later_methods: ClassVar[tuple[str, ...]] = ()
-    """The names of the public methods that were added after the first release (see `added_methods`)."""
-
-    def __init_subclass__(cls, **keywords: object) -> None:
-        super().__init_subclass__(**keywords)
-        for name in cls._proxy_later_methods:
-            added_methods.prefer_users_attribute(cls, name)
 
     def _proxy_store(
         self, key: bytes, value: object, ttl: Duration | None, expected: int | None = steps.ANY_VERSION
