@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of operators' queries: who answers each, its arguments, who may ask, and whether it may be repeated."""
 
-from enum import Enum
+from collections.abc import Mapping
+from enum import Enum, auto
 from itertools import chain, repeat
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from dthreading.errors import ProtocolError
@@ -10,19 +12,53 @@ from dthreading.wire.limits import OP_BYTES_MAX
 
 __all__ = ["QUERIES", "Part", "QueryRow", "Repeat", "check_arguments", "row_of", "unknown_query"]
 
-Part = Enum("Part", "STATUS PAGE TRACE STACKS BACKUP EMBEDDED REPORT RECORD ORDER MEMBERS CLASSES")
-"""The part of a replica that answers a query. For MEMBERS and CLASSES, a follower relays the query to the leader."""
 
-Repeat = Enum("Repeat", "READS SAFE WITH_TICKET UNSAFE")
-"""Whether a late copy of a query does harm. For WITH_TICKET, it does unless it has a `RequestAnswer`'s ticket."""
+class Part(Enum):
+    """The part of a replica that answers a query."""
+
+    STATUS = auto()
+    """The daemon, with the replica's role, progress and problems. It answers even while it is in no group."""
+    PAGE = auto()
+    """The live page, with its address or its overview of the group."""
+    TRACE = auto()
+    """The recorder of one object's holds and waits."""
+    STACKS = auto()
+    """The client of a session, which the daemon asks for the stacks of its threads."""
+    BACKUP = auto()
+    """The sender of backups, with one piece for each query."""
+    EMBEDDED = auto()
+    """The embedded group's daemon. Other replicas refuse these queries."""
+    REPORT = auto()
+    """A report on this replica's own state, which may be stale."""
+    RECORD = auto()
+    """The members' log output, which gets a line that says who has asked for a command."""
+    ORDER = auto()
+    """The commands that delete, release or end something by force. They are answered once they are applied."""
+    MEMBERS = auto()
+    """The leader, which lists or changes the members. A follower relays the query to it."""
+    CLASSES = auto()
+    """The leader, which lists or changes users' classes. A follower relays the query to it."""
+
+
+class Repeat(Enum):
+    """Whether a late copy of a query does harm."""
+
+    READS = auto()
+    """It does not, since the query changes nothing."""
+    SAFE = auto()
+    """It does not, although the query changes something."""
+    WITH_TICKET = auto()
+    """It does, unless the query has the ticket of a `RequestAnswer`."""
+    UNSAFE = auto()
+    """It does."""
 
 
 class QueryRow(NamedTuple):
     """One query. Only operators may send any."""
 
     part: Part
-    arguments: tuple[type, ...] = ()
-    """Their types. `list` stands for a list of strings."""
+    arguments: Mapping[str, type] = MappingProxyType({})
+    """The name and type of each, in the order in which they are sent. `list` stands for a list of strings."""
     repeat: Repeat = Repeat.READS
     optional: int = 0
     """How many of the last arguments may be left out."""
@@ -30,42 +66,63 @@ class QueryRow(NamedTuple):
     """The type of any further arguments. With `object`, those of a newer client are ignored."""
     needs_leader: bool = False
     needs_namespace: bool = False
-    """Whether the operator's credential must cover the namespace that is the first argument."""
-    address_at: int | None = None
-    """The position of an address. The daemon validates that, before it becomes permanent in the log."""
+    """Whether the operator's credential must cover the `namespace`, which is the first argument."""
     is_signed: bool = False
-    """Whether the last of `arguments` names the operator for the replicas' logs. The daemon adds the credential."""
+    """Whether the last argument, `by`, names the operator for the replicas' logs. The daemon adds the credential."""
 
+    @property
+    def address_at(self) -> int | None:
+        """The position of the argument `address`, which the daemon validates before it becomes permanent in the log."""
+        return list(self.arguments).index("address") if "address" in self.arguments else None
+
+
+_OBJECT: Final = {"namespace": str, "name": str}
+"""The arguments that name an object or a class."""
+
+_NEWCOMER: Final = {"address": str, "incarnation": bytes}
+"""The arguments that describe a replica which is to become a member."""
 
 QUERIES: Final = {
     "status": QueryRow(Part.STATUS, more=object),
-    "page": QueryRow(Part.PAGE, more=str),
-    "overview": QueryRow(Part.PAGE, (str,)),
-    "trace": QueryRow(Part.TRACE, (str, str), needs_namespace=True),
-    "where": QueryRow(Part.STACKS, more=object),
+    "page": QueryRow(Part.PAGE, more=str),  # the patterns of the namespaces to show
+    "overview": QueryRow(Part.PAGE, {"name_filter": str}),
+    "trace": QueryRow(Part.TRACE, _OBJECT, needs_namespace=True),
+    "where": QueryRow(Part.STACKS, more=object),  # the first is a session's id
     "backup.begin": QueryRow(Part.BACKUP),  # refused unless the operator's credential covers all namespaces
     "backup.next": QueryRow(Part.BACKUP),
-    "ends": QueryRow(Part.EMBEDDED, more=object),
-    "home": QueryRow(Part.EMBEDDED, (str, str, str, str)),
-    "locks": QueryRow(Part.REPORT, (str, int, list), optional=3, more=object),
-    "sessions": QueryRow(Part.REPORT, (int,), optional=1, more=object),
-    "endangered": QueryRow(Part.REPORT, (int, list)),
-    "holds": QueryRow(Part.REPORT, (int,), more=object),
-    "contents": QueryRow(Part.REPORT, (str, str, int, tuple, int), optional=2, needs_namespace=True),
-    "record": QueryRow(Part.RECORD, (str, str, str, str), Repeat.SAFE, is_signed=True),
-    "delete": QueryRow(Part.ORDER, (str, str, str), Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True),
-    "release": QueryRow(Part.ORDER, (str, str, int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
-    "end": QueryRow(Part.ORDER, (int, str), Repeat.SAFE, needs_leader=True, is_signed=True),
+    "ends": QueryRow(Part.EMBEDDED, more=object),  # the first is the id of a process that is about to exit
+    "home": QueryRow(Part.EMBEDDED, {**_OBJECT, "kind": str, "program": str}),
+    "locks": QueryRow(Part.REPORT, {"substring": str, "most": int, "namespaces": list}, optional=3, more=object),
+    "sessions": QueryRow(Part.REPORT, {"session": int}, optional=1, more=object),
+    "endangered": QueryRow(Part.REPORT, {"most": int, "namespaces": list}),
+    "holds": QueryRow(Part.REPORT, {"session": int}, more=object),
+    "contents": QueryRow(
+        Part.REPORT, {**_OBJECT, "most": int, "places": tuple, "taken_by": int}, optional=2, needs_namespace=True
+    ),
+    "record": QueryRow(Part.RECORD, {"action": str, **_OBJECT, "by": str}, Repeat.SAFE, is_signed=True),
+    "delete": QueryRow(
+        Part.ORDER, {**_OBJECT, "by": str}, Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True
+    ),
+    "release": QueryRow(
+        Part.ORDER, {**_OBJECT, "fence": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True
+    ),
+    "end": QueryRow(Part.ORDER, {"session": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True),
     "members.list": QueryRow(Part.MEMBERS),
-    "members.add": QueryRow(Part.MEMBERS, (str, bytes), Repeat.WITH_TICKET, address_at=0),
-    "members.replace": QueryRow(Part.MEMBERS, (str, str, bytes), Repeat.WITH_TICKET, address_at=1),
-    "members.join": QueryRow(Part.MEMBERS, (str, bytes, str, int), Repeat.SAFE, address_at=0),
-    "members.remove": QueryRow(Part.MEMBERS, (str,), Repeat.SAFE),  # if it names an id, as the command does
-    "members.transfer": QueryRow(Part.MEMBERS, (str, int), Repeat.SAFE),
+    "members.add": QueryRow(Part.MEMBERS, _NEWCOMER, Repeat.WITH_TICKET),
+    "members.replace": QueryRow(Part.MEMBERS, {"old_member": str, **_NEWCOMER}, Repeat.WITH_TICKET),
+    "members.join": QueryRow(Part.MEMBERS, {**_NEWCOMER, "old_member": str, "claimed_id": int}, Repeat.SAFE),
+    "members.remove": QueryRow(Part.MEMBERS, {"member": str}, Repeat.SAFE),  # if it names an id, as the command does
+    "members.transfer": QueryRow(Part.MEMBERS, {"member": str, "former_leader": int}, Repeat.SAFE),
     "objects.list": QueryRow(Part.CLASSES, needs_leader=True),
-    "objects.constants": QueryRow(Part.CLASSES, (str, bytes), needs_leader=True),
-    "objects.add": QueryRow(Part.CLASSES, (str, int, bytes, bool), Repeat.WITH_TICKET, more=object, needs_leader=True),
-    "objects.remove": QueryRow(Part.CLASSES, (str, str), Repeat.WITH_TICKET, needs_leader=True),
+    "objects.constants": QueryRow(Part.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True),
+    "objects.add": QueryRow(
+        Part.CLASSES,
+        {"namespace": str, "version": int, "program": bytes, "replaces": bool},
+        Repeat.WITH_TICKET,
+        more=object,
+        needs_leader=True,
+    ),
+    "objects.remove": QueryRow(Part.CLASSES, _OBJECT, Repeat.WITH_TICKET, needs_leader=True),
 }
 
 
@@ -79,7 +136,7 @@ def check_arguments(query_name: str, arguments: tuple[object, ...]) -> None:
     row = QUERIES.get(query_name)
     if row is None or len(arguments) < len(row.arguments) - row.optional:
         raise unknown_query(query_name, arguments)
-    if not all(map(_has_type, arguments, chain(row.arguments, repeat(row.more)))):
+    if not all(map(_has_type, arguments, chain(row.arguments.values(), repeat(row.more)))):
         raise unknown_query(query_name, arguments)
 
 
