@@ -11,7 +11,8 @@ if the client's previous one was followed by a get before it had been answered, 
 follows again. A get with a timeout is never held, since its caller waits to be told that it is parked.
 
 Calls are held only while no entry is in flight, and any command that is not held ends the hold. So the queue cannot
-change during a hold, and it is enough to check it once.
+change during a hold, and it is enough to check it once. A read ends the hold too, as does the keepalive that a worker
+sends if it needs an answer in order to exit. The acknowledgement of an item from a plain `get()` is never held.
 """
 
 from __future__ import annotations
@@ -34,6 +35,13 @@ _GETS: Final = frozenset({"get", "get_many"})
 WORKER_OPERATIONS: Final = _GETS | {"end_block", "task_done", "tasks_done"}
 """The operations that may be held. A `task()` block begins with `get_many`, and ends with `end_block`."""
 
+# Where these operations have their arguments. A call is checked only when it is applied, and may have too few. So each
+# position is a slice, which gives a tuple of one argument, or an empty one.
+_GET_IS_BLOCKING: Final = slice(0, 1)
+_GET_THREAD: Final = slice(1, 2)
+_TASK_DONE_THREAD: Final = slice(0, 1)
+_END_BLOCK_IS_DONE: Final = slice(-1, None)
+
 
 class TaskEnds:
     """What a leader has seen of the ends of one connection's tasks."""
@@ -53,8 +61,7 @@ class TaskEnds:
             return False
         if end.operation == "end_block":
             return True  # no client waits for the end of a block that has succeeded
-        # The caller's thread is the first argument of `task_done` and `tasks_done`, and the second of a get.
-        is_same_thread = end.arguments[:1] == get.arguments[1:2]
+        is_same_thread = end.arguments[_TASK_DONE_THREAD] == get.arguments[_GET_THREAD]
         # Each get of a coroutine names a new thread. But if only one worker is between two jobs, the get is its own.
         return is_same_thread or self.without_get == 1
 
@@ -74,7 +81,7 @@ class IdleGets:
             return
         if call.operation in _GETS:
             held = QueueCall(call, now_ms + hold_ms)
-            may_hold = call.arguments[:1] == (True,)  # it blocks
+            may_hold = call.arguments[_GET_IS_BLOCKING] == (True,)
             end = ends.latest
             if end is not None and _is_unapplied(end.call, session) and ends.is_followed_by(end.call, call):
                 ends.was_not_awaited = True
@@ -100,8 +107,8 @@ def _is_unapplied(call: Call, session: Session) -> bool:
 
 
 def _returns_items(end: Call) -> bool:
-    """Whether it ends a block that has failed, as its last argument says."""
-    return end.operation == "end_block" and end.arguments[-1:] != (True,)
+    """Whether it ends a block that has failed, whose items go back to the queue."""
+    return end.operation == "end_block" and end.arguments[_END_BLOCK_IS_DONE] != (True,)
 
 
 def _affects_nobody(call: Call, session: Session) -> bool:
