@@ -4,6 +4,9 @@
 The entry names its object by a number, which counts all creations of objects. A lost entry may have created an object,
 or have dropped one that was then created again. So an object that is made after a gap may get another number in the
 replay than it has in the log.
+
+So an entry is matched with its object by its callers, who have attached to that object by name. Only an object that no
+readable entry calls, such as one that runs nothing but timers, has to be guessed from the order of creation.
 """
 
 from __future__ import annotations
@@ -58,6 +61,7 @@ class LoggedObjects:
         self._callers: dict[int, Attach] = {}
         """By logged number, the attachment of one of the object's callers."""
         self._logged: set[int] = set()
+        """All numbers that the `Ran` entries name."""
         self._matched: dict[int, UserObject] = {}
         """By logged number, the objects that are known so far."""
         self._numbers: dict[UserObject, int] = {}
@@ -65,7 +69,9 @@ class LoggedObjects:
         self._shift = 0
         """The logged number less the replayed one, for the object that was matched last."""
         self._unmatched: dict[UserObject, None] = {}
+        """An ordered set of the objects made after the first gap that have no caller, and no logged number yet."""
         self._made = 0
+        """The highest replayed number that has been considered for `_unmatched`."""
         for session in machine.sessions.values():
             for handle, obj in session.handles.items():
                 if isinstance(obj, UserObject):
@@ -95,7 +101,7 @@ class LoggedObjects:
         self._made = registry.made
         for number, obj in registry.numbers.items():
             if isinstance(obj, UserObject):
-                self._match(number, obj)
+                self.match(number, obj)
 
     def take_lost_attachment(self, call: Call) -> Attach | None:
         """If the call's `Attach` is lost, makes one from that of another caller of the same object. It does so once."""
@@ -105,24 +111,25 @@ class LoggedObjects:
         return self._callers[number]._replace(session=call.session, handle=call.handle, create=True)
 
     def find(self, ran: Ran) -> UserObject | None:
-        """The entry's object; None if that is unknown, or gone.
-
-        If a lost entry has dropped the object, and this one begins its successor, the former state is discarded.
-        """
-        number = ran.object
-        if attach := self._callers.get(number):
+        """The entry's object; None if that is unknown, or gone. The caller passes what it accepts to `match`."""
+        if attach := self._callers.get(ran.object):
             obj = self._machine.registry.find(attach.namespace, attach.name)
         else:
-            obj = self._matched.get(number) or self._guess(ran)
-        if not isinstance(obj, UserObject) or obj.fault is not None or number < self._numbers.get(obj, number):
+            obj = self._matched.get(ran.object) or self._guess(ran)
+        if not isinstance(obj, UserObject) or obj.fault is not None:
             return None
-        if number > self._numbers.get(obj, number) and not ran.after:
-            obj.discard_state()
-            obj.state = ()
-        self._match(number, obj)
-        return obj
+        is_for_predecessor = ran.object < self._numbers.get(obj, ran.object)  # an earlier object of the same name
+        return None if is_for_predecessor else obj
 
-    def _match(self, number: int, obj: UserObject) -> None:
+    def begins_successor(self, ran: Ran, obj: UserObject) -> bool:
+        """Whether a lost entry has dropped `obj`, and `ran` is the first entry of a new object with the same name.
+
+        That shows in a higher number than the object has had so far, in an entry that continues no earlier state.
+        """
+        return ran.object > self._numbers.get(obj, ran.object) and not ran.after
+
+    def match(self, number: int, obj: UserObject) -> None:
+        """Records that the logged `number` stands for `obj`."""
         if number not in self._matched:
             self._shift = number - obj.number
         self._matched[number] = obj
@@ -130,23 +137,31 @@ class LoggedObjects:
         self._unmatched.pop(obj, None)
 
     def _guess(self, ran: Ran) -> UserObject | None:
-        """Finds an object without any logged call, among the new ones that are in the state that the entry continues.
+        """Chooses the most probable object for an entry whose object has no logged caller.
 
-        Objects are made in the same order as before, so each candidate implies logged numbers for all the others. The
-        one is chosen for which most of those are in the log, and then the one that is nearest to the expected number.
+        The candidates are the unmatched objects that are in the state which the entry continues. Several may be, since
+        all new objects are in the same state. But the replay makes objects in their original order, so neighbours are
+        usually shifted by the same amount. Each candidate implies such a shift, and with it a logged number for each
+        other candidate. The right shift should give numbers that the log has and that are still unmatched, so the
+        candidate with the most of those is chosen. In a tie, it is the one whose shift is nearest to the last match's.
         """
+        self._collect_unmatched()
+        fitting = [obj for obj in self._unmatched if obj.fault is None and obj.state == ran.after]
+        expected = ran.object - self._shift
+        candidates = heapq.nsmallest(CANDIDATES_MAX, fitting, key=lambda obj: abs(obj.number - expected))
+
+        def agreement(candidate: UserObject) -> int:
+            shift = ran.object - candidate.number
+            implied = [other.number + shift for other in candidates]
+            return sum(number in self._logged and number not in self._matched for number in implied)
+
+        return max(candidates, key=agreement, default=None)  # `max` returns the first of equals, which is the nearest
+
+    def _collect_unmatched(self) -> None:
+        """Brings `_unmatched` up to date with the objects that the replay has made meanwhile."""
         registry = self._machine.registry
         for number in range(self._made + 1, registry.made + 1):
             obj = registry.numbers.get(number)
             if isinstance(obj, UserObject) and (obj.namespace, obj.name) not in self._called_names:
                 self._unmatched[obj] = None
         self._made = registry.made
-        fitting = [obj for obj in self._unmatched if obj.fault is None and obj.state == ran.after]
-        expected = ran.object - self._shift
-        nearest = heapq.nsmallest(CANDIDATES_MAX, fitting, key=lambda obj: abs(obj.number - expected))
-
-        def agreement(candidate: UserObject) -> int:
-            implied = [ran.object + other.number - candidate.number for other in nearest]
-            return sum(number in self._logged and number not in self._matched for number in implied)
-
-        return max(nearest, key=agreement, default=None)

@@ -2,6 +2,7 @@
 """Rebuilds a state from what can be read of a damaged directory, and describes what is missing from it.
 
 The entries after a gap are applied too. Each is a call that a program has made, but it may now have another result.
+So the state may never have existed, and `--recover-unsafe` only ever makes a new group of it, without sessions.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ __all__ = ["Salvaged", "salvage_directory"]
 
 UNKNOWN_REPLICA: Final = 0
 NO_OBJECT: Final = 0
+"""A number that no object has. A `Ran` entry with it changes no object, but the calls that it carries are applied."""
 
 GAPS_SHOWN_MAX: Final = 10
 """How many ranges of lost slots are listed, so that the report fits on a screen."""
@@ -201,16 +203,23 @@ class _Replay:
         machine.applied = self._last_slot
 
     def _apply(self, entry: Entry) -> Effects:
-        machine = self.machine
-        machine.applied = entry.slot - 1
-        limits = machine.limits
-        if limits.machine_version >= DELETE_ONCE_SINCE or not _is_deletion_call(entry):
-            return machine.apply(entry)
-        # The group's version may be lost, with the identity or with the entry of an upgrade. At a lower one this call
-        # would be refused, and the deleted object would return.
-        machine.limits = replace(limits, machine_version=DELETE_ONCE_SINCE)
-        effects = machine.apply(entry)
-        machine.limits = limits
+        """Applies an entry at its own slot, whatever was applied last."""
+        self.machine.applied = entry.slot - 1
+        if self.machine.limits.machine_version < DELETE_ONCE_SINCE and _is_deletion_call(entry):
+            return self._apply_at_version(entry, DELETE_ONCE_SINCE)
+        return self.machine.apply(entry)
+
+    def _apply_at_version(self, entry: Entry, version: int) -> Effects:
+        """Applies one entry at the machine version that it needs, and then returns to the replay's lower version.
+
+        The replay's version may be too low, since the identity or the entry of an upgrade may be lost. A deletion call
+        would then be refused, and the deleted object would return. Leaders log such a call only at a version that has
+        it, so it did take effect. The version is put back, so that only configurations decide that of the state.
+        """
+        limits = self.machine.limits
+        self.machine.limits = replace(limits, machine_version=version)
+        effects = self.machine.apply(entry)
+        self.machine.limits = limits
         return effects
 
     def _make_up_for_gaps(self, entry: Entry, objects: LoggedObjects) -> Entry:
@@ -235,13 +244,16 @@ class _Replay:
                 if session is None or call.handle not in session.handles:
                     self.orphaned_calls += 1
             case log_commands.Ran() as ran:
-                for _, key, _ in ran.steps:
-                    leaver = leaver_of(key)
-                    if leaver is not None and leaver in machine.sessions:  # the entry that has ended it is lost
-                        self._apply(_with_command(entry, Close(leaver)))
-                obj = objects.find(ran)
-                return _with_command(entry, ran._replace(object=NO_OBJECT if obj is None else obj.number))
+                self._close_sessions_that_left(ran, entry)
+                return _with_command(entry, ran._replace(object=_prepare_object(ran, objects)))
         return entry
+
+    def _close_sessions_that_left(self, ran: log_commands.Ran, entry: Entry) -> None:
+        """Closes the sessions for which a `@left` method has run. One that is still open was ended by a lost entry."""
+        for _, key, _ in ran.steps:
+            leaver = leaver_of(key)
+            if leaver is not None and leaver in self.machine.sessions:
+                self._apply(_with_command(entry, Close(leaver)))
 
     def _attach_again(self, attach: Attach, entry: Entry) -> None:
         self._reopen(attach.session, attach.namespace, entry)
@@ -272,6 +284,19 @@ class _Replay:
     def _is_lost(self, slot: int) -> bool:
         index = bisect_right(self.gaps, slot, key=lambda gap: gap.start) - 1
         return index >= 0 and slot in self.gaps[index]
+
+
+def _prepare_object(ran: log_commands.Ran, objects: LoggedObjects) -> int:
+    """Makes the entry's object ready for it, and returns the number that this object has in the replay."""
+    obj = objects.find(ran)
+    if obj is None:
+        return NO_OBJECT
+    if objects.begins_successor(ran, obj):
+        # The replay has missed the drop, so the old object takes the place of the new one, and must start afresh.
+        obj.discard_state()
+        obj.state = ()
+    objects.match(ran.object, obj)
+    return obj.number
 
 
 def _is_deletion_call(entry: Entry) -> bool:
