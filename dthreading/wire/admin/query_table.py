@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import OP_BYTES_MAX
 
-__all__ = ["QUERIES", "Part", "QueryRow", "Repeat", "check_arguments", "row_of", "unknown_query"]
+__all__ = ["QUERIES", "Answerer", "QueryRow", "Repeat", "check_arguments", "row_of", "unknown_query"]
 
 
-class Part(Enum):
+class Answerer(Enum):
     """The part of a replica that answers a query."""
 
     STATUS = auto()
@@ -56,7 +56,7 @@ class Repeat(Enum):
 class QueryRow(NamedTuple):
     """One query. Only operators may send any."""
 
-    part: Part
+    answerer: Answerer
     arguments: Mapping[str, type] = MappingProxyType({})
     """The name and type of each, in the order in which they are sent. `list` stands for a list of strings."""
     repeat: Repeat = Repeat.READS
@@ -83,52 +83,54 @@ _NEWCOMER: Final = {"address": str, "incarnation": bytes}
 """The arguments that describe a replica which is to become a member."""
 
 QUERIES: Final = {
-    "status": QueryRow(Part.STATUS, more=object),
-    "page": QueryRow(Part.PAGE, more=str),  # the patterns of the namespaces to show
-    "overview": QueryRow(Part.PAGE, {"name_filter": str}),
-    "trace": QueryRow(Part.TRACE, _OBJECT, needs_namespace=True),
-    "where": QueryRow(Part.STACKS, more=object),  # the first is a session's id
-    "backup.begin": QueryRow(Part.BACKUP),  # refused unless the operator's credential covers all namespaces
-    "backup.next": QueryRow(Part.BACKUP),
-    "ends": QueryRow(Part.EMBEDDED, more=object),  # the first is the id of a process that is about to exit
-    "home": QueryRow(Part.EMBEDDED, {**_OBJECT, "kind": str, "program": str}),
-    "locks": QueryRow(Part.REPORT, {"substring": str, "most": int, "namespaces": list}, optional=3, more=object),
-    "sessions": QueryRow(Part.REPORT, {"session": int}, optional=1, more=object),
-    "endangered": QueryRow(Part.REPORT, {"most": int, "namespaces": list}),
-    "holds": QueryRow(Part.REPORT, {"session": int}, more=object),
+    "status": QueryRow(Answerer.STATUS, more=object),
+    "page": QueryRow(Answerer.PAGE, more=str),  # the patterns of the namespaces to show
+    "overview": QueryRow(Answerer.PAGE, {"name_filter": str}),
+    "trace": QueryRow(Answerer.TRACE, _OBJECT, needs_namespace=True),
+    "where": QueryRow(Answerer.STACKS, more=object),  # the first is a session's id
+    "backup.begin": QueryRow(Answerer.BACKUP),  # refused unless the operator's credential covers all namespaces
+    "backup.next": QueryRow(Answerer.BACKUP),
+    "ends": QueryRow(Answerer.EMBEDDED, more=object),  # the first is the id of a process that is about to exit
+    "home": QueryRow(Answerer.EMBEDDED, {**_OBJECT, "kind": str, "program": str}),
+    "locks": QueryRow(Answerer.REPORT, {"substring": str, "most": int, "namespaces": list}, optional=3, more=object),
+    "sessions": QueryRow(Answerer.REPORT, {"session": int}, optional=1, more=object),
+    "endangered": QueryRow(Answerer.REPORT, {"most": int, "namespaces": list}),
+    "holds": QueryRow(Answerer.REPORT, {"session": int}, more=object),
     "contents": QueryRow(
-        Part.REPORT, {**_OBJECT, "most": int, "places": tuple, "taken_by": int}, optional=2, needs_namespace=True
+        Answerer.REPORT, {**_OBJECT, "most": int, "places": tuple, "taken_by": int}, optional=2, needs_namespace=True
     ),
-    "record": QueryRow(Part.RECORD, {"action": str, **_OBJECT, "by": str}, Repeat.SAFE, is_signed=True),
+    "record": QueryRow(Answerer.RECORD, {"action": str, **_OBJECT, "by": str}, Repeat.SAFE, is_signed=True),
     "delete": QueryRow(
-        Part.ORDER, {**_OBJECT, "by": str}, Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True
+        Answerer.ORDER, {**_OBJECT, "by": str}, Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True
     ),
     "release": QueryRow(
-        Part.ORDER, {**_OBJECT, "fence": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True
+        Answerer.ORDER, {**_OBJECT, "fence": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True
     ),
-    "end": QueryRow(Part.ORDER, {"session": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True),
-    "members.list": QueryRow(Part.MEMBERS),
-    "members.add": QueryRow(Part.MEMBERS, _NEWCOMER, Repeat.WITH_TICKET),
-    "members.replace": QueryRow(Part.MEMBERS, {"old_member": str, **_NEWCOMER}, Repeat.WITH_TICKET),
-    "members.join": QueryRow(Part.MEMBERS, {**_NEWCOMER, "old_member": str, "claimed_id": int}, Repeat.SAFE),
-    "members.remove": QueryRow(Part.MEMBERS, {"member": str}, Repeat.SAFE),  # if it names an id, as the command does
-    "members.transfer": QueryRow(Part.MEMBERS, {"member": str, "former_leader": int}, Repeat.SAFE),
-    "objects.list": QueryRow(Part.CLASSES, needs_leader=True),
-    "objects.constants": QueryRow(Part.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True),
+    "end": QueryRow(Answerer.ORDER, {"session": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True),
+    "members.list": QueryRow(Answerer.MEMBERS),
+    "members.add": QueryRow(Answerer.MEMBERS, _NEWCOMER, Repeat.WITH_TICKET),
+    "members.replace": QueryRow(Answerer.MEMBERS, {"old_member": str, **_NEWCOMER}, Repeat.WITH_TICKET),
+    "members.join": QueryRow(Answerer.MEMBERS, {**_NEWCOMER, "old_member": str, "claimed_id": int}, Repeat.SAFE),
+    "members.remove": QueryRow(
+        Answerer.MEMBERS, {"member": str}, Repeat.SAFE
+    ),  # if it names an id, as the command does
+    "members.transfer": QueryRow(Answerer.MEMBERS, {"member": str, "former_leader": int}, Repeat.SAFE),
+    "objects.list": QueryRow(Answerer.CLASSES, needs_leader=True),
+    "objects.constants": QueryRow(Answerer.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True),
     "objects.add": QueryRow(
-        Part.CLASSES,
+        Answerer.CLASSES,
         {"namespace": str, "version": int, "program": bytes, "replaces": bool},
         Repeat.WITH_TICKET,
         more=object,
         needs_leader=True,
     ),
-    "objects.remove": QueryRow(Part.CLASSES, _OBJECT, Repeat.WITH_TICKET, needs_leader=True),
+    "objects.remove": QueryRow(Answerer.CLASSES, _OBJECT, Repeat.WITH_TICKET, needs_leader=True),
 }
 
 
 def row_of(query_name: str) -> QueryRow:
     """Returns the query's row. An unknown request goes the way of its relatives, since a newer leader may know it."""
-    return QUERIES.get(query_name) or QUERIES.get(f"{query_name.partition('.')[0]}.list") or QueryRow(Part.REPORT)
+    return QUERIES.get(query_name) or QUERIES.get(f"{query_name.partition('.')[0]}.list") or QueryRow(Answerer.REPORT)
 
 
 def check_arguments(query_name: str, arguments: tuple[object, ...]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dthreading.wire.admin.query_table import Part, check_arguments, row_of, unknown_query
+from dthreading.wire.admin.query_table import Answerer, check_arguments, row_of, unknown_query
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.messages import Query, QueryAnswer
 from dthreading.wire.versions import REQUEST_LOG_SINCE
@@ -63,18 +63,18 @@ class Queries:
 
         Raises ProtocolError if the query is unknown, or its arguments are wrong.
         """
-        part = row_of(query.name).part
-        if part in {Part.MEMBERS, Part.CLASSES}:
+        answerer = row_of(query.name).answerer
+        if answerer in {Answerer.MEMBERS, Answerer.CLASSES}:
             self._members.asked(connection, query, now_ms, output)
             return
         check_arguments(query.name, query.arguments)
-        if part is Part.ORDER:
+        if answerer is Answerer.ORDER:
             self.commands.ask(connection, query, machine, now_ms)
-        elif part is Part.RECORD:
+        elif answerer is Answerer.RECORD:
             self._record(connection, query, machine, output)
-        elif part is Part.STATUS:
+        elif answerer is Answerer.STATUS:
             output.to_clients.append((connection, QueryAnswer(query.number, self._read_status())))
-        elif part is not Part.REPORT:
+        elif answerer is not Answerer.REPORT:
             raise unknown_query(query.name, query.arguments)
         elif releases is None or not self.delayed.delay(connection, query, releases):
             self._inspect(connection, query, machine, output)
