@@ -101,7 +101,8 @@ def test_deletion_needs_role_of_operator(group: Group, role: str, is_allowed: bo
 
 
 def test_deletion_is_refused_without_an_entry_below_its_machine_version() -> None:
-    group = Group(1, version=DELETE_ONCE_SINCE - 1, on_demand=True)
+    group = Group(1, version=DELETE_ONCE_SINCE - 1)
+    group.replicas[1].upgrading.wanted = DELETE_ONCE_SINCE - 1  # as while another member runs an older release
     session = group.open(group.leader(), DELETER)
     machine = group.replicas[1].machine
     applied = machine.applied
