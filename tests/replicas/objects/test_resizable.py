@@ -161,3 +161,19 @@ def test_named_object_of_test_run_does_not_count_as_unnamed() -> None:
     wanted = Attach(1, 1, project, "s", "Semaphore", (1,), Lifetime.AUTOMATIC, create=True)
     assert not is_unnamed(wanted)
     assert is_unnamed(wanted._replace(namespace=f"{project}: /shop/app.py"))
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_empty_queue_is_dropped_after_a_program_has_given_it_a_new_maxsize(
+    bench: Bench, ann: Client, bob: Client, is_restarted: bool
+) -> None:
+    """Release 0.3.0 has dropped it, and the numbers of the later objects in its logs depend on that."""
+    ann.attach("Queue", "q", 1, False).put(False, b"a")
+    ann.close()
+    queue = bob.attach("Queue", "q", 2, False)
+    queue.get(False)
+    queue.task_done()
+    if is_restarted:
+        restart(bench)
+    queue.detach()
+    assert bench.object("q") is None
