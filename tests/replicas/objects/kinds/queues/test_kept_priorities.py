@@ -97,3 +97,12 @@ def test_item_that_cannot_be_compared_stays_at_the_tail() -> None:
     advance(bench)
     assert order(jobs) == "tu"
     assert not bench.machine.clock.alarms.due
+
+
+def test_snapshot_in_progress_does_not_get_the_alarm_of_a_later_upgrade() -> None:
+    """A replica that loads it would differ from the others until it has applied the upgrade."""
+    bench = bench_of(FORMER_VERSION)
+    queue_after_failures(bench, 1.0)
+    before, writer = bench.machine.dump(), bench.machine.snapshot()
+    upgrade(bench)
+    assert b"".join(iter(lambda: writer.step(1000), b"")) == before
