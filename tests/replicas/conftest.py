@@ -1,12 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fixtures: a state machine with a leader (`bench`) and two client sessions (`ann`, `bob`)."""
+"""Fixtures: a state machine with a leader (`bench`) and two client sessions (`ann`, `bob`), and its restored twins."""
 
 from __future__ import annotations
+
+import os
+from collections.abc import Iterator
 
 import pytest
 
 from dthreading.wire.versions import MACHINE_VERSION
 from tests.replicas.machine.harness import Bench, Client, bench_of
+from tests.replicas.machine.restored_twin import checking_twins
+
+
+@pytest.fixture(autouse=True)
+def _restored_twins(request: pytest.FixtureRequest) -> Iterator[None]:
+    if request.node.get_closest_marker("no_twins"):
+        yield
+        return
+    with checking_twins(is_deep=os.environ.get("TWINS") == "deep"):
+        yield
 
 
 @pytest.fixture(params=[pytest.param(1, id=pytest.HIDDEN_PARAM), pytest.param(MACHINE_VERSION, id="newest")])

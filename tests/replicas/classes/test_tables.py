@@ -104,6 +104,7 @@ class Chain:
 """
 
 
+@pytest.mark.no_twins
 def test_linked_entries_take_linear_time(tmp_path: Path) -> None:
     cls = module_of(LINKED, tmp_path).Chain
 

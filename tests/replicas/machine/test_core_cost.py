@@ -13,6 +13,8 @@ from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench, Client
 from tests.tracing import step_ratio
 
+pytestmark = pytest.mark.no_twins
+
 
 def pair(client: Client, handle: Any) -> Callable[[], None]:
     def run() -> None:

@@ -28,6 +28,7 @@ def test_shards_are_dropped_one_by_one_and_stay_whole_for_a_snapshot() -> None:
     assert (len(shard), len(garbage._batches[0])) == (1 << BY_SERIAL, 1)
 
 
+@pytest.mark.no_twins
 def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(
     served_version: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

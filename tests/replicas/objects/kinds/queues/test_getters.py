@@ -17,6 +17,7 @@ from tests.replicas.objects.test_resizable_arguments import attach
 WORKERS = 50
 
 
+@pytest.mark.no_twins
 @pytest.mark.parametrize("is_done", [True, False])
 def test_end_of_block_does_not_visit_every_getter(is_done: bool) -> None:
     queue = attach(bench_of(MACHINE_VERSION).open(), EDITS, "Queue", 0, False)
