@@ -10,13 +10,23 @@ from dthreading._client.session.calls import (
     ACQUIRE,
     PendingCall,
 )
-from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_late, when_lost
+from dthreading._client.session.retry_policy import (
+    Deadline,
+    NextStep,
+    give_up,
+    lost_error,
+    lost_session_of,
+    was_parked_at,
+    when_late,
+    when_lost,
+)
 from dthreading.errors import (
     LockLost,
     OutcomeUnknown,
 )
-from dthreading.wire.messages import Status
+from dthreading.wire.messages import Reply, Status
 from tests.call_helpers import target
+from tests.dthreading._client.session.harness import opened
 
 
 def call_in(state, policy, within=0):
@@ -94,3 +104,47 @@ def test_patience_is_counted_once_per_call() -> None:
     call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
     call.record(int(Status.PARKED), None, 1002.5)
     assert deadline.update(call) == deadline.last == 1003.0
+
+
+@pytest.mark.parametrize(
+    ("state", "policy", "is_unknown"),
+    [("unsent", "PUT", False), ("sent", "PUT", True), ("sent", "OFFER", True), ("sent", "READ", False),
+     ("sent", "RELEASE", True), ("sent", "WAIT_CONDITION", False), ("sent", "TRY_REENTER", False)],
+)  # fmt: skip
+def test_giving_up_raises_only_if_the_call_may_have_had_an_effect(state, policy, is_unknown):
+    call = call_in(state, policy)
+    if is_unknown:
+        with pytest.raises(OutcomeUnknown, match=r"^put may have happened.*: no answer$"):
+            give_up(call, "put", "no answer")
+    else:
+        give_up(call, "put", "no answer")
+    assert call.abandoned
+
+
+@pytest.mark.parametrize(("policy", "expected"), [("ACQUIRE", NextStep.TIMED_OUT), ("READ", NextStep.UNREACHABLE)])
+def test_late_call_is_not_retried_in_a_new_session(policy, expected):
+    assert when_late(call_in("sent", policy), over=True) is expected
+
+
+def test_lost_error_names_its_session_its_reason_and_where_the_call_waited():
+    script, jobs, other = opened(), target(), calls.Target("test", "other", "Queue", (), 0)
+    parked, sent = (script.call(jobs, "put", policy=calls.PUT) for _ in range(2))
+    script.receive(Reply(0, 1, Status.PARKED, None))
+    assert str(lost_error(sent, "put")).endswith("its lease has ended")
+    script.session.close()
+    errors = [lost_error(call, "put") for call in (parked, sent)]
+    assert str(errors[0]).endswith("this client closed it")
+    assert [lost_session_of(error) for error in (*errors, OutcomeUnknown())] == [script.session.key] * 2 + [None]
+    assert [was_parked_at(jobs, error) for error in errors] == [True, False]
+    assert not was_parked_at(other, errors[0])
+
+
+def test_deadline_of_read_starts_again_after_a_suspension():
+    deadline, read = Deadline(10.0, 0.0, 100.0), call_in("sent", "READ")
+    assert deadline.plan_wait(read, 114.0) == -4.0
+    assert deadline.plan_wait(read, 115.0) == 10.0
+    assert deadline.plan_wait(read, 124.0) == 1.0
+
+
+def test_deadline_of_a_call_that_parks_is_never_extended():
+    assert Deadline(10.0, 2.0, 100.0).plan_wait(call_in("parked", "ACQUIRE"), 200.0, starved_s=500.0) == -190.0

@@ -4,6 +4,7 @@
 import pytest
 
 from dthreading._client.session.calls import CALL, GET, GIVE_BACK, PUT, READ, PendingCall
+from dthreading._client.session.keepalives import BACKLOG_BYTES
 from dthreading._client.session.uploads import LARGE_CALL_BYTES, SMALL_CALLS_BYTES_MAX
 from dthreading.wire.messages import Alive, Call, Reply, Status
 from tests.dthreading._client.session.harness import Script, completed_call, opened, target
@@ -173,3 +174,19 @@ def test_keepalive_is_in_flight_from_its_write_until_its_answer() -> None:
     assert script.session.is_keepalive_in_flight
     script.receive(alive)
     assert not script.session.is_keepalive_in_flight
+
+
+def test_unwaited_call_is_behind_a_backlog_that_is_no_upload() -> None:
+    """Many small reads fill the outbox. An exit that did not wait would lose the release behind them."""
+    script = opened()
+    while sum(map(len, script.outbox)) <= BACKLOG_BYTES:
+        script.call(JOBS, "get", bytes(LARGE_CALL_BYTES // 2), policy=READ)
+    assert not script.session.may_be_behind_uploads()
+    release = PendingCall(JOBS, "release", (), GIVE_BACK)
+    release.unwaited = True
+    script.session.submit(release)
+    assert script.session.may_be_behind_uploads()
+    script.sent()
+    assert not script.session.may_be_behind_uploads()
+    script.session.disconnected()
+    assert not script.session.may_be_behind_uploads()

@@ -1,0 +1,315 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What callers learn from a session: failures, due times, doubts about the lease, and why the session has ended."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading._client.session import calls
+from dthreading._client.session.calls import CHANGE, GET, PUT, READ, RELEASE, CoroutineWake, PendingCall
+from dthreading._client.session.core import ClientSession
+from dthreading._client.session.endings import RESTORED
+from dthreading._client.session.lease import State
+from dthreading._system.nonces import marked
+from dthreading.errors import LimitExceeded, ProtocolError, WrongGroup
+from dthreading.wire.limits import LANES_PER_SESSION_MAX, NESTING_MAX
+from dthreading.wire.messages import (
+    WITHDRAWN,
+    Alive,
+    Attach,
+    Call,
+    Ended,
+    Keepalive,
+    Opened,
+    Reply,
+    Status,
+    Withdraw,
+)
+from tests.dthreading._client.session.harness import LEASE_S, TTL_S, Script, completed_call, opened, target
+
+
+def submitted(script: Script, policy: calls.CallPolicy, **fields: Any) -> PendingCall:
+    call = PendingCall(target(), "operation", (), policy)
+    for name, value in fields.items():
+        setattr(call, name, value)
+    script.session.submit(call)
+    return call
+
+
+# --- failures
+
+
+def test_unwaited_call_is_reported_only_if_it_fails() -> None:
+    script = opened()
+    good, bad = submitted(script, CHANGE, unwaited=True), submitted(script, CHANGE, unwaited=True)
+    script.receive(Reply(0, 1, Status.OK, None))
+    script.receive(Reply(1, 1, Status.ERROR, ("value", "too many", ())))
+    assert (script.session.news, script.session.lent()) == ([bad], 0)
+    assert (good.error, repr(bad.error)) == (None, "ValueError('too many')")
+
+
+def test_call_that_is_failed_is_undone_and_its_caller_is_woken() -> None:
+    script, error = opened(), RuntimeError("deadlock")
+    call = script.call(target())
+    script.sent()
+    assert [script.session.find_waiting_call(*key) for key in [(0, 1), (0, 2), (1, 1)]] == [call, None, None]
+    script.session.fail(call, error)
+    assert (call.error, call.has_failed, script.session.news) == (error, True, [call])
+    assert script.sent() == [Withdraw(7, 0, 1, undo=True)]
+    assert script.session.find_waiting_call(0, 1) is None
+
+
+def test_call_has_failed_only_once_nothing_is_left_to_undo() -> None:
+    script = opened()
+    granted, refused, lost = (script.call(target()) for _ in range(3))
+    script.receive(Reply(0, 1, Status.OK, 1))
+    script.receive(Reply(1, 1, Status.ERROR, ("value", "", ())))
+    assert [call.has_failed for call in (granted, refused, lost)] == [False, False, False]
+    for call in granted, refused:
+        script.session.finish(call)
+    script.receive(Ended(7))
+    assert [call.has_failed for call in (granted, refused, lost)] == [False, True, True]
+
+
+def test_refusal_as_withdrawn_is_an_error_unless_the_caller_has_withdrawn() -> None:
+    script = opened()
+    call = script.call(target())
+    script.receive(Reply(0, 1, Status.ERROR, WITHDRAWN))
+    assert (call.status, call.expired) == (Status.ERROR, False)
+
+
+def test_attachment_that_nests_too_deeply_fails_in_its_caller() -> None:
+    script, deep = opened(), target()
+    for _ in range(NESTING_MAX + 8):
+        deep.arguments = (deep.arguments,)
+    assert isinstance(script.call(deep).error, LimitExceeded)
+    assert script.sent() == []
+
+
+@pytest.mark.parametrize(("session", "ttl_ms"), [(0, 10_000), (7, 0), (7, 2**53 + 1)])
+def test_session_with_an_invalid_id_or_lease_is_not_adopted(session: int, ttl_ms: int) -> None:
+    script = Script()
+    script.connect()
+    with pytest.raises(ProtocolError):
+        script.receive(Opened(b"n" * 16, session, ttl_ms))
+    assert script.session.state is State.NEW
+
+
+def test_late_reply_to_an_earlier_call_does_not_confirm_an_undo() -> None:
+    script = opened()
+    script.session.finish(completed_call(script, target(), 0, 1))
+    script.session.abandon(script.call(target()))
+    script.receive(Reply(0, 1, Status.ERROR, WITHDRAWN))
+    assert Withdraw(7, 0, 2, undo=True) in script.reconnect()
+
+
+def test_call_that_is_abandoned_before_the_session_opens_is_no_longer_pending() -> None:
+    script = Script()
+    script.session.abandon(script.call(target()))
+    assert script.session.pending == []
+
+
+# --- order and due times
+
+
+def test_second_submission_for_an_object_does_not_attach_it_again() -> None:
+    script, lock = Script(), target()
+    for _ in range(2):
+        script.call(lock)
+    assert [type(message) for message in script.open()] == [Keepalive, Attach, Call, Call]
+
+
+def test_session_flows_only_while_its_connection_is_accepted() -> None:
+    script = opened()
+    assert (script.session.is_flowing, script.session.is_answered) == (True, False)
+    script.receive(Alive(7, 1))
+    assert script.session.is_answered
+    script.connect()
+    assert (script.session.is_flowing, script.session.is_answered) == (False, False)
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_call_with_a_due_time_expires_only_if_it_cannot_be_sent(is_connected: bool) -> None:
+    script = opened()
+    if not is_connected:
+        script.session.disconnected()
+    call = submitted(script, GET, due=script.now + 1)
+    assert (script.session.next_at(script.now) == call.due) != is_connected
+    script.session.tick(script.now + 0.9)
+    assert not call.completed
+    script.session.tick(script.now + 1)
+    assert call.expired != is_connected
+
+
+def test_caller_that_asked_for_it_is_woken_once_when_its_call_is_parked() -> None:
+    script = opened()
+    call, _ = script.call(target(), tell=True), script.call(target())
+    for call_slot in 0, 0, 1:
+        script.receive(Reply(call_slot, 1, Status.PARKED, None))
+    assert script.session.news == [call]
+
+
+def test_exiting_process_waits_for_the_log_although_a_release_is_answered_early() -> None:
+    script = opened()
+    script.session.is_leaving = True
+    release = script.call(target(), "release", policy=RELEASE)
+    script.receive(Reply(0, 1, Status.PARKED, (None,)))
+    assert not release.completed
+
+
+# --- the end of the session
+
+
+@pytest.mark.parametrize(
+    ("policy", "is_sent", "within", "is_cut_short"),
+    [(GET, True, 0, False), (PUT, True, 0, True), (PUT, False, 0, False), (PUT, False, 7, True)],
+)
+def test_session_is_cut_short_only_by_a_call_that_cannot_be_repeated(
+    policy: calls.CallPolicy, is_sent: bool, within: int, is_cut_short: bool
+) -> None:
+    script = opened()
+    if not is_sent:
+        script.session.disconnected()
+    submitted(script, policy, within=within)
+    script.session.close()
+    assert script.session.cut_short == is_cut_short
+
+
+def test_restore_ends_a_session_unless_it_is_over_already() -> None:
+    live, closed = opened(), opened()
+    call = live.call(target())
+    closed.session.close()
+    for script in live, closed:
+        script.session.end_after_restore()
+    assert (live.session.state, live.session.why_ended(7), call.lost) == (State.LOST, RESTORED, True)
+    assert closed.session.state is State.CLOSED
+
+
+@pytest.mark.parametrize(("after_s", "why"), [(0, "because its lease ran out"), (1, "before its lease ran out")])
+def test_end_by_the_group_says_whether_the_lease_had_run_out(after_s: int, why: str) -> None:
+    script = opened()
+    script.now += after_s
+    script.receive(Ended(7))
+    assert why in script.session.why_over
+
+
+@pytest.mark.parametrize(("stall_s", "has_stood_still"), [(0.0, False), (TTL_S, True)])
+def test_loss_names_the_last_error_of_connecting_and_a_starved_process(stall_s: float, has_stood_still: bool) -> None:
+    script = opened()
+    script.session.connection_error = OSError("refused")
+    script.session.allow_for_stalls(stall_s)
+    why = script.session.why_ended(7)
+    assert why.startswith("its lease ran out")
+    assert why.endswith("the last error of connecting was: refused")
+    assert ("stood still" in why) == has_stood_still
+
+
+def test_session_that_is_over_ignores_the_group() -> None:
+    script = opened()
+    script.session.close()
+    script.receive(Ended(7))
+    script.receive(Alive(7, 1))
+    assert script.session.state is State.CLOSED
+
+
+def test_discarded_nonce_is_not_used_again() -> None:
+    script = Script()
+    script.connect()
+    script.session.opening.discard_nonce()
+    script.connect(b"m" * 16)
+    assert [message.nonce for message in script.sent()] == [b"m" * 16]
+
+
+# --- forced releases
+
+
+@pytest.mark.parametrize("reader", ["service", "caller"])
+def test_forced_release_concerns_the_holds_up_to_its_number(reader: str) -> None:
+    script = opened()
+    call = script.call(target())
+    for reply in (
+        Reply(LANES_PER_SESSION_MAX, 8, Status.OK, None),
+        Reply(LANES_PER_SESSION_MAX + 1, 6, Status.OK, None),
+        Reply(LANES_PER_SESSION_MAX, 9, Status.ERROR, ("runtime", "", ())),
+        Reply(LANES_PER_SESSION_MAX - 1, 9, Status.OK, None),
+    ):
+        if reader == "service":
+            script.receive(reply)
+        else:
+            assert not script.session.try_reply(call, reply, script.now)
+    assert [script.session.was_forced(fence) for fence in (8, 9)] == [True, False]
+    script.reconnect()
+    assert [script.session.was_forced(fence) for fence in (8, 9)] == [True, None]
+
+
+# --- answers while the lease is in doubt
+
+
+@pytest.mark.parametrize(
+    ("policy", "status", "value", "is_used"),
+    [
+        (PUT, Status.OK, None, True),
+        (PUT, Status.ERROR, ("full", "", ()), True),
+        (PUT, Status.PARKED, None, False),
+        (GET, Status.OK, b"item", False),
+        (calls.WAIT_BARRIER, Status.OK, (0, False), True),
+        (calls.WAIT_BARRIER, Status.OK, (0, True), False),
+        (calls.WAIT_BARRIER, Status.OK, False, True),
+        (calls.WAIT_BARRIER, Status.ERROR, ("broken", "", ()), True),
+    ],
+)
+def test_answer_after_a_pause_is_used_only_if_it_outlasts_the_session(
+    policy: calls.CallPolicy, status: Status, value: Any, is_used: bool
+) -> None:
+    script, nonce = Script(), marked(b"n" * 8, 5, 160).ljust(16, b"n")
+    script.session = ClientSession(namespace="test", label="a test", ttl_ms=10_000, doubt_s=5.0)
+    script.connect(nonce)
+    script.receive(Opened(nonce, 7, 10_000))
+    call = submitted(script, policy)
+    script.now += 2 * LEASE_S
+    script.receive(Reply(0, 1, status, value))
+    assert script.session.in_doubt(script.now)
+    assert (call.completed, call.parked_at) == (is_used, None)
+
+
+# --- who waits
+
+
+class Callback(CoroutineWake):
+    has_callback = True
+
+
+class Awaited(CoroutineWake):
+    has_callback = False
+
+
+@pytest.mark.parametrize(
+    ("wake", "unwaited", "goes_on"),
+    [(None, False, False), (None, True, True), (Awaited(), False, False), (Callback(), False, True)],
+)
+def test_caller_goes_on_unless_a_thread_or_task_waits(wake: Any, unwaited: bool, goes_on: bool) -> None:
+    assert submitted(opened(), READ, wake=wake, unwaited=unwaited).caller_goes_on == goes_on
+
+
+def test_only_calls_for_signals_whose_callers_still_wait_are_uncollected() -> None:
+    script, signal = opened(), calls.ACQUIRE._replace(is_signal=True)
+    waiting, finished, abandoned = (submitted(script, signal) for _ in range(3))
+    submitted(script, calls.ACQUIRE)
+    finished.finished = True
+    abandoned.mark_abandoned()
+    script.session.abandon(submitted(script, signal))
+    assert script.session.uncollected_signals() == [waiting]
+
+
+def test_only_a_first_acquire_counts_as_one() -> None:
+    policies = ["ACQUIRE", "TRY_ACQUIRE", "RESTORE", "REENTER", "GET"]
+    assert [name for name in policies if getattr(calls, name).is_acquire] == ["ACQUIRE"]
+
+
+def test_objects_of_two_groups_are_named_in_the_error() -> None:
+    own, foreign = target(), target("stock", group="the group 'east'")
+    own.check_same_group(target(), "a transaction")
+    with pytest.raises(WrongGroup, match=r"both Lock 'orders' and Lock 'stock' in the group 'east'$"):
+        own.check_same_group(foreign, "a transaction")
