@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from replicas.storage.files import Fuse, StorageFailed
+from replicas.storage.files import Fuse, NoRoom, StorageError, StorageFailed, Unwritable
 
 
 def test_os_error_fails_this_and_all_later_operations() -> None:
@@ -38,3 +38,25 @@ def test_check_reports_first_failure() -> None:
 def test_only_full_disk_error_advises_making_room(code: int, is_full: bool) -> None:
     failure = Fuse("/data").blown_by("a write", OSError(code, os.strerror(code)))
     assert ("make room where /data is" in str(failure)) == is_full
+
+
+@pytest.mark.parametrize(
+    ("code", "optional", "expected"),
+    [
+        (errno.ENOSPC, True, NoRoom),
+        (errno.EFBIG, True, NoRoom),
+        (errno.ENOENT, True, Unwritable),
+        (errno.EROFS, True, Unwritable),
+        (errno.EIO, True, StorageFailed),
+        (errno.ENOSPC, False, StorageFailed),
+        (errno.ENOENT, False, StorageFailed),
+    ],
+)
+def test_only_an_optional_write_without_room_or_directory_leaves_the_fuse_intact(
+    code: int, optional: bool, expected: type[StorageError]
+) -> None:
+    fuse = Fuse("/data")
+    with pytest.raises(StorageError) as raised, fuse.guarding("a write", optional=optional):
+        raise OSError(code, os.strerror(code))
+    assert raised.type is expected
+    assert (fuse.reason is not None) == (expected is StorageFailed)

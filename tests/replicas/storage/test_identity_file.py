@@ -10,6 +10,8 @@ import struct
 import pytest
 
 from replicas.storage import Identity, StorageFailed, StorageLocked, StorageRefused
+from replicas.storage.files import StorageDamaged
+from replicas.storage.identity_file import IDENTITY_NAME, read_identity
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.replicas.storage.harness import INCARNATION, accepted, formatted, open_storage, reopen
 
@@ -122,3 +124,15 @@ def test_log_without_identity_file_is_refused(disk: SimulatedDisk) -> None:
     put(disk, "snapshot", b"")
     with pytest.raises(StorageRefused, match="snapshot and log, but its identity file is missing"):
         reopen(disk)
+
+
+@pytest.mark.parametrize(
+    ("offset", "mask"), [(0, 1), (8, 1), (11, 1), (11, 16), (11, 3)], ids=["magic", "huge", "zero", "17", "journal"]
+)
+def test_damaged_magic_or_version_is_not_taken_for_a_later_release(offset: int, mask: int) -> None:
+    """`--recover-unsafe` refuses a later release's directory, but salvages a damaged one."""
+    disk = SimulatedDisk(random.Random(0))
+    formatted(disk)
+    disk.flip(IDENTITY_NAME, offset, mask)
+    with pytest.raises(StorageDamaged):
+        read_identity(disk)

@@ -8,7 +8,7 @@ import random
 
 import pytest
 
-from replicas.storage import JournalMark
+from replicas.storage import JournalMark, StorageFailed
 from replicas.storage.journal import JOURNAL_NAME, KEY_BYTES, Journal, read_journal
 from tests.replicas.storage.crashes import states
 from tests.replicas.storage.crashes.crash_model import Unsynced
@@ -100,3 +100,48 @@ def test_journal_is_marked_again_after_closing_on_a_full_disk(operation: int) ->
     storage.close_journal()
     assert storage.write_journal([accepted(2)], MARK)
     assert reopen(disk).recovered.durable.last_slot == 2
+
+
+def test_full_journal_declines_entries_until_it_is_rewound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.storage.journal.JOURNAL_BYTES_MAX", 200)
+    disk = RecordingDisk()
+    storage = formatted(disk)
+    storage.rewind_journal()
+    first, second = accepted(1, bytes(100)), accepted(2, bytes(100))
+    assert (storage.write_journal([first], MARK), storage.write_journal([second], MARK)) == (True, False)
+    storage.sync([first])
+    storage.rewind_journal()
+    assert storage.write_journal([second], MARK)
+    assert reopen(disk).recovered.durable.entries == (first, second)
+
+
+def test_new_mark_is_stored_before_the_entries_that_need_it() -> None:
+    """Otherwise a fence could be granted again after a power cut."""
+    disk = RecordingDisk()
+    storage, raised = formatted(disk), MARK._replace(fence_limit=200)
+    storage.write_journal([accepted(1)], MARK)
+    operations = len(disk.ops)
+    storage.write_journal([accepted(2)], MARK)
+    assert len(disk.ops) == operations + 1, "an unchanged mark costs no sync"
+    storage.write_journal([accepted(3)], raised)
+    assert reopen(disk).identity.journal == raised
+
+
+@pytest.mark.parametrize("action", ["write", "close"])
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO])
+def test_log_goes_on_without_the_journal_only_if_no_file_can_be_made(
+    monkeypatch: pytest.MonkeyPatch, action: str, code: int
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(code, "failed")
+
+    disk = RecordingDisk()
+    storage = formatted(disk)
+    monkeypatch.setattr(RecordingDisk, "create", fail)
+    attempt = storage.close_journal if action == "close" else lambda: storage.write_journal([accepted(1)], MARK)
+    if code == errno.EIO:
+        with pytest.raises(StorageFailed, match="the journal"):
+            attempt()
+    else:
+        assert not attempt()
+        storage.sync([accepted(1)])

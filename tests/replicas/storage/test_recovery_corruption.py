@@ -456,3 +456,15 @@ def test_misplaced_sector_in_replaced_batch_is_not_corruption() -> None:
     recovered = reopen(disk).recovered
     assert recovered.rot is None
     assert [told.slot for told in recovered.durable.entries] == [last - 1, last, last + 1]
+
+
+def test_damaged_batch_that_fills_its_segment_is_corruption_if_the_next_segment_is_begun() -> None:
+    """Both batches begin at position 0, so the later one lies within the extent of the damaged one."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    storage.sync([accepted(1, bytes(7_700))])
+    storage.sync([accepted(2)])
+    assert len(segments(disk)) == 2
+    disk.remove(END_MARK_NAME)
+    disk.flip(FIRST, 3 * SECTOR + 100)
+    assert "batch 1 of its log was durable" in (reopen(disk).recovered.rot or "")

@@ -6,13 +6,15 @@ from __future__ import annotations
 import contextlib
 import random
 
+import pytest
+
 from replicas.paxos.values import Ballot, Entry, EntryKind, Promised
 from replicas.storage import Storage, batches
 from replicas.storage.files import SECTOR
 from replicas.storage.repair import _remove_after
 from replicas.storage.segments import segment_indexes, segment_name
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
-from tests.replicas.storage.harness import accepted, formatted, reopen, take_snapshot
+from tests.replicas.storage.harness import SEGMENT_BYTES, accepted, formatted, reopen, take_snapshot
 
 LARGE = b"x" * 3_500
 """Two batches of this fill a segment."""
@@ -98,3 +100,28 @@ def test_batch_written_over_its_predecessor_is_corruption() -> None:
     for offset in range(half):
         disk.flip(name, offset, contents[offset] ^ contents[half + offset])
     assert reopen(disk).recovered.rot is not None
+
+
+def add_blank_segments(disk: SimulatedDisk, *indexes: int, size: int = SEGMENT_BYTES) -> None:
+    for index in indexes:
+        file = disk.create(segment_name(index))
+        file.write(0, bytes(size))
+        file.close()
+
+
+def test_replacement_of_a_doubtful_batch_becomes_the_last_segment() -> None:
+    disk = SimulatedDisk(random.Random(0))
+    formatted(disk).sync([accepted(1, LARGE)])
+    disk.flip(segment_name(1), 3 * SECTOR + 100)
+    add_blank_segments(disk, 2, 3)
+    assert reopen(disk).recovered.durable.doubtful == {1}
+    assert segments(disk) == [1, 2]
+
+
+@pytest.mark.parametrize(("size", "kept"), [(SEGMENT_BYTES, [1, 2]), (SEGMENT_BYTES - SECTOR, [1])])
+def test_start_keeps_only_one_blank_segment_and_only_if_it_is_whole(size: int, kept: list[int]) -> None:
+    disk = SimulatedDisk(random.Random(0))
+    formatted(disk).sync([accepted(1)])
+    add_blank_segments(disk, 2, 3, size=size)
+    assert reopen(disk).recovered.rot is None
+    assert segments(disk) == kept

@@ -14,9 +14,10 @@ import pytest
 from replicas.paxos.values import Ballot, Entry, Promised
 from replicas.storage import JournalMark, Storage, batches, disk
 from replicas.storage.disk import Directory
-from replicas.storage.files import SECTOR
+from replicas.storage.end_mark import END_MARK_NAME
+from replicas.storage.files import SECTOR, StorageLocked
 from replicas.storage.salvage import DamagedDirectory, Remains, read_remains
-from tests.replicas.storage.harness import INCARNATION, SEGMENT_BYTES, accepted
+from tests.replicas.storage.harness import INCARNATION, SEGMENT_BYTES, accepted, header
 
 FIRST = "log-0000000001"
 SECOND = "log-0000000002"
@@ -112,3 +113,43 @@ def test_bad_sector_costs_only_its_block(tmp_path: Path, monkeypatch: pytest.Mon
 
     monkeypatch.setattr(disk.system, "read_at", read_with_bad_sector)
     assert sorted(remains_of(tmp_path).entries) == list(range(9, 17))
+
+
+def test_snapshot_header_counts_for_the_last_slot_and_the_promise(tmp_path: Path) -> None:
+    write(tmp_path, numbered(1, 2))
+    with closing(Storage.open(Directory(tmp_path), segment_bytes=SEGMENT_BYTES)) as storage:
+        storage.begin_snapshot(header(9)._replace(promised=Ballot(5, 2))).finish()
+    (tmp_path / END_MARK_NAME).unlink()
+    remains = remains_of(tmp_path)
+    assert (remains.snapshot.slot, remains.last_slot, remains.promised) == (9, 9, Ballot(5, 2))
+
+
+def test_directory_of_a_running_replica_is_not_salvaged(tmp_path: Path) -> None:
+    with closing(Directory(tmp_path)) as replica:
+        replica.lock()
+        with pytest.raises(StorageLocked):
+            DamagedDirectory(tmp_path).lock()
+
+
+@pytest.mark.parametrize("code", [errno.EIO, errno.EACCES])
+def test_file_counts_as_missing_only_if_damage_hides_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    def fail(_path: Path) -> bool:
+        raise OSError(code, os.strerror(code))
+
+    (tmp_path / FIRST).touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "is_file", fail)
+        if code == errno.EIO:
+            assert DamagedDirectory(tmp_path).names() == []
+        else:
+            with pytest.raises(PermissionError):
+                DamagedDirectory(tmp_path).names()
+
+
+def test_time_of_the_last_change_is_that_of_the_newest_file(tmp_path: Path) -> None:
+    (tmp_path / FIRST).touch()
+    os.utime(tmp_path / FIRST, (0, 200))
+    os.utime(tmp_path, (0, 100))
+    assert DamagedDirectory(tmp_path).changed_at_s() == 200
