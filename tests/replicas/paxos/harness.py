@@ -71,6 +71,7 @@ class Node:
         self.holds_disk = False
         self.waiting: list[tuple[int, list[tuple[int, PeerMessage]]]] = []
         self.paxos = self._boot(durable or Durable(), 0)
+        self._at_last_tick = self._leader_and_promise()
 
     def _boot(self, durable: Durable, now_ms: int) -> Paxos:
         return Paxos(
@@ -88,6 +89,19 @@ class Node:
         self.waiting.clear()
         self.chosen.clear()
         self.paxos = self._boot(self.disk.recover(), now_ms)
+
+    def tick(self, now_ms: int) -> None:
+        self.paxos.tick(now_ms)
+        self._at_last_tick = self._leader_and_promise()
+
+    def check_shortcuts(self, now_ms: int) -> None:
+        """Checks the stored values that a shell reads in place of asking."""
+        assert self.paxos.leads == (self.paxos.role is Role.LEADER)
+        if now_ms < self.paxos.idle_until_ms:
+            assert self._leader_and_promise() == self._at_last_tick, "a shell would not notice this change"
+
+    def _leader_and_promise(self) -> tuple[int | None, Ballot]:
+        return self.paxos.leader, self.paxos.promised
 
     @property
     def values(self) -> list[bytes]:
@@ -115,7 +129,10 @@ class Bench:
     def take(self, replica: int) -> None:
         """Takes one output. Messages that must wait for the disk are held until `sync`."""
         node = self.nodes[replica]
+        node.check_shortcuts(self.now_ms)
+        was_due = node.paxos.due
         output = node.paxos.take()
+        assert was_due or output.is_empty, "a shell that relies on `due` would leave this output waiting"
         node.chosen += output.chosen
         node.confirmed += output.confirmed
         node.failed += output.failed
@@ -175,7 +192,7 @@ class Bench:
         self.now_ms += span_ms
         for replica, node in self.nodes.items():
             if replica not in self.down and (not replicas or replica in replicas):
-                node.paxos.tick(self.now_ms)
+                node.tick(self.now_ms)
 
     def run(self, span_ms: int) -> None:
         """Advances the clock in small steps, and delivers all messages."""

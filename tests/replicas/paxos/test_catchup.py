@@ -8,7 +8,7 @@ import pytest
 from replicas.paxos.catchup import CatchUp
 from replicas.paxos.messages import Chosen, Fetch, Truncated
 from replicas.paxos.values import Ballot
-from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, drain, only
+from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, drain, only
 
 
 @pytest.fixture
@@ -123,3 +123,63 @@ def test_lost_fetch_is_retried() -> None:
     assert bench.nodes[3].values == []
     bench.run(400)
     assert bench.nodes[3].values == [b"a"]
+
+
+@pytest.mark.parametrize("slot", [2, 3])
+def test_snapshot_that_arrives_after_its_slots_are_chosen_only_replaces_their_delivery(slot: int) -> None:
+    paxos = core()
+    paxos.step(2, Chosen(1, bytes([COMMAND] * 3), (b"a", b"b", b"c"), 3, Ballot(1, 2)))
+    paxos.synced(paxos.take().batch)
+    chain = paxos.chain
+    paxos.installed(slot, paxos.configuration, chain, Ballot(1, 2))
+    assert [entry.slot for entry in paxos.take().chosen] == list(range(slot + 1, 4))
+    assert (paxos.chosen, paxos.chain) == (3, chain)
+
+
+def test_snapshot_raises_the_promise_and_brings_its_members() -> None:
+    paxos, members = core(), configuration((1, 2, 4), epoch=2)
+    paxos.installed(9, members, 0, Ballot(5, 2))
+    assert (paxos.promised, paxos.configuration, paxos.known_chosen) == (Ballot(5, 2), members, 9)
+
+
+@pytest.mark.parametrize("role", ["leader", "candidate"])
+def test_snapshot_beyond_the_floor_ends_a_leadership_or_candidacy(role: str) -> None:
+    bench = Bench(3)
+    if role == "leader":
+        bench.elect(1)
+    else:
+        bench.isolate(1)
+        bench.run(1000)
+    paxos = bench[1]
+    assert paxos.role.name.lower() == role
+    paxos.installed(9, paxos.configuration, 0, paxos.promised)
+    assert paxos.role.name == "FOLLOWER"
+
+
+def test_each_fetched_page_asks_for_the_next_at_once() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
+    drain(paxos)
+    paxos.step(2, Chosen(1, bytes([COMMAND] * 3), (b"a", b"b", b"c"), 8, Ballot(1, 2)))
+    assert only(drain(paxos), Fetch) == [Fetch(4)]
+
+
+def test_leader_ignores_a_late_page_of_chosen_entries() -> None:
+    """It would overwrite a proposal that has yet to be counted."""
+    bench = Bench(3)
+    leader = bench.elect(1)
+    (slot,) = bench.propose(1, b"own")
+    leader.step(2, Chosen(slot, bytes([COMMAND] * 2), (b"own", b"other"), slot + 1, Ballot(9, 2)))
+    assert (leader.promised.replica, len(leader.entries_after(slot))) == (1, 0)
+
+
+def test_log_that_continues_after_a_snapshot_can_be_compacted_again() -> None:
+    paxos = core()
+    paxos.step(2, Chosen(1, bytes([COMMAND]), (b"a",), 1, Ballot(1, 2)))
+    drain(paxos)
+    paxos.installed(5, paxos.configuration, 1234, Ballot(1, 2))
+    paxos.step(2, Chosen(6, bytes([COMMAND]), (b"b",), 6, Ballot(1, 2)))
+    drain(paxos)
+    paxos.compact(6, paxos.chain)
+    paxos.step(3, Fetch(6))
+    assert only(drain(paxos), Truncated) == [Truncated(7)]

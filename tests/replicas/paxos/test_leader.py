@@ -7,9 +7,9 @@ import pytest
 
 from replicas.paxos import leader as leader_module
 from replicas.paxos import log
-from replicas.paxos.messages import Accept, Accepted
+from replicas.paxos.messages import Accept, Accepted, Truncated
 from replicas.paxos.values import Ballot
-from tests.replicas.paxos.harness import Bench, only
+from tests.replicas.paxos.harness import TIMING, Bench, only
 
 
 def test_quorum_counts_distinct_acceptors() -> None:
@@ -226,3 +226,52 @@ def test_lost_accept_is_resent_despite_slow_replies(late_ms: int) -> None:
             _, source, message = late.pop(0)
             bench[1].step(source, message)
     assert all(node.values == [b"a"] for node in bench.nodes.values())
+
+
+def test_leader_reports_silent_and_lagging_followers_and_a_follower_reports_none() -> None:
+    bench = Bench(3)
+    leader = bench.elect(1)
+    bench.down = {3}
+    bench.propose(1, b"a", b"b")
+    bench.run(TIMING.election_ms - 100)
+    assert (leader.silent(), leader.behind(), leader.last_proposed) == (set(), {2: 0, 3: 2}, 3)
+    bench.run(200)
+    assert leader.silent() == {3}
+    assert (bench[2].silent(), bench[2].behind(), bench[2].last_proposed) == (set(), {}, 0)
+
+
+def test_leader_has_output_due_only_for_a_proposal_a_confirmation_or_a_heartbeat() -> None:
+    bench = Bench(3)
+    leader = bench.elect(1)
+    for cause in (
+        lambda: bench.propose(1, b"a"),
+        lambda: leader.confirm("read"),
+        lambda: bench.tick(TIMING.heartbeat_ms),
+    ):
+        assert not any(bench[replica].due for replica in bench.nodes)
+        cause()
+        assert leader.due
+        bench.pump()
+
+
+def test_followers_at_different_slots_get_their_own_entries() -> None:
+    bench = Bench(3)
+    leader = bench.elect(1)
+    bench.propose(1, b"a")
+    bench.pump(lambda _source, target, _message: target != 3)
+    bench.tick(TIMING.heartbeat_ms)
+    bench.take(1)
+    for _, target, heartbeat in bench.flight:
+        bench[target].step(1, heartbeat)
+        for _, answer in bench[target].take().send_now:
+            leader.step(target, answer)
+    bench.propose(1, b"b")
+    assert {target: sent.values for target, sent in leader.take().send_now} == {2: (b"b",), 3: (b"a", b"b")}
+
+
+def test_follower_that_keeps_up_is_not_sent_to_a_snapshot() -> None:
+    bench = Bench(3)
+    leader = bench.elect(1)
+    leader.compact(leader.chosen, leader.chain)
+    bench.tick(TIMING.heartbeat_ms)
+    assert not only(leader.take().send_now, Truncated)
