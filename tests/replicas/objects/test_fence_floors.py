@@ -11,7 +11,7 @@ from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Delete
 from replicas.objects import fence_floors
-from replicas.objects.fence_floors import fence_floor
+from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, DiscardedStates, fence_floor
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
 from tests.replicas.classes.harness import Led
 from tests.scale import SCALE
@@ -137,3 +137,14 @@ def test_loaded_election_follows_a_leap_of_fences(monkeypatch):
     group.apply(encode_configuration(leap), EntryKind.CONFIGURATION)
     group._workers._executor.start_leading(group.machine)  # as a replica does after each configuration
     assert group.elect() > 10**6
+
+
+def test_fences_continue_at_the_time_or_leap_if_the_clock_is_behind():
+    assert fence_floor(FENCES_PER_S - 1, now_s=1) == FENCES_PER_S
+    assert fence_floor(FENCES_PER_S, now_s=1) == FENCES_PER_S + FENCE_LEAP
+
+
+def test_discarded_state_does_not_make_other_elections_skip_terms():
+    discarded = DiscardedStates()
+    discarded.add("n", "first")
+    assert (discarded.may_include("n", "first"), discarded.may_include("n", "second")) == (True, False)

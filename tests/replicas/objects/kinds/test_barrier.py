@@ -7,6 +7,7 @@ from threading import BrokenBarrierError
 
 import pytest
 
+from replicas.machine.core import Machine
 from tests.replicas.machine.harness import PARKED, Bench, Handle, client_of
 
 
@@ -232,3 +233,22 @@ def test_barrier_meet_survives_withdraw_but_not_session_end() -> None:
     bob.attach("Barrier", "barrier", 3).parked("meet", 1)
     bob.close()
     assert barrier.state() == (3, 0, True)
+
+
+def test_snapshot_remembers_that_a_party_ended_during_the_action(bench: Bench) -> None:
+    leaving, runner = barriers(bench, 2)
+    leaving.parked("wait", False)
+    assert runner.wait(True) == (1, True)
+    leaving.client.close()
+    bench.machine = Machine.restore([bench.machine.dump()])
+    with pytest.raises(BrokenBarrierError):
+        runner.action_done(True)
+
+
+def test_restored_barrier_knows_who_runs_its_action(bench: Bench) -> None:
+    waiting, runner = barriers(bench, 2)
+    pending = waiting.parked("wait", False)
+    runner.wait(True)
+    bench.machine = Machine.restore([bench.machine.dump()])
+    runner.action_done(True)
+    assert pending.outcome() == (0, False)

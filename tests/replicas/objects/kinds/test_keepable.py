@@ -155,3 +155,64 @@ def test_release_of_kept_semaphore_is_not_answered_early(bench: Bench, ann: Clie
     permits = ann.attach("BoundedSemaphore", "a", 3)
     permits.keep(TOKEN)
     assert bench.machine.predict_answer(Call(ann.id, 9, 1, permits.number, "release", (2, ann.id), True)) is None
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_permit_that_is_undone_while_the_semaphore_is_kept_returns_with_it(
+    bench: Bench, ann: Client, is_restored: bool
+) -> None:
+    permits = ann.attach("Semaphore", "s", 2)
+    permits.acquire(True, 1)
+    granted = ann.last
+    permits.release(1)
+    assert permits.keep(TOKEN) == TOKEN
+    with pytest.raises(RuntimeError):
+        ann.withdraw(granted, undo=True)
+    assert Recall(TOKEN) in ann.heard
+    if is_restored:
+        bench.machine = Machine.restore([bench.machine.dump()])
+    permits.give_back(TOKEN, 2)
+    assert permits.value() == 1
+
+
+@pytest.mark.parametrize("kind", [("Lock",), ("Semaphore", 1)], ids=["Lock", "Semaphore"])
+def test_kept_object_declines_another_keep_without_a_recall(ann: Client, kind: tuple[object, ...]) -> None:
+    name, *arguments = kind
+    kept = ann.attach(name, "a", *arguments)
+    assert kept.keep(TOKEN)
+    assert kept.keep(TOKEN + 1) is False
+    assert Recall(TOKEN) not in ann.heard
+
+
+def test_undo_of_a_keep_frees_the_permits_unless_another_keeping_has_begun(bench: Bench, ann: Client) -> None:
+    permits, calls = ann.attach("Semaphore", "s", 2), {}
+    for token in TOKEN, TOKEN + 1:
+        permits.give_back(TOKEN, 0)
+        assert permits.keep(token) == token
+        calls[token] = ann.last
+    for token, available in (TOKEN, 0), (TOKEN + 1, 2):
+        with pytest.raises(RuntimeError):
+            ann.withdraw(calls[token], undo=True)
+        assert bench.object("s").available == available
+
+
+def test_second_keep_of_a_semaphore_is_declined_while_the_first_waits(ann: Client) -> None:
+    permits = ann.attach("Semaphore", "s", 2)
+    permits.acquire(True, 1)
+    keeping = permits.parked("keep", TOKEN)
+    assert permits.keep(TOKEN + 1) is False
+    permits.release(1)
+    assert keeping.outcome() == TOKEN
+
+
+def test_keep_that_had_to_wait_keeps_the_lock(ann: Client, bob: Client) -> None:
+    """Otherwise another session would wait for a release that the keeper never sends."""
+    lock = ann.attach("Lock", "a")
+    fence = lock.acquire(True, 1)
+    keeping = lock.parked("keep", TOKEN)
+    lock.release(fence)
+    assert keeping.outcome() > fence
+    waiting = bob.attach("Lock", "a").parked("acquire", True, 1)
+    assert ann.heard[-1] == Recall(TOKEN)
+    lock.give_back(TOKEN, 0)
+    assert not waiting.waits

@@ -6,8 +6,10 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LimitExceeded, LockLost
+from dthreading.wire.messages import Close, Withdraw
+from replicas.machine.core import Machine
 from replicas.objects.kinds import read_write_lock
-from tests.replicas.machine.harness import client_of
+from tests.replicas.machine.harness import Handle, client_of
 
 READS, WRITES = False, True
 
@@ -49,3 +51,70 @@ def test_reader_is_blocked_by_queued_writer_and_writer_by_holders() -> None:
     for fence in fences:
         lock.release(fence)
     assert blockers() == [[3], [3]]
+
+
+def locks_of_two_sessions() -> tuple[Handle, Handle]:
+    ann = client_of()
+    return ann.attach("ReadWriteLock", "x"), ann.bench.open().attach("ReadWriteLock", "x")
+
+
+@pytest.mark.parametrize(
+    ("held", "thread", "wanted", "is_granted"),
+    [(WRITES, 1, READS, True), (WRITES, 1, WRITES, True), (READS, 1, READS, True), (READS, 1, WRITES, False),
+     (READS, 2, READS, False), (WRITES, 2, READS, False)],
+)  # fmt: skip
+def test_only_a_thread_that_is_inside_passes_a_waiting_writer(
+    held: bool, thread: int, wanted: bool, is_granted: bool
+) -> None:
+    lock, other = locks_of_two_sessions()
+    lock.acquire(True, 1, held)
+    other.parked("acquire", True, 1, WRITES)
+    assert bool(lock.acquire(False, thread, wanted)) == is_granted
+
+
+@pytest.mark.parametrize("undo", [False, True], ids=["timeout", "interrupt"])
+def test_readers_go_on_when_the_writer_ahead_of_them_gives_up(undo: bool) -> None:
+    lock, other = locks_of_two_sessions()
+    lock.acquire(True, 1, READS)
+    writer = other.parked("acquire", True, 1, WRITES)
+    reader = lock.parked("acquire", True, 2, READS)
+    other.client.bench.do(Withdraw(other.client.id, *writer.call, undo))
+    assert not reader.waits
+    assert lock.state() == (2, 0)
+
+
+@pytest.mark.parametrize("ending", ["undo", "close"])
+def test_restored_hold_of_a_writer_ends_with_its_call_or_session(ending: str) -> None:
+    lock, other = locks_of_two_sessions()
+    ann, bench = lock.client, lock.client.bench
+    lock.acquire(True, 1, WRITES)
+    reader = other.parked("acquire", True, 1, READS)
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert other.state() == (0, 1)
+    bench.do(Withdraw(ann.id, *ann.last, undo=True) if ending == "undo" else Close(ann.id))
+    assert not reader.waits
+    assert other.state() == (1, 0)
+
+
+def test_undo_of_a_hold_that_is_released_changes_nothing() -> None:
+    lock, _ = locks_of_two_sessions()
+    fence, granted = lock.acquire(True, 1, READS), lock.client.last
+    lock.acquire(True, 2, READS)
+    lock.release(fence)
+    with pytest.raises(RuntimeError):
+        lock.client.withdraw(granted, undo=True)
+    assert lock.state() == (1, 0)
+
+
+def test_operator_sees_each_hold_and_releases_only_those_that_were_shown() -> None:
+    lock, other = locks_of_two_sessions()
+    ann, known = lock.client, lock.client.bench.object("x")
+    fence = lock.acquire(True, 1, READS)
+    assert list(known.shown_holders()) == [
+        {"session": ann.id, "fence": fence, "thread": 1, "operation": "ReadWriteLock.reader"}
+    ]
+    assert known.summary() == {"fence": fence}
+    other.acquire(True, 1, READS)
+    other.parked("acquire", True, 2, WRITES)
+    assert [known.title(waiter) for waiter in known.waiting] == ["ReadWriteLock.writer.acquire"]
+    assert known.releases(fence) == [(ann.id, fence, "release", (fence,))]

@@ -5,14 +5,19 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.errors import LimitExceeded, LockLost, is_too_old
+from dthreading.errors import LimitExceeded, LockLost, ShutDown, is_too_old
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions as verbs
+from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.kinds.transactions import APPEND, EXPECT, FINISH, INCREMENT, PUT, SET, pack_numbers
+from dthreading.wire.values import decode_item, encode_item
 from dthreading.wire.versions import MACHINE_VERSION, TRANSACTIONS_SINCE
 from replicas.machine.core import Machine
 from replicas.objects.clock import Time
+from replicas.objects.kinds.containers import batches
+from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import PARKED, Pending, bench_of
+from tests.replicas.objects.kinds.containers.test_entries import pairs
 
 DATA, LOG, OUT, SECOND = range(4)
 WRITE = (DATA, SET, b"key", b"value", None)
@@ -175,3 +180,113 @@ def test_type_error_after_wait_does_not_blame_version(objects):
     with pytest.raises(TypeError, match="cannot increment") as raised:
         waiting.outcome()
     assert not is_too_old(raised.value, TRANSACTIONS_SINCE)
+
+
+def test_expectation_is_not_compared_with_half_of_a_large_update(monkeypatch):
+    monkeypatch.setattr(batches, "AT_ONCE", 4)
+    objects = Objects(MACHINE_VERSION)
+    objects.data.update(pairs(*range(9)), False)
+    assert objects.bench.object("data").change is not None
+    assert objects.transact((DATA, EXPECT, b"8", b"8"), PUT_OUT) == (verbs.WAIT_AT, DATA)
+    waiting = objects.parked((DATA, EXPECT, b"8", b"8"), PUT_OUT, at=DATA)
+    for _ in range(2):
+        objects.tick()
+    assert (waiting.outcome(), objects.out.qsize()) == (True, 1)
+
+
+@pytest.mark.parametrize(
+    ("key", "expected", "answer"),
+    [
+        (b"key", b"value", True),
+        (b"missing", None, True),
+        (b"key", b"other", (verbs.DIFFERS, ((0, b"value"),))),
+        (b"key", None, (verbs.DIFFERS, ((0, verbs.OMITTED),))),
+        (b"missing", b"value", (verbs.DIFFERS, ((0, None),))),
+    ],
+)
+def test_steps_happen_only_if_the_expectation_holds(objects, key, expected, answer):
+    objects.transact(WRITE)
+    assert objects.transact((DATA, EXPECT, key, expected), PUT_OUT) == answer
+    assert objects.out.qsize() == (answer is True)
+
+
+def test_object_that_cannot_be_used_is_named(objects):
+    objects.log.detach()
+    assert objects.transact(WRITE) == (verbs.UNUSABLE, LOG)
+    assert objects.data.size() == 0
+
+
+def test_transaction_that_may_not_wait_for_room_changes_nothing(objects):
+    objects.out.put(True, b"first")
+    assert objects.out.transact(pack_numbers(objects.handles), pack([WRITE, PUT_OUT]), b"", False, 0) is False
+    assert (objects.data.size(), objects.out.qsize()) == (0, 1)
+
+
+def test_transaction_above_the_limit_of_items_is_refused(objects):
+    objects.bench.machine.set_limits(Limits(machine_version=MACHINE_VERSION, item_bytes_max=1024).to_settings())
+    with pytest.raises(LimitExceeded, match=r"a transaction of .*item_bytes_max"):
+        objects.transact(*[(LOG, APPEND, bytes(600))] * 2)
+
+
+def advance(objects, span_us):
+    objects.tick()
+    objects.bench.do(Time(objects.bench.machine.clock.now_us + span_us, 1, 0, 2, 0, 1, 1, is_leaders=True))
+
+
+def increment(ttl_us):
+    return DATA, INCREMENT, b"count", encode_item(1), ttl_us
+
+
+@pytest.mark.parametrize(
+    ("transactions", "expires"),
+    [
+        ([[increment(10), increment(None)]], True),
+        ([[increment(10)], [increment(None)]], True),
+        ([[increment(None)], [increment(10)]], False),
+        ([[increment(10)], [(DATA, SET, b"count", encode_item(1), None), increment(10)]], False),
+        ([[(DATA, SET, b"count", encode_item(1), 10), increment(None)]], True),
+    ],
+)
+def test_increments_add_up_and_keep_the_time_to_live(objects, transactions, expires):
+    for steps in transactions:
+        assert objects.transact(*steps) is True
+    assert decode_item(objects.data.entry(b"count", True)[1]) == 2
+    advance(objects, 10)
+    assert objects.data.size() == (not expires)
+
+
+def test_delayed_put_enters_its_queue_when_it_is_due(objects):
+    getting = objects.out.parked("get", True)
+    assert objects.transact((OUT, PUT, b"item", None, 10)) is True
+    advance(objects, 9)
+    assert getting.waits
+    objects.tick()
+    assert getting.outcome() == b"item"
+
+
+def test_put_serves_a_waiting_getter(objects):
+    getting = objects.out.parked("get", True)
+    objects.transact(PUT_OUT)
+    assert getting.outcome() == b"item"
+
+
+def test_put_of_an_item_reference_or_after_a_shutdown_changes_nothing(objects):
+    with pytest.raises(ValueError, match="invalid"):
+        objects.transact(WRITE, (OUT, PUT, item_ref_of(bytes(16)), None, 0))
+    objects.out.shutdown(False)
+    with pytest.raises(ShutDown, match="did not happen"):
+        objects.transact(WRITE, PUT_OUT)
+    assert objects.data.size() == 0
+
+
+def test_wait_for_room_answers_false_at_a_timeout_and_raises_at_a_shutdown(objects):
+    objects.out.put(True, b"first")
+    timed, waiting = objects.parked(WRITE, PUT_OUT), objects.parked(WRITE, PUT_OUT)
+    objects.out.parked("put_many", True, b"\0\0\0\0", b"", None, 0)
+    out = objects.bench.object("out")
+    assert [out.title(waiter) for waiter in out.putters] == ["a transaction", "a transaction", "Queue.put"]
+    assert timed.withdraw() is False
+    objects.out.shutdown(False)
+    with pytest.raises(ShutDown):
+        waiting.outcome()
+    assert objects.data.size() == 0

@@ -7,13 +7,15 @@ from typing import Any
 
 import pytest
 
-from dthreading.errors import ClassMismatch
-from dthreading.wire.classes.program import Program
+from dthreading.errors import ClassMismatch, ObjectMismatch
+from dthreading.wire.classes.following import DIGEST_BYTES, FOLLOW_PREFIX
+from dthreading.wire.classes.program import CLAIM, Program
+from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
-from replicas.machine.log_commands import Define
+from replicas.machine.log_commands import Define, Forget
 from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
 from replicas.objects.kinds.user_object import Ran
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
@@ -156,3 +158,89 @@ def test_call_with_unknown_class_or_other_version_raises(
 ) -> None:
     with pytest.raises(ClassMismatch, match=message):
         bench.open().attach("Object", "cart", *arguments).call("add", b"")
+
+
+def test_snapshot_restores_the_timer_the_last_error_and_the_ended_sessions(bench: Bench, cart: Handle) -> None:
+    other = bench.open().attach("Object", "cart", CLASS, b"")
+    steps = [step(CallOutcome.ANSWERED, call(each)) for each in (cart, other)]
+    ran(bench, *steps, change=change((0, 0, b"state")), due_ms=500, last_error="boom", listens=True, now_ms=400)
+    other.client.close()
+    machine = Machine.restore([bench.machine.dump()])
+    restored = machine.find("n", "cart")
+    assert (restored.due_ms, restored.last_error, machine.now_ms) == (500, "boom", 400)
+    assert (restored.holders(), restored.missed) == ((cart.client.id,), [other.client.id])
+    assert (restored.written_by, restored.is_initial()) == ((2, ""), False)
+
+
+def test_client_with_other_constructor_arguments_is_refused_but_may_read_them(bench: Bench) -> None:
+    client = bench.open()
+    client.attach("Object", "cart", CLASS, b"first", 2, "")
+    with pytest.raises(ObjectMismatch, match=r"was made with other arguments of shop\.Cart"):
+        client.attach("Object", "cart", CLASS, b"second", 2, "").is_made()
+    assert client.attach("Object", "cart", CLASS, None).made_of() == b"first"
+
+
+@pytest.mark.parametrize(
+    ("other", "message"),
+    [
+        (("Object", "cart", "shop.Other", b""), r"is a shop\.Cart, not a shop\.Other"),
+        (("Lock", "cart"), r"is a shop\.Cart\(\), not a Lock\(\)"),
+    ],
+)
+def test_mismatch_names_the_class(cart: Handle, other: tuple[Any, ...], message: str) -> None:
+    with pytest.raises(ObjectMismatch, match=message):
+        cart.client.attach(*other).is_made()
+
+
+def test_object_with_malformed_arguments_is_refused(bench: Bench) -> None:
+    with pytest.raises(TypeError, match="is made of the name"):
+        bench.open().attach("Object", "cart", CLASS, "text").is_made()
+
+
+def test_read_and_follower_wait_for_the_worker_without_becoming_callers(bench: Bench, cart: Handle) -> None:
+    digest = bytes(DIGEST_BYTES)
+    with pytest.raises(ValueError, match="digest"):
+        cart.follow("total", b"", digest[1:])
+    pendings = [cart.parked("look", "2:total", b"1"), cart.parked("follow", "total", b"2", digest)]
+    known = bench.object("cart")
+    payloads = [payload for _, payload in known.for_worker().waiting]
+    assert payloads == [("2:total", b"1", True), (FOLLOW_PREFIX + "total", digest + b"2", True)]
+    assert [known.title(waiter) for waiter in known.waiting] == ["Cart.total", "follow(Cart.total)"]
+    assert ran(bench, *[step(CallOutcome.ANSWERED, pending, b"") for pending in pendings], listens=True)
+    assert not known.holders()
+
+
+@pytest.mark.parametrize(
+    "operation", [("look", "total", b""), ("follow", "total", b"", bytes(DIGEST_BYTES)), ("reset",), ("reset_as", 2)]
+)
+def test_object_whose_class_was_removed_refuses_calls(bench: Bench, cart: Handle, operation: tuple[Any, ...]) -> None:
+    bench.do(Forget("n", CLASS))
+    with pytest.raises(ClassMismatch, match="does not know the class"):
+        getattr(cart, operation[0])(*operation[1:])
+
+
+def test_reset_by_a_version_that_is_not_served_is_refused(bench: Bench, cart: Handle) -> None:
+    ran(bench, change=change((0, 0, b"state")), due_ms=500, last_error="boom")
+    with pytest.raises(ClassMismatch, match="does not serve"):
+        cart.reset_as(1)
+    known = bench.object("cart")
+    assert known.summary() == {"kind": "Cart", "class": CLASS, "version": 2, "trouble": "boom"}
+    cart.reset_as(2)
+    assert (cart.is_made(), known.is_initial(), known.due_ms, known.last_error) == (False, True, None, "")
+    assert known.footprint == type(known).footprint
+
+
+def test_call_that_is_sent_on_waits_with_its_new_method(bench: Bench, cart: Handle) -> None:
+    pending = call(cart)
+    assert ran(bench, step(CallOutcome.SENT_ON, pending, ("take", b"1")))
+    assert bench.object("cart").calls_at_guards() == [((cart.client.id, *pending.call), "take", b"1")]
+
+
+def test_claim_shows_its_last_successful_taker_also_after_a_restore(bench: Bench) -> None:
+    for label, answer in ("ann", pack_value(1)), ("bob", pack_value(None)), ("cid", ("ValueError", (), "", 0)):
+        pending = bench.open(label).attach("Object", "cart", CLAIM, b"").parked("call", "take", b"")
+        ran(bench, step(CallOutcome.ANSWERED, pending, answer), due_ms=5_000)
+    summary = Machine.restore([bench.machine.dump()]).find("n", "cart").summary()
+    assert (summary["taken_by"], summary["taken_until"]) == ("ann", 5)
+    ran(bench, due_ms=None)
+    assert "taken_by" not in bench.object("cart").summary()

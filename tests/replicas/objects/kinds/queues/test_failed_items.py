@@ -9,6 +9,8 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ObjectMismatch, ShutDown
 from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.clock import WORK_AT_ONCE, Time
 from replicas.replica.admin.operator_commands import plan_delete
 from tests.replicas.machine.harness import Bench, Handle, bench_of
@@ -170,3 +172,135 @@ def test_client_of_previous_release_does_not_wait_for_its_own_block_after_shutdo
     with pytest.raises(ShutDown):
         worker.get(True, THREAD)
     assert waiting.waits
+
+
+@pytest.fixture
+def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets `retry_failed` move only two items within its own entry."""
+    monkeypatch.setattr("replicas.objects.kinds.queues.failed_items.WORK_AT_ONCE", 2)
+
+
+def items_in(queue: Handle) -> list[bytes]:
+    return [item for item, _, _ in queue.peek(0, 99)]
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_long_retry_of_only_some_items_is_answered() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = fail_many(bench, 5)
+    retry = queue.parked("retry_failed", 3)
+    read_clock(bench)
+    assert (retry.outcome(), items_in(queue)) == (3, [b"0", b"1", b"2"])
+
+
+@pytest.mark.parametrize(("most", "moved"), [(0, 0), (1, 1), (9, 2), (-1, 2)])
+def test_retry_moves_at_most_the_requested_number_of_items(most: int, moved: int) -> None:
+    queue = fail_many(bench_of(MACHINE_VERSION), 2)
+    assert (queue.retry_failed(most), queue.qsize()) == (moved, moved)
+
+
+@pytest.mark.usefixtures("small_parts")
+@pytest.mark.parametrize("taken", [0, 1, 4])
+def test_long_retries_share_the_items_and_count_only_those_that_moved(taken: int) -> None:
+    """A getter of the failed queue takes some first."""
+    bench = bench_of(MACHINE_VERSION)
+    queue, failed = fail_many(bench, 8), bench.open().attach("Queue", "q.failed", 0, False)
+    retries = [queue.parked("retry_failed", 5), queue.parked("retry_failed", -1)]
+    for _ in range(taken):
+        failed.get(False)
+    read_clock(bench)
+    assert [retry.outcome() for retry in retries] == [5 - taken, 3]
+    assert queue.qsize() == 8 - taken
+
+
+def test_retry_is_refused_after_a_shutdown() -> None:
+    queue = fail_many(bench_of(MACHINE_VERSION), 1)
+    queue.shutdown(False)
+    with pytest.raises(ShutDown):
+        queue.retry_failed(-1)
+
+
+def test_retry_serves_a_waiting_getter_and_ends_the_tasks_of_the_failed_queue() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue, failed = fail_many(bench, 1), bench.open().attach("Queue", "q.failed", 0, False)
+    assert queue.join() is True
+    getting, joining = queue.parked("get", True), failed.parked("join")
+    queue.retry_failed(-1)
+    assert (getting.outcome(), joining.outcome()) == (b"0", True)
+    assert queue.parked("join").waits
+    assert not bench.object("q.failed").contents.history.failures
+    check(bench.machine)
+
+
+def test_retry_restores_priorities_and_puts_items_without_one_last() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = bench.open().attach("PriorityQueue", "q", 0, False, 1)
+    queue.put(True, b"second", 2)
+    queue.get_many(False, THREAD, 1, BLOCK)
+    queue.fail_block(BLOCK, 0, "why")
+    bench.open().attach("Queue", "q.failed", 0, False).put(True, b"last")
+    queue.put(True, b"first", 1)
+    queue.put(True, b"third", 3)
+    assert queue.retry_failed(-1) == 2
+    assert items_in(queue) == [b"first", b"second", b"third", b"last"]
+
+
+def test_only_the_items_that_have_used_up_their_deliveries_fail() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = bench.open().attach("Queue", "q", 0, False, 2)
+    put(queue, "ab")
+    for most in 1, 2:
+        queue.get_many(False, THREAD, most, BLOCK)
+        queue.fail_block(BLOCK, 0, "why")
+    assert items_in(queue) == [b"b"]
+    assert items_in(bench.open().attach("Queue", "q.failed", 0, False)) == [b"a"]
+    assert bench.object("q").summary() == {"size": 1, "maxsize": 0, "unfinished": 1, "max_deliveries": 2, "failed": 1}
+    assert list(bench.object("q").contents.history.returns.values()) == [1]
+
+
+def test_clear_keeps_the_delivery_count_of_an_item_that_a_worker_has() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = bench.open().attach("Queue", "q", 0, False, 2)
+    put(queue, "a")
+    for _ in range(2):
+        queue.get_many(False, THREAD, 1, BLOCK)
+        queue.clear()
+        queue.fail_block(BLOCK, 0, "why")
+    assert (queue.qsize(), bench.object("q.failed").contents.size) == (0, 1)
+
+
+def test_clear_keeps_the_failure_of_an_item_that_a_worker_has() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    fail_many(bench, 2)
+    failed = bench.open().attach("Queue", "q.failed", 0, False)
+    failed.get_many(False, THREAD, 1, BLOCK)
+    assert failed.clear() == 1
+    failed.end_block(BLOCK, 0, False)
+    assert failed.peek(0, 9) == ((b"0", 1, ("why", 0, "worker")),)
+
+
+def test_failure_keeps_its_time_when_another_item_fails() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    fail_many(bench, 1)
+    read_clock(bench)
+    fail_many(bench, 1)
+    bench.do(Time(2, 1, 1, 2, WALL_US + 1, *bench.machine.ballot_in_force, is_leaders=True))
+    assert [time_us for _, _, (_, time_us, _) in bench.object("q.failed").peek(None, 0, 9)] == [WALL_US, WALL_US + 1]
+
+
+def test_large_item_keeps_its_parts_when_it_fails_and_is_retried() -> None:
+    bench, item_ref = bench_of(MACHINE_VERSION), item_ref_of(b"1" * 16)
+    queue = bench.open().attach("Queue", "q", 0, False, 1)
+    failed = bench.open().attach("Queue", "q.failed", 0, False)
+    queue.add_part(item_ref, 0, b"part")
+    queue.put(True, item_ref)
+    queue.get_many(False, THREAD, 1, BLOCK)
+    queue.arrived(item_ref)
+    queue.fail_block(BLOCK, 0, "why")
+    assert [failed.peek_part(item_ref, index) for index in (-1, 0, 1)] == [None, b"part", None]
+    assert [size for _, size, _ in failed.peek(0, 1)] == [len(b"part")]
+    assert queue.peek_part(item_ref, 0) is None
+    check(bench.machine)
+    queue.retry_failed(-1)
+    assert (queue.get(False), queue.part(item_ref, 0)) == (item_ref, b"part")
+    check(bench.machine)
