@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading.wire.kinds.permits import if_still_taken
+from dthreading.wire.messages import Attach, Call
 from replicas.machine import returned_permits
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench
@@ -56,3 +58,31 @@ def test_oldest_name_is_forgotten(bench: Bench, monkeypatch: pytest.MonkeyPatch)
     for name in "abac":
         acquire_and_exit(bench, name)
     assert [name for name in "abc" if warnings_at_release(bench, name)] == ["a", "c"]
+
+
+@pytest.mark.parametrize(("value", "has_exited", "counts"), [(0, False, True), (2, False, False), (0, True, False)])
+def test_release_for_an_ended_session_counts_only_if_a_counter_has_kept_its_permits(
+    bench: Bench, value: int, has_exited: bool, counts: bool
+) -> None:
+    former, client = bench.open(), bench.open()
+    former.attach("Semaphore", "s", value)
+    if has_exited:
+        former.close()
+    else:
+        bench.expire(former)
+    session = bench.machine.sessions[client.id]
+    release = Call(
+        client.id, 0, 1, client.attach("Semaphore", "s", value).number, "release", (1, if_still_taken(former.id)), False
+    )
+    failing = None if counts else release._replace(arguments=(0,))
+    assert bench.machine.returned_permits.refusal_of(release, session, {}) == failing
+    in_flight = {9: Attach(client.id, 9, "n", "s", "Semaphore", (value,), 0, True)}
+    assert bool(bench.machine.returned_permits.refusal_of(release._replace(handle=9), session, in_flight)) != counts
+
+
+def test_release_of_an_rlock_is_not_taken_for_one_of_permits(bench: Bench) -> None:
+    """Its second argument is a thread's token, which may be negative too."""
+    client = bench.open()
+    for handle in client.attach("RLock", "lock").number, 9:
+        release = Call(client.id, 0, 1, handle, "release", (1, -5), False)
+        assert bench.machine.returned_permits.refusal_of(release, bench.machine.sessions[client.id], {}) is None

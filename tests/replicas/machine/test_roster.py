@@ -79,3 +79,12 @@ def test_roster_never_reuses_id_under_random_changes(seed: int) -> None:
         left = {replica for replica in range(roster.top + 9) if roster.has_left(replica)}
         assert left == owners.keys() - known.keys()
     assert len(owners) > 30
+
+
+def test_latest_addresses_of_former_replicas_survive_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.machine.roster.GONE_MAX", 2)
+    machine = Machine()
+    for replica, address in enumerate("abc", 1):
+        machine.roster.admit(Admit(address, address.encode(), 0, False))
+        machine.roster.dismiss(replica)
+    assert Machine.restore([machine.dump()]).roster.gone == {2: "b", 3: "c"}

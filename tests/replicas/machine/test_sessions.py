@@ -70,3 +70,18 @@ def test_grant_of_deleted_object_is_not_final(bench: Bench, ann: Client) -> None
     ann.attach("Lock", "x").acquire(True, 1)
     bench.do(Delete("n", "x"))
     assert not is_final(ann)
+
+
+def test_acknowledgement_is_needed_until_the_answer_is_forgotten_or_the_call_slot_is_reused(
+    bench: Bench, ann: Client
+) -> None:
+    lock = ann.attach("Lock", "lock")
+    for call_slot in 0, 0, 1:
+        lock.locked(call_slot=call_slot)
+    ann.acknowledge((1, 1))
+    needed = [
+        answer
+        for answer in [(0, 1), (0, 2), (0, 3), (1, 1), (2, 1)]
+        if bench.machine.sessions.unacknowledged(ann.id, dict([answer]))
+    ]
+    assert needed == [(0, 2), (0, 3), (2, 1)]

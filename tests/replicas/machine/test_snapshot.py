@@ -3,9 +3,13 @@
 
 from __future__ import annotations
 
+import zlib
+
+from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine.core import Machine
+from replicas.machine.log_commands import Adopt, Inherit
 from replicas.machine.snapshot import without_secrets
-from tests.replicas.machine.harness import Bench, Client
+from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
 def test_exported_snapshot_omits_session_nonces(bench: Bench, ann: Client) -> None:
@@ -20,3 +24,18 @@ def test_exported_snapshot_omits_session_nonces(bench: Bench, ann: Client) -> No
         again = Machine.restore([told])
         again.sessions[ann.id].nonce = nonce
         assert again.dump() == whole
+
+
+def test_snapshot_keeps_the_first_mark_of_inherited_objects(bench: Bench) -> None:
+    for until in 0, 7:
+        bench.do(Inherit(until))
+    assert Machine.restore([bench.machine.dump()]).registry.inherited == 0
+
+
+def test_snapshot_in_progress_keeps_its_state_when_another_is_adopted() -> None:
+    bench = bench_of(CLASSES_SINCE)
+    bench.open().attach("Event", "e").set()
+    before, writer = bench.machine.dump(), bench.machine.snapshot()
+    bench.do(Adopt(bench.machine.applied, zlib.compress(bench_of(CLASSES_SINCE).machine.dump())))
+    assert bench.object("e") is None
+    assert b"".join(iter(lambda: writer.step(1000), b"")) == before

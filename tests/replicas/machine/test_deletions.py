@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The call that deletes an object: its outcomes, and which queue of failed items goes with it."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion, DeletionOutcome
+from dthreading.wire.versions import MACHINE_VERSION
+from tests.replicas.machine.harness import Bench, bench_of
+from tests.replicas.objects.kinds.queues.test_failed_items import fail_many
+
+
+@pytest.fixture
+def bench() -> Bench:
+    return bench_of(MACHINE_VERSION)
+
+
+def delete(bench: Bench, name: str, *, only_unused: bool = False) -> DeletionOutcome:
+    return bench.open().call(NO_HANDLE, DELETE, *Deletion("n", name, only_unused=only_unused))
+
+
+def test_object_that_is_attached_or_held_counts_as_in_use(bench: Bench) -> None:
+    lock = bench.open().attach("Lock", "lock")
+    assert delete(bench, "lock", only_unused=True) == DeletionOutcome.IN_USE
+    lock.acquire(True, 1)
+    lock.detach()
+    assert delete(bench, "lock", only_unused=True) == DeletionOutcome.IN_USE
+    assert [delete(bench, "lock") for _ in range(2)] == [DeletionOutcome.DELETED, DeletionOutcome.ABSENT]
+
+
+@pytest.mark.parametrize(
+    ("successor", "is_deleted"), [(None, True), (("Queue", "q", 0, False), True), (("Event", "q"), False)]
+)
+def test_failed_items_of_a_dropped_queue_go_with_its_name_unless_another_kind_has_it(
+    bench: Bench, successor: tuple[object, ...] | None, is_deleted: bool
+) -> None:
+    fail_many(bench, 1).client.close()
+    assert bench.object("q") is None
+    if successor:
+        bench.open().attach(*successor)
+    assert delete(bench, "q") == DeletionOutcome.DELETED
+    assert (bench.object("q.failed") is None) == is_deleted
+
+
+def test_queue_that_is_only_named_like_failed_items_stays(bench: Bench) -> None:
+    bench.open().attach("Queue", "q.failed", 0, False)
+    assert delete(bench, "q") == DeletionOutcome.ABSENT
