@@ -128,7 +128,9 @@ class Group:
         """Carries out this replica's output. Syncs complete at once."""
         replica = self.replicas[number]
         while True:
+            was_due = replica.due
             output = replica.take()
+            assert was_due or output.is_empty, "a shell that relies on `due` would leave this output waiting"
             self.outputs[number].append(output)
             for target, message in [*output.send_now, *output.send_after_sync]:
                 if (number, target) not in self.cut:

@@ -477,3 +477,41 @@ def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyP
     group.held = set()
     group.deliver_all()
     assert group.replicas[leader].machine.fence == 1
+
+
+def test_command_that_an_old_link_may_have_lost_is_forwarded_again_on_the_new_one() -> None:
+    group = Group()
+    leader = group.leader()
+    follower = other_than(leader)
+    session = group.open(follower, 7)
+    group.attach(follower, 7, session)
+    group.cut.add((follower, leader))
+    group.send(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.cut.clear()
+    for peer, replies in (other_than(leader, follower), 0), (leader, 1):
+        group.replicas[follower].peer_linked(peer)
+        group.deliver_all()
+        assert len(group.replies(7)) == replies
+
+
+def test_acknowledgement_in_the_name_of_another_session_ends_the_connection() -> None:
+    group = Group(1)
+    victim = group.open(group.leader(), 7)
+    group.open(1, 8)
+    group.send(1, 8, wire.Acknowledge(victim, ((0, 1),)))
+    assert "which is not the connection's" in group.disconnected[8]
+
+
+def test_requested_snapshot_is_due_at_once() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    assert not replica.due
+    replica.request_snapshot()
+    assert replica.due
+
+
+def test_hooks_run_after_each_entry() -> None:
+    group, slots = Group(1), []
+    replica = group.replicas[group.leader()]
+    replica.after_entry.append(lambda: slots.append(replica.machine.applied))
+    assert [group.open(1, 7)] == slots

@@ -10,6 +10,7 @@ from replicas.machine.audit import FORM, HEAD
 from replicas.objects.base import Replicated
 from replicas.replica.audits import schedule
 from replicas.replica.audits.auditor import ACCOUNT_TIMEOUT_MS, AUDITS_KEPT, compare
+from replicas.replica.audits.divergence import LEAVE_MS
 from replicas.replica.audits.schedule import AUDIT_ENTRIES, AUDIT_MS
 from replicas.replica.peer_messages import AuditDigests
 from tests.replicas.replica.harness import Group
@@ -342,3 +343,18 @@ def test_diverged_replica_is_marked_even_if_no_object_differs() -> None:
     group.pass_ms(5000)
     outcome = group.outcomes()[victim]
     assert "session" in outcome or "the answers that it has given so far" in outcome
+
+
+def test_diverged_replica_exits_only_after_its_clients_have_had_time_to_move() -> None:
+    group = AuditedGroup()
+    victim = group.leader_id % 3 + 1
+    group.object(victim).fence ^= 1 << 20
+    group.use()
+    while not any("serves nobody" in notice for notice in group.notices(victim)):
+        assert group.now_ms < 3 * AUDIT_MS
+        group.send(group.leader_id, 7, wire.Keepalive(group.session, 1))
+        group.pass_ms(100, step_ms=100)
+    group.pass_ms(LEAVE_MS - 200)
+    assert not group.outcomes()
+    group.pass_ms(300)
+    assert set(group.outcomes()) == {victim}

@@ -5,8 +5,15 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from dthreading.wire import messages as wire
 from dthreading.wire.auth.rights import Rights
+from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
+from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.machine_limits import Limits
+from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.replica.harness import TTL_MS, Group
 
 ORDERS = Rights("client", ("test", "orders*"), "the grant 7")
@@ -98,3 +105,69 @@ def test_rights_are_dropped_on_disconnect() -> None:
     replica = group.replicas[leader]
     replica.client_gone(CONNECTION)
     assert not replica._refusals.rights
+
+
+@pytest.mark.parametrize("field", ["namespace", "name", "forced_by"])
+def test_deletion_with_a_name_that_is_too_long_is_refused_without_an_entry(field: str) -> None:
+    group = Group(1, version=MACHINE_VERSION)
+    session = group.open(group.leader(), CONNECTION)
+    for number, length in enumerate((NAME_BYTES_MAX, NAME_BYTES_MAX + 1), 1):
+        applied = group.replicas[1].machine.applied
+        deletion = Deletion("test", "x")._replace(**{field: "n" * length})
+        group.send(1, CONNECTION, wire.Call(session, 0, number, NO_HANDLE, DELETE, tuple(deletion), False))
+    longest, too_long = group.replies(CONNECTION)
+    assert longest.status == wire.Status.OK
+    assert "NAME_BYTES_MAX" in too_long.value[1]
+    assert group.replicas[1].machine.applied == applied
+
+
+def test_attach_with_a_name_that_is_too_long_ends_the_connection() -> None:
+    group, leader, session = opened()
+    applied = group.replicas[leader].machine.applied
+    group.send(leader, CONNECTION, attach(session, 1, "test")._replace(name="n" * (NAME_BYTES_MAX + 1)))
+    assert "NAME_BYTES_MAX" in group.disconnected[CONNECTION]
+    assert group.replicas[leader].machine.applied == applied
+
+
+@pytest.mark.parametrize(
+    ("namespace", "label"),
+    [("n" * (NAME_BYTES_MAX + 1), ""), ("n", "l" * (LABEL_BYTES_MAX + 1))],
+    ids=["namespace", "label"],
+)
+def test_open_with_a_name_that_is_too_long_is_refused(namespace: str, label: str) -> None:
+    group = Group(1)
+    group.send(group.leader(), CONNECTION, wire.Open(b"n", TTL_MS, namespace, label))
+    assert [refusal.code for refusal in refusals(group, CONNECTION)] == ["limit"]
+    assert not group.replicas[1].machine.sessions
+
+
+def test_open_beyond_the_limit_of_sessions_is_refused_and_counted() -> None:
+    group = Group(1)
+    group.open(group.leader(), 1)
+    replica = group.replicas[1]
+    replica.machine.set_limits(Limits(sessions_max=1).to_settings())
+    group.send(1, CONNECTION, wire.Open(b"n", TTL_MS, "test", "a test"))
+    assert [refusal.code for refusal in refusals(group, CONNECTION)] == ["limit"]
+    assert (list(group.disconnected), replica.quotas.refused["sessions_max"]) == ([CONNECTION], 1)
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_attach_in_the_name_of_another_session_ends_the_connection(has_ended: bool) -> None:
+    group, leader, _ = opened()
+    other = group.open(leader, 1)
+    if has_ended:
+        group.send(leader, 1, wire.Close(other))
+    group.send(leader, CONNECTION, attach(other, 1, "test"))
+    assert bool(group.disconnected[CONNECTION]) != has_ended, "only a live session's id is reported as a fault"
+    assert not objects(group)
+
+
+def test_handles_that_a_quota_has_refused_are_forgotten_oldest_first(monkeypatch: Any) -> None:
+    monkeypatch.setattr("replicas.replica.clients.refusals.FORBIDDEN_MAX", 2)
+    group, leader, session = opened()
+    group.replicas[leader].quotas.limits = QuotaLimits(objects_per_namespace_max=1)
+    group.send(leader, CONNECTION, wire.Keepalive(session, 1))
+    for handle in range(1, 6):
+        group.send(leader, CONNECTION, attach(session, handle, "test")._replace(name=str(handle)))
+    assert list(group.replicas[leader].clients.link(CONNECTION).forbidden) == [4, 5]
+    assert CONNECTION not in group.disconnected

@@ -124,3 +124,11 @@ def test_client_with_too_many_waiting_reads_is_disconnected(monkeypatch: pytest.
     assert "reads wait" in group.disconnected[1]
     group.core.client_gone(1)
     assert not group.core.due
+
+
+def test_reads_that_need_the_log_are_answered_although_they_were_put_off() -> None:
+    """A follower logs every read, so its backlog starts one at a time."""
+    group = Readers(at_leader=False)
+    group.read(1, count=reads.BURST_CALLS + 3, handle=9)
+    group.settle()
+    assert len(group.replies(1)) == reads.BURST_CALLS + 3

@@ -5,8 +5,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from dthreading.objects.bundling.bundler import pack
+from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Origin
+from dthreading.wire.limits import NAME_BYTES_MAX
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.objects.class_catalogue import former_namespace
 from tests.replicas.classes.harness import module_of
+from tests.replicas.objects.test_class_catalogue import OLD, program
 from tests.replicas.replica.harness import Group
 from tests.replicas.replica.user_classes import TEXT, ask, until_done
 
@@ -42,3 +49,28 @@ def test_program_that_is_nested_too_deeply_never_enters_the_log() -> None:
     answer = until_done(group, group.leader(), "add", "", 1, program, False)
     assert answer["refused"]
     assert "DEPTH_MAX" in answer["say"]
+
+
+@pytest.mark.parametrize(
+    ("namespace", "version", "data", "reason"),
+    [
+        ("n", 1, bytes(PROGRAM_BYTES_MAX + 1), "PROGRAM_BYTES_MAX"),
+        ("n", 0, OLD, "versions are numbers from 1 on"),
+        ("n" * (NAME_BYTES_MAX + 1), 1, OLD, "namespaces have up to"),
+        (former_namespace("n", (1, "0" * 16)), 1, OLD, "is reserved"),
+    ],
+    ids=["size", "version", "long namespace", "reserved namespace"],
+)
+def test_invalid_class_is_refused(namespace: str, version: int, data: bytes, reason: str) -> None:
+    group = Group(1, version=MACHINE_VERSION)
+    assert reason in ask(group, group.leader(), "add", namespace, version, data, False)["say"]
+    assert not group.replicas[1].machine.classes.definitions
+
+
+def test_class_is_stored_with_its_origin_and_compared_by_its_constants() -> None:
+    group, stored, other = Group(1, version=MACHINE_VERSION), program("LIMIT = 1"), program("LIMIT = 2")
+    leader = group.leader()
+    assert ask(group, leader, "constants", "n", other)["names"] == []
+    until_done(group, leader, "add", "n", 1, stored, False, Origin({}, ("/usr/bin/python3",)).encode())
+    assert group.replicas[1].machine.classes.find("n", "shop.Cart").environment == ("/usr/bin/python3",)
+    assert ask(group, leader, "constants", "n", other)["names"] == ["LIMIT"]

@@ -11,6 +11,7 @@ from replicas.machine import log_commands
 from replicas.machine.log_commands import Admit
 from replicas.replica.members.member_requests import DIGITS_MAX
 from replicas.replica.members.reconfiguration import PARTNER_MS
+from tests.replicas.replica.harness import Group
 from tests.replicas.replica.members.harness import group
 
 
@@ -230,3 +231,52 @@ def test_replace_by_address_is_done_once_successor_has_that_address() -> None:
     said = made.until_done(leader, "replace", address, address, address.encode())
     assert said == f"{address} is a member: replica {new}"
     assert old not in made.members(leader)
+
+
+@pytest.mark.parametrize(
+    ("request_", "reason"),
+    [
+        (("add", "r1", b"new"), "run `dthreading members replace 1 r1`"),
+        (("remove", "1"), "it is the only member"),
+        (("replace", "9", "r9", b"r9"), "there is no replica 9"),
+        (("replace", "2", "r9", b"r9"), "replica 2 is not a member yet"),
+        (("replace", "3", "r9", b"r9"), "replica 3 is no member any more"),
+        (("join", "elsewhere", b"1", "", 1), "which the others look for at r1"),
+        (("transfer", "", 0), "is the only member"),
+    ],
+)
+def test_request_that_cannot_be_carried_out_is_refused_with_its_reason(
+    request_: tuple[object, ...], reason: str
+) -> None:
+    """Replica 2 is a learner, and replica 3 was dismissed."""
+    made, leader = group(1)
+    for address in "r2", "r3":
+        made.ask(leader, "add", address, address.encode())
+    made.until_done(leader, "remove", "3")
+    answer = made.ask(leader, *request_)
+    assert answer["refused"]
+    assert reason in answer["say"]
+
+
+def test_list_shows_whom_a_newcomer_replaces() -> None:
+    made, leader = group(1)
+    made.ask(leader, "replace", "1", "r2", b"r2")
+    made.ask(leader, "add", "r3", b"r3")
+    assert [row.get("replaces") for row in made.ask(leader, "list")["members"]] == [None, 1, None]
+
+
+def test_new_directory_at_a_running_learners_address_waits() -> None:
+    """The request may be a late one from an earlier replica there, and would dismiss the learner."""
+    made, leader = group(1)
+    made.join("r2")
+    made.pass_ms(200)
+    assert made.ask(leader, "add", "r2", b"earlier")["say"] == "replica 2 may still be running at r2"
+
+
+def test_transfer_to_an_unreachable_member_waits_at_a_new_leader_and_is_then_refused() -> None:
+    made = Group(3)
+    made.isolate(3)
+    leader = made.leader()
+    assert "a new leader is checking" in made.ask(leader, "transfer", "3", 0)["say"]
+    made.pass_ms(1500)
+    assert "replica 3 cannot be reached" in made.ask(leader, "transfer", "3", 0)["say"]

@@ -14,7 +14,7 @@ from replicas.paxos.messages import Accept, Chosen
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.learner_progress import NEAR_ENTRIES, NEAR_MS, LearnerProgress
 from replicas.replica.members.learner_reporter import LOG_MS, LearnerReporter
-from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS
+from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS, SILENT_MS
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.members.harness import group
@@ -293,3 +293,22 @@ def test_learner_with_pending_dismissal_is_not_promoted(by: str, monkeypatch: py
     made.pass_ms(3 * PARTNER_MS)
     assert made.members(made.leader()) == (1, 2, 3)
     assert made.replicas[leader].machine.roster.has_left(new)
+
+
+def test_requested_learner_that_falls_silent_is_awaited_from_its_last_report() -> None:
+    made, leader = group(1)
+    made.held = {Chosen}  # so that replica 3 reports without catching up
+    made.ask(leader, "add", "r3", b"r3")
+    made.join("r3")
+    made.pass_ms(200)
+    made.isolate(2)
+    made.queue.clear()
+    made.held = set()
+    made.pass_ms(SILENT_MS, step_ms=100)
+    made.ask(leader, "add", "r2", b"r2")
+    made.join("r2")
+    made.cut |= {(2, 3), (3, 2)}
+    made.pass_ms(ABSENT_MS - 2 * SILENT_MS, step_ms=100)
+    assert made.members(leader) == (1,)
+    made.pass_ms(2 * SILENT_MS, step_ms=100)
+    assert made.members(leader) == (1, 3)

@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The leader's work for users' objects that no call causes: timers, guards that read the clock, and slow calls."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dthreading.wire import messages as wire
+from replicas.classes.worker_messages import AT, LEFT, MAKING, WorkerFailed
+from replicas.replica import executor, worker_pool
+from replicas.replica.executor import RECHECK_MS
+from tests.replicas.replica.test_executor import DATA, Boxes
+
+TIMED = """
+import time
+from dthreading.objects import at, when
+
+class Box:
+    def __init__(self): self.due, self.rung = None, 0
+    def ring_in(self, seconds): self.due = time.time() + seconds
+    @at(lambda self: self.due)
+    def _ring(self): self.due, self.rung = None, self.rung + 1
+    @when(lambda self: self.rung)
+    def wait(self): return self.rung
+    @when(lambda self, until: time.time() >= until)
+    def sleep(self, until): return "awake"
+    def now(self): return time.time()
+"""
+
+
+@pytest.fixture
+def boxes(tmp_path: Path) -> Boxes:
+    return Boxes(tmp_path, TIMED)
+
+
+def run_for(boxes: Boxes, span_ms: int) -> None:
+    boxes.run()
+    for _ in range(0, span_ms, 100):
+        boxes.pass_ms(100, step_ms=100)
+        boxes.run()
+
+
+def loaded(boxes: Boxes) -> dict[str, tuple[int, int]]:
+    """The worker and the run of each loaded object, by its name."""
+    runs = boxes.replicas[boxes.at]._executor._workers.loaded_runs()
+    return {run.obj.name: (run.worker.worker_id, run.run_id) for run in runs}
+
+
+def test_guard_that_reads_the_clock_is_evaluated_again(boxes: Boxes) -> None:
+    boxes.call(0, "call", "now")
+    boxes.run()
+    boxes.call(1, "call", "sleep", boxes.answers()[0] + 0.5)
+    run_for(boxes, 400)
+    assert 1 not in boxes.answers()
+    run_for(boxes, RECHECK_MS)
+    assert boxes.answers()[1] == "awake"
+
+
+def test_leader_wakes_up_for_a_timer(boxes: Boxes) -> None:
+    boxes.call(0, "call", "ring_in", 0.06)
+    boxes.call(1, "call", "wait")
+    boxes.run()
+    replica = boxes.replicas[boxes.at]
+    for _ in range(2):  # a heartbeat may be due first
+        assert replica.wake_ms <= boxes.now_ms + 61
+        boxes.pass_ms(replica.wake_ms - boxes.now_ms, step_ms=max(1, replica.wake_ms - boxes.now_ms))
+        boxes.run()
+        if 1 in boxes.answers():
+            break
+    assert boxes.answers()[1] == 1
+
+
+def test_object_stays_loaded_while_a_caller_waits(boxes: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(executor, "IDLE_MS", 200)
+    boxes.call(0, "call", "wait")
+    boxes.run()
+    before = loaded(boxes)
+    run_for(boxes, 500)
+    assert loaded(boxes) == before
+
+
+def test_timer_that_ends_its_worker_is_retried_only_after_a_pause(
+    boxes: Boxes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.replica.executor_records.BACKOFF_MS", 1000)
+    boxes.call(0, "call", "ring_in", 0.1)
+    boxes.call(1, "call", "wait")
+    boxes.run()
+    boxes.pass_ms(200)
+    worker, run = loaded(boxes)["x"]
+    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(run, AT, "limit", "has run out of memory"))
+    boxes.deliver_all()
+    assert (
+        boxes.replicas[boxes.at].machine.find("test", "x").last_error
+        == "a method of Box with @at has run out of memory"
+    )
+    run_for(boxes, 800)
+    assert 1 not in boxes.answers()
+    run_for(boxes, 400)
+    assert boxes.answers()[1] == 1
+
+
+def with_two_objects(boxes: Boxes) -> tuple[int, int]:
+    """Loads the objects x and y, with a caller at a guard of each. Returns the worker and the run of x."""
+    boxes.send(boxes.at, 1, wire.Attach(boxes.session, 2, "test", "y", "Object", boxes.made_of, 0, True))
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 2, 1, 2, "call", ("wait", DATA.dumps([])), False))
+    boxes.call(1, "call", "wait")
+    boxes.run()
+    return loaded(boxes)["x"]
+
+
+@pytest.mark.parametrize(
+    ("key", "workers_max", "title", "is_moved"),
+    [
+        ("call", 2, "Box.wait()", True),
+        ("call", 1, "Box.wait()", False),
+        (MAKING, 2, "Box()", False),
+        ((*LEFT, 5), 2, "a method of Box with @left", True),
+    ],
+)
+def test_slow_call_is_shown_and_gets_its_worker_to_itself(
+    boxes: Boxes, monkeypatch: pytest.MonkeyPatch, key: Any, workers_max: int, title: str, is_moved: bool
+) -> None:
+    monkeypatch.setattr(worker_pool, "WORKERS_MAX", workers_max)
+    worker, run = with_two_objects(boxes)
+    replica = boxes.replicas[boxes.at]
+    for _ in range(2):
+        replica.on_slow_worker(worker, run, (boxes.session, 1, 1) if key == "call" else key, 3000)
+    assert [(obj.name, *rest) for obj, *rest in replica._executor.slow()] == [("x", title, 3.0)]
+    assert (loaded(boxes)["x"], loaded(boxes)["y"][0] != worker) == ((worker, run), is_moved)
+
+
+def test_late_messages_of_a_worker_are_ignored(boxes: Boxes) -> None:
+    worker, run = with_two_objects(boxes)
+    replica, before = boxes.replicas[boxes.at], loaded(boxes)
+    replica.on_slow_worker(worker, run + 99, AT, 3000)
+    replica.on_slow_worker(worker + 99, run, AT, 3000)
+    replica.on_worker_message(worker + 99, WorkerFailed(run, AT, "limit", "has run out of memory"))
+    assert (loaded(boxes), list(replica._executor.slow())) == (before, [])
+
+
+def test_results_for_an_object_that_was_reset_meanwhile_are_dropped(boxes: Boxes) -> None:
+    boxes.call(0, "call", "ring_in", 60)
+    ((_, worker),) = boxes.hand()
+    outdated = boxes.workers[boxes.at, worker].take()
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 1, "reset", (), False))
+    replica = boxes.replicas[boxes.at]
+    replica.on_worker_message(worker, outdated)
+    assert replica.unapplied_result_bytes == 0
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_repeated_call_runs_once(tmp_path: Path, is_applied: bool) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    if is_applied:
+        boxes.run()
+    boxes.send(boxes.at, 2, wire.Resume(boxes.session, b"nonce 1"))
+    boxes.call(0, "call", "put", "a", connection=2)
+    boxes.run()
+    boxes.call(1, "look", "all", connection=2)
+    boxes.run()
+    assert boxes.answers(2)[1] == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "arguments", "code"), [("call", ("now", "text"), "type"), ("follow", ("now", b"", b"short"), "value")]
+)
+def test_call_with_invalid_arguments_reaches_no_worker(
+    boxes: Boxes, operation: str, arguments: tuple[Any, ...], code: str
+) -> None:
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 0, 1, 1, operation, arguments, False))
+    assert (boxes.hand(), boxes.answers()) == ([], {0: code})
