@@ -7,9 +7,10 @@ import pytest
 
 from dthreading.wire.kinds.permits import if_still_taken
 from dthreading.wire.messages import Attach, Call
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import returned_permits
 from replicas.machine.core import Machine
-from tests.replicas.machine.harness import Bench
+from tests.replicas.machine.harness import Bench, bench_of
 
 
 def acquire_and_exit(bench: Bench, name: str) -> None:
@@ -86,3 +87,12 @@ def test_release_of_an_rlock_is_not_taken_for_one_of_permits(bench: Bench) -> No
     for handle in client.attach("RLock", "lock").number, 9:
         release = Call(client.id, 0, 1, handle, "release", (1, -5), False)
         assert bench.machine.returned_permits.refusal_of(release, bench.machine.sessions[client.id], {}) is None
+
+
+def test_exit_of_a_keeper_causes_no_warning() -> None:
+    """It has all permits, whether or not its threads have acquired any."""
+    bench = bench_of(MACHINE_VERSION)
+    keeper = bench.open()
+    keeper.attach("Semaphore", "spaces", 2).keep(77)
+    keeper.close()
+    assert not warnings_at_release(bench, "spaces")

@@ -88,3 +88,15 @@ def test_latest_addresses_of_former_replicas_survive_a_snapshot(monkeypatch: pyt
         machine.roster.admit(Admit(address, address.encode(), 0, False))
         machine.roster.dismiss(replica)
     assert Machine.restore([machine.dump()]).roster.gone == {2: "b", 3: "c"}
+
+
+def test_each_change_is_counted_for_observers() -> None:
+    roster, counts = Roster(), []
+    for change in (
+        lambda: roster.configure(Configuration("c", 1, (Member(1, "a", b"1"),), b"")),
+        lambda: roster.admit(Admit("b", b"2", 0, False)),
+        lambda: roster.dismiss(2),
+    ):
+        change()
+        counts.append(roster.changes)
+    assert counts == [1, 2, 3]

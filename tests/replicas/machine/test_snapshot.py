@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import zlib
 
+from dthreading.wire.messages import Open
 from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Adopt, Inherit
@@ -39,3 +40,16 @@ def test_snapshot_in_progress_keeps_its_state_when_another_is_adopted() -> None:
     bench.do(Adopt(bench.machine.applied, zlib.compress(bench_of(CLASSES_SINCE).machine.dump())))
     assert bench.object("e") is None
     assert b"".join(iter(lambda: writer.step(1000), b"")) == before
+
+
+def test_repeated_open_does_not_change_a_snapshot_in_progress(bench: Bench, ann: Client) -> None:
+    before, writer = bench.machine.dump(), bench.machine.snapshot()
+    bench.do(Open(ann.nonce, 10_000, "n", "ann"))
+    assert b"".join(iter(lambda: writer.step(1000), b"")) == before
+
+
+def test_restored_machine_does_not_know_which_states_were_discarded(bench: Bench, ann: Client) -> None:
+    """An election that is made anew then starts above all fences that an earlier one can have had."""
+    assert not Machine.restore([bench.machine.dump()]).discarded.may_include("n", "election")
+    ann.attach("Event", "e")
+    assert Machine.restore([bench.machine.dump()]).discarded.may_include("n", "election")

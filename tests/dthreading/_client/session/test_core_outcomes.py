@@ -28,6 +28,7 @@ from dthreading.wire.messages import (
     Withdraw,
 )
 from tests.dthreading._client.session.harness import LEASE_S, TTL_S, Script, completed_call, opened, target
+from tests.dthreading._client.session.test_core_kept_back import paused, running
 
 
 def submitted(script: Script, policy: calls.CallPolicy, **fields: Any) -> PendingCall:
@@ -313,3 +314,76 @@ def test_objects_of_two_groups_are_named_in_the_error() -> None:
     own.check_same_group(target(), "a transaction")
     with pytest.raises(WrongGroup, match=r"both Lock 'orders' and Lock 'stock' in the group 'east'$"):
         own.check_same_group(foreign, "a transaction")
+
+
+def test_caller_is_woken_for_a_call_that_cannot_be_sent() -> None:
+    rejected, script = Script(), opened()
+    waiting = rejected.call(target())
+    rejected.session.refuse(OSError("rejected"))
+    unencodable = script.call(target(), "put", object())
+    assert (rejected.session.news, script.session.news) == ([waiting], [unencodable])
+
+
+def test_call_that_has_expired_meanwhile_is_not_submitted() -> None:
+    script, call = opened(), PendingCall(target(), "put", (), PUT)
+    script.session.withdraw(call, "full")
+    script.session.submit(call)
+    assert script.sent() == []
+
+
+def test_duplicate_of_the_opening_does_not_start_the_lease_again() -> None:
+    script = opened()
+    script.receive(Opened(b"n" * 16, 7, 60_000))
+    assert (script.sent(), script.session.runs(script.now + TTL_S)) == ([], False)
+
+
+def test_named_object_may_be_created_again_by_a_later_session() -> None:
+    """It was dropped if it was in its initial state."""
+    lock = target()
+    completed_call(opened(), lock, 0, 1)
+    script = opened()
+    script.call(lock)
+    assert script.sent()[0].create
+
+
+def test_signal_is_left_to_the_serving_thread_which_wakes_a_parked_task() -> None:
+    script, permits = opened(), target()
+    script.session.finish(completed_call(script, permits, 0, 1))
+    policy = calls.ACQUIRE._replace(is_signal=True, confirms_late=True)
+    call = script.call(permits, "acquire_permits", True, 1, 1, 1, policy=policy)
+    script.receive(Reply(0, 2, Status.PARKED, None))
+    grant = Reply(0, 2, Status.OK, (1, 1))
+    assert not script.session.try_reply(call, grant, script.now)
+    script.session.news.clear()
+    script.receive(grant)
+    assert (script.session.news, call.has_late_grant, call.completed) == ([call], True, False)
+
+
+def test_signal_that_is_being_given_back_is_released_when_the_session_closes() -> None:
+    script = opened()
+    call = script.call(target(), "acquire_permits", True, 1, 1, 1, policy=calls.ACQUIRE._replace(is_signal=True))
+    script.receive(Reply(0, 1, Status.OK, (1, 1)))
+    script.session.abandon(call)
+    assert script.session.unreceived_signals() == [call]
+
+
+def test_lease_is_in_doubt_after_a_pause_even_before_the_serving_thread_has_run() -> None:
+    script = paused()
+    assert script.session.in_doubt(script.now)
+    script.session.close()
+    assert not script.session.in_doubt(script.now)
+
+
+def test_kept_back_call_is_sent_at_once_if_the_lease_was_renewed_meanwhile() -> None:
+    script, call = running(), PendingCall(target(), "put", (), PUT)
+    script.session.lease_deadline = script.now  # as the caller has read it just before the renewal
+    assert script.session.keep_back(call, script.now)
+    script.session.tick(script.now)
+    assert call.sent
+
+
+def test_keepalive_does_not_overtake_a_few_small_frames() -> None:
+    script = opened()
+    script.call(target())
+    script.session.renew_now(script.now)
+    assert [type(message) for message in script.sent()] == [Attach, Call, Keepalive]

@@ -101,3 +101,15 @@ def test_session_bound_call_is_not_sent_in_another_session() -> None:
             script.session.submit(call)
         assert call.lost is lost
     assert len(script.sent()) == 1
+
+
+def test_predecessor_that_was_never_opened_is_not_resumed() -> None:
+    assert [type(message) for message in follows(Script()).sent()] == [Open]
+
+
+def test_news_of_another_session_does_not_count_for_the_predecessor() -> None:
+    script = follows(opened())
+    script.sent()
+    for message in Resumed(6), Ended(6):
+        script.receive(message)
+    assert script.sent() == []

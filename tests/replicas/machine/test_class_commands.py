@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `Define` and `Forget` do to the objects of a class, and to the programs that are attached to them."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ClassMismatch
+from dthreading.wire.classes.options import ClassOptions
+from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Program
+from dthreading.wire.messages import Lifetime
+from dthreading.wire.versions import FORMER_CLASSES_SINCE, MACHINE_VERSION
+from replicas.classes.worker_messages import Change, pack
+from replicas.machine.log_commands import Define, Delete, Forget
+from tests.replicas.machine.harness import Bench, Handle, bench_of
+from tests.replicas.objects.kinds.test_user_object import CLASS, ran
+from tests.replicas.objects.test_class_catalogue import program
+
+
+def define(bench: Bench, version: int, source: str = "LIMIT = 1") -> None:
+    bench.do(Define("n", version, program(source), replaces=True))
+
+
+def with_cart(machine_version: int = MACHINE_VERSION, lifetime: int = Lifetime.NAMED) -> tuple[Bench, Handle]:
+    """The object has a state that version 1 of its class has written."""
+    bench = bench_of(machine_version)
+    define(bench, 1)
+    cart = bench.open().attach("Object", "cart", CLASS, b"", lifetime=lifetime)
+    write_state(bench, "cart", is_as_made=False)
+    return bench, cart
+
+
+def write_state(bench: Bench, name: str, *, is_as_made: bool) -> None:
+    obj = bench.object(name)
+    change = pack(Change(bench.machine.classes.find("n", CLASS).writer, is_as_made, [(0, 0, b"state")], {}))
+    assert ran(bench, object=obj.number, after=obj.state, change=change)
+
+
+def present_version(bench: Bench) -> int:
+    return bench.machine.classes.find("n", CLASS).version
+
+
+@pytest.mark.parametrize(
+    ("version", "lifetime", "is_refused"),
+    [(2, Lifetime.NAMED, True), (2, Lifetime.PRIVATE, True), (1, Lifetime.NAMED, True), (1, Lifetime.PRIVATE, False)],
+)
+def test_replaced_class_ends_the_attachments_except_to_private_objects_of_the_same_version(
+    version: int, lifetime: int, is_refused: bool
+) -> None:
+    bench, cart = with_cart(lifetime=lifetime)
+    event = cart.client.attach("Event", "e")
+    define(bench, version, "LIMIT = 2")
+    assert event.is_set() is False
+    if is_refused:
+        with pytest.raises(ClassMismatch):
+            cart.is_made()
+    else:
+        assert cart.is_made()
+
+
+@pytest.mark.parametrize(
+    "command", [Define("n", 1, program("def f(): pass"), replaces=True), Forget("n", CLASS)], ids=["define", "forget"]
+)
+def test_change_of_the_class_invalidates_the_workers_results(command: Define | Forget) -> None:
+    bench, _ = with_cart()
+    loaded = bench.object("cart").state
+    bench.do(command)
+    assert not ran(bench, after=loaded)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Define("n", 1, program("LIMIT = 1"), replaces=True),
+        Define("n", 2, b"no program", replaces=True),
+        Define("n", 2, program(f"TEXT = {'x' * PROGRAM_BYTES_MAX!r}"), replaces=True),
+        Define("n", 2, Program(CLASS, (), options=ClassOptions(serves=(2,))).encode(), replaces=True),
+        Forget("n", "shop.Other"),
+    ],
+    ids=["same", "invalid", "too large", "serves itself", "unknown"],
+)
+def test_repeated_or_invalid_command_changes_nothing(command: Define | Forget) -> None:
+    bench, _ = with_cart()
+    loaded = bench.object("cart").state
+    bench.do(command)
+    assert (present_version(bench), bench.object("cart").state) == (1, loaded)
+
+
+@pytest.mark.parametrize(
+    ("machine_version", "has_failed", "is_as_made", "returns"),
+    [
+        (MACHINE_VERSION, True, True, True),
+        (MACHINE_VERSION, False, True, False),
+        (MACHINE_VERSION, True, False, False),
+        (FORMER_CLASSES_SINCE - 1, True, True, False),
+    ],
+)
+def test_earlier_class_returns_only_after_a_failed_upgrade_that_has_left_no_newer_data(
+    machine_version: int, has_failed: bool, is_as_made: bool, returns: bool
+) -> None:
+    bench, _ = with_cart(machine_version)
+    define(bench, 2)
+    bench.open().attach("Object", "new", CLASS, b"").parked("call", "add", b"")
+    write_state(bench, "new", is_as_made=is_as_made)
+    if has_failed:
+        ran(bench, last_error="its upgrade has raised")
+    define(bench, 1)
+    assert present_version(bench) == (1 if returns else 2)
+    assert (bench.object("cart").pickled.image, bool(bench.object("new").pickled.image)) == (b"state", not returns)
+
+
+def test_former_class_of_a_removed_one_goes_with_the_next_change_once_its_objects_are_gone() -> None:
+    bench, _ = with_cart()
+    bench.do(Forget("n", CLASS))
+    for name, former in ("shop.Other", 1), ("shop.Third", 0):
+        bench.do(Define("n", 1, program("pass", name), replaces=False))
+        assert len(bench.machine.classes.former) == former
+        bench.do(Delete("n", "cart"))
