@@ -1,17 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Five small applications, each with a usual bug and its correction.
+"""Seven small applications, each with a usual bug and its correction.
 
 Workers repeat `step`, which calls `work` where the application would spend its time. `check` looks for the bug's harm.
 """
 
 import contextlib
 import sqlite3
+import time
 
 import dthreading
 from dthreading.queue import Queue
 
 BACKLOG = 200
 """Enough jobs to keep the workers busy during one strike."""
+
+PREPARE_S = 0.2
+"""How long a worker spends on an order before it takes the lock. So it holds the job far longer than the lock."""
+
+RECOVERY_S = 0.5
+"""How long a slow successor takes before it reads."""
 
 jobs = Queue(name="jobs")
 invoices = dthreading.List(name="invoices")
@@ -144,4 +151,55 @@ class OppositeOrders(Application):
                 invoices.append(len(invoices))
 
 
+class LockInsideJob(JobApplication):
+    """Gives each order the next invoice number, under a lock. The bug is a write without a fence."""
+
+    harm = "two invoices have one number"
+
+    def __init__(self, folder, is_correct):
+        super().__init__(folder, is_correct)
+        self.sql("ALTER TABLE rows ADD COLUMN job")
+
+    def step(self, worker, work):
+        with jobs.task() as order:
+            time.sleep(PREPARE_S)
+            with stock:
+                fence = stock.fence if self.is_correct else 0
+                self.sql("UPDATE fences SET fence = max(fence, ?)", fence)
+                self.book(order, fence, work)
+
+    def book(self, order, fence, work):
+        (number,) = self.sql("SELECT count(*) FROM rows")
+        work()
+        self.sql("INSERT OR IGNORE INTO rows SELECT ?, ? FROM fences WHERE fence = ?", number, order, fence)
+
+    def done(self):
+        return self.sql("SELECT DISTINCT job FROM rows")
+
+    def check(self):
+        check_unique(self.sql("SELECT number FROM rows"), self.harm)
+
+
+class SkipsDuplicates(LockInsideJob):
+    """A stale write does harm only until a successor has booked the same order."""
+
+    def __init__(self, folder, is_correct):
+        super().__init__(folder, is_correct)
+        self.sql("CREATE UNIQUE INDEX once ON rows (job)")
+
+
+class SlowSuccessor(LockInsideJob):
+    """A stale write does harm only once the successor has recovered from the unfinished booking."""
+
+    def book(self, order, fence, work):
+        unfinished = self.path.with_name("unfinished")
+        if unfinished.exists():
+            time.sleep(RECOVERY_S)
+        unfinished.touch()
+        super().book(order, fence, work)
+        unfinished.unlink(missing_ok=True)
+
+
 APPLICATIONS = MissingFence, GetInPlaceOfTask, ReadOutsideLock, UnsafeToRepeat, OppositeOrders
+
+LOCK_INSIDE_JOB = SkipsDuplicates, SlowSuccessor

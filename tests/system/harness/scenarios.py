@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A user's tests of `applications`. They need the plugin, so `test_scenarios` runs them in a pytest of their own.
 
-The search depends on timing, and so is not a part of CI. Each of its tests passes if that seed finds the bug:
+The search depends on timing, and so is not a part of CI. Each of its tests passes if that seed finds the bug, or
+passes the correction:
 
     pytest --noconftest --dthreading=1 tests/system/harness/scenarios.py -k search
 """
@@ -39,6 +40,7 @@ def step(application, worker, work):
 
 
 def serve(application, worker, work=work_briefly):
+    print("ready")
     while True:
         step(application, worker, work)
 
@@ -128,3 +130,20 @@ def test_search_finds_bug_within_ten_strikes(machines, tmp_path, kind, seed):
     with verdict_on(application, machines):
         run_under_nemesis(machines, application, seed, strikes=10)
     print("strikes:", machines.story().count(" holds "))
+
+
+@pytest.mark.parametrize("seed", range(10))
+@both_versions
+@pytest.mark.parametrize("kind", applications.LOCK_INSIDE_JOB)
+def test_search_finds_missing_fence_inside_job_within_four_strikes(machines, tmp_path, kind, is_correct, seed):
+    application = kind(tmp_path, is_correct)
+    for program in [machine.start(serve, application, machine.name) for machine in machines("web1", "web2")]:
+        program.wait_for("ready")
+    application.feed(backlog=40)
+    with machines.nemesis("pause", "cut", "kill", seed=seed) as nemesis:
+        for _ in range(4):
+            application.feed(backlog=40)
+            nemesis.wait()
+    print(nemesis)
+    with verdict_on(application, machines):
+        application.finish()

@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Watches the running programs, and stops one at the moment that `Targets` ranks highest.
+
+A program is not stopped as soon as its moment begins, when it has read nothing yet, nor near the end, when it may have
+written already. So the length of each moment is measured, and the next such moment is struck in its first half.
+
+A job that a strike has interrupted is passed over when it is delivered again. It may have been done already, in which
+case a careful program writes nothing.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from dthreading.testing.machines.holders import Holders, moment_of, moments_in, stop_if_holding, uses_resource
+from dthreading.testing.machines.programs import Program
+from dthreading.testing.machines.targets import Fault, Goal, Moment, Targets
+from dthreading.wire.admin.answers import ShownHold
+
+__all__ = ["Aim", "Aimed"]
+
+LOOK_S: Final = 0.003
+"""The time between two looks at the programs. A lock around one write is held for a few milliseconds."""
+
+PATIENCE_S: Final = (1.5, 0.75)
+"""How long the best moment is awaited, and then the second best."""
+
+LENGTH_MAX_S: Final = 0.5
+"""A moment counts as this long if it is longer, or has not been seen to end."""
+
+STOP_BETWEEN: Final = (0.15, 0.5)
+"""The fractions of a moment's length between which its program is stopped."""
+
+
+class Aimed(NamedTuple):
+    """The program to strike."""
+
+    program: Program
+    holds: list[ShownHold]
+    """What it holds, now that it is stopped. Empty if it runs on, since each attempt to stop it has missed."""
+
+
+class _Sighting(NamedTuple):
+    """A program's present moment."""
+
+    moment: Moment
+    since: float
+    latest: float
+
+
+class Aim:
+    """Finds the moments for the strikes of one nemesis. `programs` returns those that may be struck."""
+
+    def __init__(
+        self, holders: Holders, targets: Targets, programs: Callable[[], list[Program]], ending: threading.Event
+    ) -> None:
+        self._holders = holders
+        self._targets = targets
+        self._programs = programs
+        self._ending = ending
+        self._watched_s = 0.0
+        self._sightings: dict[Program, _Sighting] = {}
+        self._lengths_s: dict[int, float] = {}
+        """How long the latest moment with that many objects has lasted. Their names may differ from job to job."""
+        self._interrupted_jobs: set[str] = set()
+        """As the timeline describes them. Each is passed over only once, since all jobs may look alike."""
+        self._repeated_jobs: list[ShownHold] = []
+        """The deliveries that are passed over."""
+        # Not the seeded generator: the number of attempts varies, and would change its later draws.
+        self._rng = random.SystemRandom()
+
+    def watch(self, total_s: float) -> None:
+        """Learns what the programs hold, until this and the earlier calls have taken `total_s` seconds."""
+        self._sightings = {}
+        deadline = time.monotonic() + total_s - self._watched_s
+        while time.monotonic() < deadline and not self._ending.wait(LOOK_S):
+            self._look()
+        self._watched_s = max(self._watched_s, total_s)
+
+    def stop(self, fault: Fault, preferred: Program) -> Aimed | None:
+        """Stops a program at the best moment for the fault. None if any hold is as good, or if no better one comes."""
+        self._sightings = {}
+        for is_good, patience_s in zip(self._targets.goals(fault), PATIENCE_S, strict=False):
+            if aimed := self._await(is_good, preferred, patience_s):
+                return aimed
+            self._targets.forget(is_good)
+        return None
+
+    def pass_over(self, holds: list[ShownHold]) -> None:
+        """Avoids the next delivery of the jobs among these holds, which are about to be struck."""
+        self._interrupted_jobs.update(self._holders.describe(hold) for hold in holds if "queue" in hold)
+
+    def _await(self, is_good: Goal, preferred: Program, patience_s: float) -> Aimed | None:
+        """Stops a program at a good moment. None if no program has had one."""
+        deadline = time.monotonic() + patience_s
+        fraction = self._rng.uniform(*STOP_BETWEEN)
+        missed = None
+
+        def are_good(holds: list[ShownHold]) -> bool:
+            return is_good(moment_of(holds)) and not any(map(self._is_repeated_job, holds))
+
+        while time.monotonic() < deadline and not self._ending.wait(LOOK_S):
+            self._look()
+            good = [program for program, sighting in self._sightings.items() if is_good(sighting.moment)]
+            if not good:
+                continue
+            program = preferred if preferred in good else good[0]
+            missed = Aimed(program, [])
+            is_due = uses_resource(program) or self._progress(program) >= fraction  # a resource shows the read itself
+            if is_due and (holds := stop_if_holding(self._holders, program, are_good)):
+                return Aimed(program, holds)
+        return missed
+
+    def _is_repeated_job(self, hold: ShownHold) -> bool:
+        if "queue" in hold and (job := self._holders.describe(hold)) in self._interrupted_jobs:
+            self._interrupted_jobs.remove(job)
+            self._repeated_jobs.append(hold)
+        return hold in self._repeated_jobs
+
+    def _progress(self, program: Program) -> float:
+        """The fraction of its present moment that has probably passed."""
+        moment, since, _ = self._sightings[program]
+        length_s = min(self._lengths_s.get(len(moment), LENGTH_MAX_S), LENGTH_MAX_S)
+        return (time.monotonic() - since) / length_s if length_s else 1.0
+
+    def _look(self) -> None:
+        moments = moments_in(self._holders.sessions(), self._programs())
+        self._targets.record_look(moments.values())
+        now = time.monotonic()
+        earlier, self._sightings = self._sightings, {}
+        for program, moment in moments.items():
+            former = earlier.get(program, _Sighting(moment, now, now))
+            if former.moment == moment:
+                self._sightings[program] = former._replace(latest=now)
+            else:
+                self._lengths_s[len(former.moment)] = former.latest - former.since
+                self._sightings[program] = _Sighting(moment, now, now)

@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides which holds a nemesis should strike next, from what it has seen and struck. It does no I/O.
+
+A *moment* is the set of objects that one program holds at one time. A strike at any hold would nearly always meet a
+long one, such as a job or a leader's lock, and miss the short lock inside the job, where the data is written. So each
+fault goes first to the moment with the most objects that it has not struck. Early and late pauses count as different
+faults, since they show different bugs at the same moment.
+
+That alone could spend all the strikes of a short test on workers. So a *neglected* object comes first: one that is held
+most of the time, and whose holder has never been paused or cut off. Only the first early and the first late pause do
+not give way to it.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+__all__ = ["PAUSES", "Fault", "Goal", "Moment", "Targets"]
+
+Fault: TypeAlias = Literal["early pause", "late pause", "cut", "kill"]
+
+PAUSES: Final[tuple[Fault, ...]] = ("early pause", "late pause")
+
+Moment: TypeAlias = frozenset[str]
+"""The titles of the objects, such as "Lock orders"."""
+
+Goal: TypeAlias = Callable[[Moment], bool]
+"""Tells whether a moment is good enough, even one that is new, as with a lock for each job."""
+
+
+class _Rank(NamedTuple):
+    """How good a moment is for a fault. Each field counts objects, and decides if those before it are equal."""
+
+    neglected: int
+    new: int
+    """Those that this fault has not struck."""
+    held: int
+    new_and_brief: int
+    """Those of `new` that are free most of the time, and that a strike is unlikely to meet by chance."""
+
+
+class Targets:
+    """What one nemesis knows about the holds of its programs."""
+
+    def __init__(self) -> None:
+        self._moments: set[Moment] = set()
+        """Those that were seen, and can be expected to come again."""
+        self._look_count = 0
+        self._sightings: Counter[str] = Counter()
+        """In how many looks each object was held."""
+        self._struck: defaultdict[Fault, set[str]] = defaultdict(set)
+
+    @property
+    def seen(self) -> set[str]:
+        """The objects that a program was seen to hold."""
+        return set(self._sightings)
+
+    @property
+    def struck(self) -> set[str]:
+        """The objects whose holder any fault has struck."""
+        return set[str]().union(*self._struck.values())
+
+    def record_look(self, moments: Iterable[Moment]) -> None:
+        """Records what each of the programs holds now."""
+        holding = {moment for moment in moments if moment}
+        self._moments |= holding
+        self._look_count += 1
+        self._sightings.update(set[str]().union(*holding))
+
+    def record_strike(self, fault: Fault, moment: Moment) -> None:
+        self._struck[fault] |= moment
+
+    def forget(self, missed: Goal) -> None:
+        """Stops expecting the moments of a goal that was awaited in vain, until they are seen again."""
+        self._moments = {moment for moment in self._moments if not missed(moment)}
+
+    def needs_holder(self, fault: Fault) -> bool:
+        """Whether the next such strike must not be spent on a standby."""
+        return not self._struck[fault] or bool(self._neglected(fault))
+
+    def goals(self, fault: Fault) -> Iterator[Goal]:
+        """Yields a goal for each rank of the known moments, the best first. None for the worst: any hold is as good."""
+        neglected = self._neglected(fault)
+        struck = self._struck[fault]
+        usual = self._usually_held()
+
+        def rank(moment: Moment) -> _Rank:
+            new = moment - struck
+            return _Rank(len(moment & neglected), len(new), len(moment), len(new - usual))
+
+        def reaches(wanted: _Rank, moment: Moment) -> bool:
+            return rank(moment) >= wanted
+
+        ranks = sorted(set(map(rank, self._moments)), reverse=True)
+        for wanted in ranks[:-1]:
+            yield functools.partial(reaches, wanted)
+
+    def _usually_held(self) -> set[str]:
+        expected = set[str]().union(*self._moments)
+        return {title for title in expected if self._sightings[title] > self._look_count / 2}
+
+    def _neglected(self, fault: Fault) -> set[str]:
+        is_first_pause = fault in PAUSES and not self._struck[fault]
+        if fault == "kill" or is_first_pause:
+            return set()
+        return self._usually_held() - self._struck["cut"] - self._struck["early pause"] - self._struck["late pause"]
