@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import ast
-import functools
 import re
 import shlex
 from collections import Counter
@@ -31,11 +30,12 @@ PLAIN, AWKWARD, DASHED = "a", "it's $a `b`", "-a"
 TARGET = ["--namespace", "--servers", "--secret-file", "--tls-cert", "--tls-key", "--tls-ca"]
 
 
-@functools.cache
-def product_nodes() -> list[tuple[str, ast.expr]]:
-    paths = sorted([*ROOT.glob("dthreading/**/*.py"), *ROOT.glob("replicas/**/*.py")])
-    sources = {path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8") for path in paths}
-    return [(file, node) for file, source in sources.items() for node in expressions(ast.parse(source))]
+def product_nodes(wanted: str) -> Iterator[tuple[str, ast.expr]]:
+    """The expressions of each file whose source matches `wanted`. Parsing the others would take seconds."""
+    for path in sorted([*ROOT.glob("dthreading/**/*.py"), *ROOT.glob("replicas/**/*.py")]):
+        source = path.read_text(encoding="utf-8")
+        if re.search(wanted, source):
+            yield from ((path.relative_to(ROOT).as_posix(), node) for node in expressions(ast.parse(source)))
 
 
 def expressions(node: ast.AST) -> Iterator[ast.expr]:
@@ -101,7 +101,8 @@ def parses(line: str) -> bool:
 
 
 def test_no_message_spells_a_command_with_a_value_by_hand() -> None:
-    assert Counter(file for file, node in product_nodes() if is_by_hand(node)) == REPLIES
+    nodes = product_nodes(r"(?<!from )(?<!import )dthreading[ \"'-]|DTHREADING_|_VARIABLE")
+    assert Counter(file for file, node in nodes if is_by_hand(node)) == REPLIES
 
 
 @pytest.mark.parametrize(
@@ -124,7 +125,8 @@ def test_command_spelled_by_hand_is_found(source: str) -> None:
 
 
 def test_each_built_command_parses() -> None:
-    calls = [(file, node) for file, node in product_nodes() if isinstance(node, ast.Call)]
+    nodes = product_nodes(r"(command_line|advised|command_for|\.command)\(")
+    calls = [(file, node) for file, node in nodes if isinstance(node, ast.Call)]
     lines = {line: file for file, call in calls for line in built_lines(call)}
     assert {"delete", "members", "objects", "show", "up", "use", "why", "worker"} <= {line.split()[1] for line in lines}
     assert {line: file for line, file in lines.items() if not parses(line)} == {}

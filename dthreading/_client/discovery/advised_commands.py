@@ -40,7 +40,8 @@ def advised_worker(pool: str, module: str | None) -> str:
     settings = config.current()
     imports = [("--import", module)] if module else []
     namespace = [] if settings.by_project else [("--namespace", settings.namespace)]
-    return command_line("worker", pool, options=[*imports, *namespace, *_servers_option(settings), *given_credentials()])
+    group = [*_servers_option(settings), *given_credentials()]
+    return command_line("worker", pool, options=[*imports, *namespace, *group])
 
 
 def with_group(text: str) -> str:
