@@ -6,6 +6,7 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import json
+import os
 import re
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from dthreading.commands import cli
 from dthreading.wire.auth.keys import make_keys
 from dthreading.wire.messages import Call, Reply, Status
 from tests.cluster import Cluster
-from tests.command_runner import run
+from tests.command_runner import TIMEOUT_S, run
 from tests.dthreading.commands.harness import ask
 
 
@@ -85,6 +86,69 @@ def test_unreachable_group_and_bad_usage_exit_nonzero(busy: Cluster, tmp_path: P
     assert f"unix:{tmp_path}/none did not answer: " in result.stderr, "the reason is what one wants to know"
     assert run(["-m", "dthreading.commands", "locks", "--servers", "127.0.0.1:x"], {}).returncode == 2
     assert run(["-m", "dthreading.commands"], {}).returncode == 2
+
+
+def start_in_shell(script: str, words: str, cluster: Cluster, **options: object) -> subprocess.Popen[bytes]:
+    """Starts a shell script in which "$@" is the subcommand."""
+    command = ["sh", "-c", script, "sh", sys.executable, "-m", "dthreading", *words.split()]
+    environment = cluster.client_environment(DTHREADING_NAMESPACE="test", PYTHONUNBUFFERED="")
+    return subprocess.Popen(command, env=environment, **options)
+
+
+@pytest.mark.parametrize(
+    ("words", "redirection", "code"),
+    [
+        ("lock --no-wait orders -- true", "2>/dev/full", 75),
+        ("lock --no-wait orders -- true", "2>&-", 75),
+        ("stauts", "2>/dev/full", 2),
+        ("up missing.toml", "2>/dev/full", 2),
+    ],
+)
+def test_unwritable_stderr_changes_neither_exit_code_nor_stdout(
+    words: str, redirection: str, code: int, busy: Cluster
+) -> None:
+    with start_in_shell(f'exec "$@" {redirection}', words, busy, stdout=subprocess.PIPE) as process:
+        assert process.communicate(timeout=TIMEOUT_S)[0] == b""
+    assert process.returncode == code
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_failed_status_has_exit_code_1_although_its_reader_has_gone(unbuffered: str, busy: Cluster) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    script = f'PYTHONUNBUFFERED={unbuffered} "$@" 2>&1'
+    with os.fdopen(writer, "w") as pipe:
+        assert start_in_shell(script, "status --servers unix:/none", busy, stdout=pipe).wait(TIMEOUT_S) == 1
+
+
+def test_ignored_sigchld_does_not_hide_a_failed_recovery(busy: Cluster, tmp_path: Path) -> None:
+    words = f"recover-unsafe {tmp_path}/missing {tmp_path}/new --listen unix:/new"
+    assert start_in_shell('exec env --ignore-signal=CHLD "$@"', words, busy).wait(TIMEOUT_S) == 2
+
+
+def test_worker_with_a_full_log_runs_calls_and_exits_with_0(busy: Cluster) -> None:
+    with start_in_shell('exec "$@" >/dev/full 2>&1', "worker full", busy) as worker:
+        try:
+            program = "from dthreading.futures import Executor\nwith Executor(0, name='full') as pool:\n"
+            program += "    print(pool.submit(abs, -1).result())"
+            assert run(["-c", program], busy.client_environment(DTHREADING_NAMESPACE="test")).stdout == "1\n"
+        finally:
+            worker.terminate()
+    assert worker.returncode == 0
+
+
+@pytest.mark.parametrize(("name", "code"), [("SIGTERM", 143), ("SIGHUP", 129)])
+def test_backup_that_a_signal_ends_leaves_no_file(name: str, code: int, busy: Cluster, tmp_path: Path) -> None:
+    program = f"""
+import signal
+from dthreading.commands import cli
+from dthreading.commands.manage import backup
+signal.signal(signal.{name}, signal.SIG_DFL)  # the tests may run under nohup
+backup.sync_fully = lambda _: signal.raise_signal(signal.{name})
+cli.main()
+"""
+    assert run(["-c", program, "backup", str(tmp_path / "saved")], busy.client_environment()).returncode == code
+    assert not list(tmp_path.iterdir())
 
 
 def test_idle_embedded_group_is_reported_as_not_running(tmp_path: Path) -> None:

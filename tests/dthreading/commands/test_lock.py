@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import os
 import pty
 import signal
@@ -73,6 +75,14 @@ def known(cluster: Cluster, name: str) -> dict[str, Any]:
     return found
 
 
+@contextlib.contextmanager
+def full_pipe() -> Iterator[tuple[int, int]]:
+    reader, writer = os.pipe()
+    with os.fdopen(reader), os.fdopen(writer, "w"):
+        os.write(writer, bytes(fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)))
+        yield reader, writer
+
+
 def test_commands_run_one_at_a_time_with_increasing_fences(start: Start, cluster: Cluster) -> None:
     first = start("line")
     fence = int(hears(first).split()[1])
@@ -138,6 +148,13 @@ def test_signals_are_forwarded_while_lock_stays_held(name: str, start: Start, cl
     assert ends(holder) == (3, "")
 
 
+def test_ignored_sigchld_is_passed_on_and_loses_no_exit_status(cluster: Cluster) -> None:
+    program = "import signal, sys; sys.exit(3 if signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN else 4)"
+    command = ["env", "--ignore-signal=CHLD", sys.executable, "-m", "dthreading", "lock", "child", "--"]
+    result = subprocess.run([*command, sys.executable, "-c", program], env=cluster.client_environment(), check=False)
+    assert result.returncode == 3
+
+
 def test_sighup_stays_ignored_under_nohup(start: Start) -> None:
     assert ends(start("a", "kill -HUP $PPID $$", before=("nohup",))) == (0, "")
 
@@ -190,6 +207,22 @@ def test_outage_longer_than_lease_sends_sigterm_first(start: Start) -> None:
         own.kill()
         assert hears(holder) == "term"
         assert ends(holder)[0] == 70
+
+
+@pytest.mark.parametrize("cause", ["release", "outage"])
+def test_lost_lock_stops_command_while_stderr_is_a_full_pipe(cause: str, start: Start) -> None:
+    with Cluster(1, memory=True) as own, full_pipe() as (reader, writer):
+        environment = own.client_environment(DTHREADING_LEASE="5" if cause == "outage" else "120")
+        script = "trap 'echo term; exit' TERM; echo has; while :; do sleep 0.05; done 2>&-"
+        holder = start("a", script, env=environment, stderr=writer)
+        assert hears(holder) == "has"
+        if cause == "outage":
+            own.kill()
+        else:
+            assert typed(own, "release", "--force", "a").returncode == 0
+        assert hears(holder) == "term"
+        os.read(reader, 1 << 20)
+        assert holder.wait(TIMEOUT_S) == 70
 
 
 def test_keep_running_only_warns_when_lock_is_lost(start: Start, cluster: Cluster) -> None:
