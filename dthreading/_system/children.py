@@ -1,11 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reaps children as init does, for a process that becomes the parent of orphans. Only Linux needs that."""
+"""Reaps children: for their exit codes, or as init does, in a Linux process that becomes the parent of orphans."""
 
 import contextlib
 import os
+import signal
 import sys
 
-__all__ = ["reap_children"]
+__all__ = ["keep_exit_codes", "reap_children"]
+
+
+def keep_exit_codes() -> None:
+    """Stops ignoring SIGCHLD, if our parent has passed that on: `subprocess` would report 0 for every child."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN:
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
 
 
 def reap_children(except_pids: set[int]) -> list[int]:

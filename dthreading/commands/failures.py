@@ -8,13 +8,15 @@ from typing import Final
 
 from dthreading.commands.printing import escaped
 
-__all__ = ["FAILED", "INTERRUPTED", "REFUSED", "CannotWrite", "CommandFailed", "CommandRefused"]
+__all__ = ["FAILED", "INTERRUPTED", "REFUSED", "SIGNAL_STATUS_BASE", "CannotWrite", "CommandFailed", "CommandRefused"]
 
 # Exit codes.
 FAILED: Final = 1
 REFUSED: Final = 2
 INTERRUPTED: Final = 130
 """As shells report a command that SIGINT has ended."""
+SIGNAL_STATUS_BASE: Final = 128
+"""A shell adds this to the number of the signal that has ended a command."""
 
 
 class CommandFailed(Exception):

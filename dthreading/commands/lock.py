@@ -16,6 +16,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.settings import client_file, config, projects
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.spellings import seconds_of
+from dthreading._system.standard_output import stop_waiting_for_stderr
 from dthreading.commands.failures import INTERRUPTED, REFUSED
 from dthreading.commands.held_lock import acquire
 from dthreading.commands.printing import print_error
@@ -109,6 +110,7 @@ def _run(arguments: argparse.Namespace) -> int:
     sys.argv[0] = _label(arguments.command)  # the client labels its session with this
     grace_s = None if arguments.keep_running else arguments.kill_after
     with Supervisor(grace_s) as supervisor:
+        stop_waiting_for_stderr()
         status = _run_under_lock(supervisor, arguments, environment)
     ended_by_ctrl_c = IS_POSIX and status == INTERRUPTED and supervisor.was_interrupted
     if ended_by_ctrl_c:

@@ -26,8 +26,8 @@ from pathlib import Path
 
 import pytest
 
+from dthreading._system.line_writer import WAITING_MAX, LineWriter
 from dthreading.wire.messages import ConnectorRole
-from replicas.daemon.process.line_writer import WAITING_MAX, LineWriter
 from replicas.daemon.process.log_output import _Handler, log
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.daemon.sockets import bound_sockets, listener

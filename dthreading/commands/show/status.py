@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import time
 from typing import Final
 
@@ -35,11 +36,12 @@ def _run(arguments: argparse.Namespace) -> int:
     answers = ask_all(settings)
     _add_lag(answers)
     errors = list(problems(answers, tuple(resolve.each(settings.servers)), time.time()))
-    if arguments.json:
-        print_json({"replicas": answers, "worries": errors})  # scripts rely on this key of earlier releases
-    else:
-        _print_replicas(answers)
-        _print_problems(answers, errors)
+    with contextlib.suppress(BrokenPipeError):  # the exit code tells of problems even if the reader has gone
+        if arguments.json:
+            print_json({"replicas": answers, "worries": errors})  # scripts rely on this key of earlier releases
+        else:
+            _print_replicas(answers)
+            _print_problems(answers, errors)
     return FAILED if errors else 0
 
 

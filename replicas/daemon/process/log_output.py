@@ -17,7 +17,7 @@ import time
 from collections import Counter
 from typing import Final, TextIO
 
-from replicas.daemon.process.line_writer import LineWriter, writer_to
+from dthreading._system.line_writer import LineWriter, writer_to
 
 __all__ = ["LogLimiter", "configure_logging", "log", "outputs_are_merged", "say"]
 

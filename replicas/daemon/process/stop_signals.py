@@ -4,14 +4,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final
 
-__all__ = ["blocking_signals", "die_of_hangup", "ignore_stop_signals", "on_hangup", "on_stop_signals"]
+__all__ = ["die_of_hangup", "ignore_stop_signals", "on_hangup", "on_stop_signals"]
 
 if sys.platform == "win32":
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
@@ -52,16 +51,3 @@ def ignore_stop_signals() -> None:
     else:
         # SIG_IGN would not last: closing the loop restores the default handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, [*_STOP_SIGNALS, signal.SIGHUP])
-
-
-@contextlib.contextmanager
-def blocking_signals() -> Iterator[None]:
-    """Blocks all signals in the calling thread, so that threads started meanwhile inherit that mask.
-
-    `ignore_stop_signals` blocks signals only in the main thread, so no other thread may be able to receive them.
-    """
-    with contextlib.ExitStack() as stack:
-        if sys.platform != "win32":
-            former = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-            stack.callback(signal.pthread_sigmask, signal.SIG_SETMASK, former)
-        yield

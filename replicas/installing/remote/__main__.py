@@ -6,6 +6,7 @@ from __future__ import annotations
 import sys
 from typing import Final
 
+from dthreading._system.standard_output import ignore_stderr_failures
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.group_commands import DeployedGroup
 from replicas.installing.remote.plan import read_plan
@@ -65,4 +66,5 @@ def main(file: str, verb: str, host_name: str, successor: str, *words: str) -> i
 
 
 if __name__ == "__main__":
+    ignore_stderr_failures()
     sys.exit(main(*sys.argv[1:]))

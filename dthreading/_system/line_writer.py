@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes to standard output and standard error without blocking the replica.
+"""Writes to standard output and standard error without blocking the caller.
 
 A hung supervisor, a pager or a stopped terminal leaves a pipe full, and a replica that blocked on it would fall silent
-to its peers.
+to its peers. `dthreading lock` would neither renew its lease nor stop its command.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from queue import SimpleQueue
 from typing import Final, TextIO
 
 from dthreading._system.platforms import IS_POSIX
-from replicas.daemon.process.stop_signals import blocking_signals
+from dthreading._system.signal_masks import blocking_signals
 
 __all__ = ["LineWriter", "writer_to"]
 
@@ -48,7 +48,7 @@ class LineWriter:
         """Whether a write has timed out since the queue was last empty. Callers do not wait then."""
         self._error: OSError | None = None
         """The error of the last text that the thread has handled. With nothing waiting, that is the newest text."""
-        with blocking_signals():  # the thread inherits the mask, and so never receives a stop signal
+        with blocking_signals():
             threading.Thread(target=self._work, name="dthreading-journal", daemon=True).start()
         atexit.register(self._finish)
 
@@ -74,14 +74,18 @@ class LineWriter:
                 raise self._error
         return True
 
+    def drain(self, timeout_s: float) -> None:
+        """Waits at most that long until the queued lines are written."""
+        with self._changed:
+            self._changed.wait_for(self._is_done, timeout_s)
+
     def _is_done(self) -> bool:
         return not self._waiting
 
     def _finish(self) -> None:
         """Waits at exit for the queued lines, unless the reader has stalled."""
-        with self._changed:
-            if self._waiting and self._has_room():
-                self._changed.wait_for(self._is_done, EXIT_TIMEOUT_S)
+        if self._waiting and self._has_room():
+            self.drain(EXIT_TIMEOUT_S)
 
     def _has_room(self) -> bool:
         if not IS_POSIX:
