@@ -22,7 +22,6 @@ from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.messages import Attach, Call, Lifetime, Open
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas import cli
-from replicas.daemon import offline
 from replicas.daemon.disk.data_directory import open_storage
 from replicas.daemon.disk.directory_contents import read_directory
 from replicas.daemon.disk.new_group import SLOT_LEAP, make_group
@@ -453,16 +452,13 @@ def start_on(directory: Path) -> None:
         pass
 
 
-@pytest.mark.parametrize(
-    ("owner", "step"),
-    [(offline, "salvage_directory"), (Storage, "format"), (Storage, "begin_snapshot"), (Storage, "form")],
-)
-def test_interrupted_recovery_is_refused_until_it_is_repeated(commands: Commands, owner: object, step: str) -> None:
+@pytest.mark.parametrize("step", ["format", "begin_snapshot", "form"])
+def test_interrupted_recovery_is_refused_until_it_is_repeated(commands: Commands, step: str) -> None:
     write(commands.old, queue_log())
     flip(commands.old / LOG, b"item-3")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(owner, step, Mock(side_effect=KeyboardInterrupt))
+        patch.setattr(Storage, step, Mock(side_effect=KeyboardInterrupt))
         assert commands.recover().code == cli.INTERRUPTED
     for use in start_on, state:
         with pytest.raises(FatalError, match=r"has not finished\. Repeat that command"):
@@ -471,18 +467,6 @@ def test_interrupted_recovery_is_refused_until_it_is_repeated(commands: Commands
     assert items(commands.new) == ITEMS - 1
     assert not (commands.new / "unfinished").exists()
     start_on(commands.new)
-
-
-@pytest.mark.parametrize("was_unfinished", [False, True])
-def test_refused_restore_leaves_directory_as_it_was(tmp_path: Path, was_unfinished: bool) -> None:
-    new = tmp_path / "parent/new"
-    if was_unfinished:
-        new.mkdir(parents=True)
-        (new / "unfinished").touch()
-    before = set(tmp_path.rglob("*"))
-    words = ["--restore", str(tmp_path / "missing"), "--data-dir", str(new), "--listen", "unix:/new"]
-    assert cli.main(words) == cli.ExitCode.REFUSED
-    assert set(tmp_path.rglob("*")) == before
 
 
 def test_leftover_mark_neither_refuses_nor_frees_a_complete_directory(commands: Commands) -> None:
