@@ -10,13 +10,11 @@ from __future__ import annotations
 import atexit
 import functools
 import os
-import select
 import threading
 from queue import SimpleQueue
 from typing import Final, TextIO
 
-from dthreading._system.platforms import IS_POSIX
-from dthreading._system.signal_masks import blocking_signals
+from dthreading._system.signal_masks import block_signals
 
 __all__ = ["LineWriter", "writer_to"]
 
@@ -27,7 +25,7 @@ WAITING_MAX: Final = 100
 """The most lines that are queued for a stalled reader. `write` drops further ones, and returns False."""
 
 EXIT_TIMEOUT_S: Final = 1.0
-"""How long the process waits at exit for its last lines, if the descriptor has room for them."""
+"""How long the process waits at exit for its last lines, which may explain its exit code."""
 
 
 class LineWriter:
@@ -48,8 +46,7 @@ class LineWriter:
         """Whether a write has timed out since the queue was last empty. Callers do not wait then."""
         self._error: OSError | None = None
         """The error of the last text that the thread has handled. With nothing waiting, that is the newest text."""
-        with blocking_signals():
-            threading.Thread(target=self._work, name="dthreading-journal", daemon=True).start()
+        threading.Thread(target=self._work, name="dthreading-journal", daemon=True).start()
         atexit.register(self._finish)
 
     def write(self, text: str) -> bool:
@@ -74,28 +71,16 @@ class LineWriter:
                 raise self._error
         return True
 
-    def drain(self, timeout_s: float) -> None:
-        """Waits at most that long until the queued lines are written."""
-        with self._changed:
-            self._changed.wait_for(self._is_done, timeout_s)
-
     def _is_done(self) -> bool:
         return not self._waiting
 
     def _finish(self) -> None:
-        """Waits at exit for the queued lines, unless the reader has stalled."""
-        if self._waiting and self._has_room():
-            self.drain(EXIT_TIMEOUT_S)
-
-    def _has_room(self) -> bool:
-        if not IS_POSIX:
-            return True  # Windows cannot poll a pipe
-        room = select.poll()
-        room.register(self._descriptor, select.POLLOUT)
-        return bool(room.poll(0))
+        with self._changed:
+            self._changed.wait_for(self._is_done, EXIT_TIMEOUT_S)
 
     def _work(self) -> None:
         """Writes the queued texts, and records the outcome of each. Runs on the thread."""
+        block_signals()
         while True:
             rest = self._texts.get()
             error = None

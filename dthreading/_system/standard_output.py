@@ -1,20 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lets a command print any text, whatever the encoding and the state of its standard streams."""
 
-import atexit
 import codecs
 import contextlib
 import io
 import os
 import sys
-from typing import Final
+from typing import Any
 
 from dthreading._system.line_writer import LineWriter, writer_to
 
 __all__ = ["escape_unencodable_output", "ignore_stderr_failures", "stop_waiting_for_stderr"]
-
-LAST_LINES_S: Final = 5.0
-"""How long a command waits at exit for a slow reader, since its last lines explain its exit code."""
 
 
 class _LossyStream(io.TextIOWrapper):
@@ -22,24 +18,24 @@ class _LossyStream(io.TextIOWrapper):
 
     def write(self, text: str) -> int:
         with contextlib.suppress(OSError):
-            (self.writer or super()).write(text)
+            write = super().write if self.writer is None else self.writer.write
+            write(text)
         return len(text)
 
 
 def ignore_stderr_failures() -> None:
     """Makes `sys.stderr` drop what it cannot write. Text left in a buffer would change the exit code to 120."""
-    if sys.stderr is None:  # it is closed, and `print` would use standard output instead
+    if (stream := sys.stderr) is None:  # it is closed, and `print` would use standard output instead
         sys.stderr = open(os.devnull, "w")  # noqa: PTH123, SIM115
-    elif sys.stderr is sys.__stderr__:
-        unbuffered = getattr(sys.stderr.buffer, "raw", sys.stderr.buffer)
-        sys.stderr = _LossyStream(unbuffered, sys.stderr.encoding, sys.stderr.errors, line_buffering=True)
+    elif isinstance(stream, io.TextIOWrapper) and stream is sys.__stderr__:
+        unbuffered: Any = getattr(stream.buffer, "raw", stream.buffer)
+        sys.stderr = _LossyStream(unbuffered, stream.encoding, stream.errors, line_buffering=True)
 
 
 def stop_waiting_for_stderr() -> None:
     """After `ignore_stderr_failures`, keeps a full pipe from blocking any thread. It starts a thread."""
-    if isinstance(sys.stderr, _LossyStream) and (writer := writer_to(sys.stderr)):
-        sys.stderr.writer = writer
-        atexit.register(writer.drain, LAST_LINES_S)
+    if isinstance(sys.stderr, _LossyStream):
+        sys.stderr.writer = writer_to(sys.stderr)
 
 
 def escape_unencodable_output() -> None:
