@@ -117,3 +117,7 @@ def logged(path, label, outcome):
     if isinstance(outcome, BaseException):
         raise outcome
     return outcome
+
+
+def run_script(script, folder):
+    subprocess.run(["sh", "-c", script], cwd=folder, check=True, process_group=0)

@@ -127,6 +127,21 @@ def test_time_limit_kills_call_and_subprocess_but_excludes_loading(tmp_path):
         assert slow_to_load.result() == "None"
 
 
+def test_time_limit_kills_other_groups_of_the_call_and_spares_earlier_servers(tmp_path):
+    """The calls may be in one batch. The server starts a further group while the second call runs."""
+    (tmp_path / "part").write_text('echo $$ > "$1"; exec sleep 600')
+    os.mkfifo(tmp_path / "request")
+    server = "(read line < request; timeout 600 sh part served; :) & echo $! > server"
+    late = "echo > request; (timeout 600 sh part orphan &); timeout 600 sh part tool"
+    with Executor(1, time_limit=5) as pool:
+        list(pool.map(abs, range(1000)))  # quick calls make the batches larger
+        futures = [pool.submit(functions.run_script, script, tmp_path) for script in (server, late)]
+        assert [type(future.exception()) for future in futures] == [type(None), TimeLimitExceeded]
+    pids = {name: int((tmp_path / name).read_text()) for name in ("server", "served", "orphan", "tool")}
+    until(lambda: {name for name, pid in pids.items() if state_of(pid) not in {"", "Z"}} == {"server", "served"})
+    os.kill(pids["served"], signal.SIGKILL)
+
+
 def test_map_with_buffersize_reads_ahead_only_so_far_and_keeps_nothing(pool):
     alive, read = weakref.WeakSet(), itertools.count()
 

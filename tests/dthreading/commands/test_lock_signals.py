@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The ways to end or suspend `dthreading lock`, crossed with the shapes of its command. Also run on the portable path.
+
+Each command has a *job*, which must not work outside the lock. Some also have a *step* or a *daemon*.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pty
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+import pytest
+
+from dthreading._system.platforms import IS_LINUX
+from tests.command_runner import TIMEOUT_S
+from tests.system.laptops.laptop import Laptop, is_running, kill
+from tests.system.programs import until
+
+pytestmark = pytest.mark.skipif(shutil.which("timeout") is None, reason="needs `timeout`")
+
+LOCK = [sys.executable, "-m", "dthreading", "lock", "--local"]
+
+PART = 'echo $$ > "$1.new"; mv "$1.new" "$1"; exec cat "$1.input"'
+"""Saves its pid under the name $1, and runs until the test closes its input."""
+
+SHAPES = {
+    "plain": "sh part job",
+    "pipeline": "sh -c 'sh part job | cat'",
+    "timeout": "timeout 600 sh part job",
+    "timeout in a script": "sh -c 'timeout 600 sh part job; exit $?'",
+    "step": "sh -c '(sh part step &); exec sh part job'",
+    "daemon": f"""sh -c '"$0" detach.py; exec sh part job' {shlex.quote(sys.executable)}""",
+    "second lock": f"{shlex.join(LOCK)} inner -- timeout 600 sh part job",
+}
+
+DETACH = "import subprocess; subprocess.Popen(['sh', 'part', 'daemon'], start_new_session=True)"
+
+# Runs its arguments as an interactive shell does: as a process group in the foreground of its terminal.
+SHELL = """
+import fcntl, os, signal, subprocess, sys, termios
+def enter_foreground():
+    os.tcsetpgrp(0, os.getpid())
+    for number in signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU:
+        signal.signal(number, signal.SIG_DFL)
+fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+signal.signal(signal.SIGTTOU, signal.SIG_IGN)
+job = subprocess.Popen(sys.argv[1:], process_group=0, preexec_fn=enter_foreground, stdout=sys.stderr)
+print(job.pid, flush=True)
+print(job.wait(), flush=True)
+signal.pause()  # its exit would send SIGHUP to what is left
+"""
+
+
+class Run(NamedTuple):
+    laptop: Laptop
+    name: str
+    terminal: int
+    shell: subprocess.Popen[str]
+    lock: psutil.Process
+    watchdog: psutil.Process
+    parts: dict[str, psutil.Process]
+
+    def suspended(self) -> set[str]:
+        processes = self.parts | {"lock": self.lock}
+        return {name for name, process in processes.items() if process.status() == psutil.STATUS_STOPPED}
+
+
+def suspend_and_finish(run: Run, suspend: Callable[[], object]) -> None:
+    for _ in range(2):
+        suspend()
+        until(lambda: run.suspended() == {"lock", *run.parts} - {"daemon"})
+        os.killpg(run.lock.pid, signal.SIGCONT)
+        until(lambda: not run.suspended())
+    Path(run.parts["job"].cwd(), "job.input").write_text("")
+
+
+def kill_by_name(run: Run) -> None:
+    """As `pkill -9`, with and without `-f`."""
+    for process in run.watchdog, run.lock:
+        if process.name() == run.lock.name() or "dthreading" in " ".join(process.cmdline()):
+            process.kill()
+
+
+class Ending(NamedTuple):
+    act: Callable[[Run], object]
+    code: int
+    """A negative one is the signal that ends `lock`."""
+
+
+ENDINGS = {
+    "Ctrl-C": Ending(lambda run: os.write(run.terminal, b"\x03"), -signal.SIGINT),
+    "Ctrl-Z": Ending(lambda run: suspend_and_finish(run, lambda: os.write(run.terminal, b"\x1a")), 0),
+    "SIGTTIN": Ending(lambda run: suspend_and_finish(run, lambda: os.killpg(run.lock.pid, signal.SIGTTIN)), 0),
+    "SIGTERM": Ending(lambda run: run.lock.terminate(), 128 + signal.SIGTERM),
+    "SIGKILL": Ending(lambda run: run.lock.kill(), -signal.SIGKILL),
+    "SIGKILL to the group": Ending(lambda run: os.killpg(run.lock.pid, signal.SIGKILL), -signal.SIGKILL),
+    "SIGKILL by name": Ending(kill_by_name, -signal.SIGKILL),
+    "release": Ending(lambda run: run.laptop.command("release", run.name, "--force").finish(), 70),
+}
+
+
+def needs_linux(ending: str, shape: str) -> bool:
+    """Elsewhere, orphans cannot be traced, and the watchdog cannot change its name."""
+    has_orphan = shape == "step" or (shape == "timeout in a script" and ending == "SIGKILL to the group")
+    return has_orphan or ending == "SIGKILL by name"
+
+
+def cells() -> Iterator[object]:
+    for ending in ENDINGS:
+        for shape in SHAPES:
+            is_quick = shape == "timeout" or ending == "Ctrl-Z"
+            if (ending, shape) == ("Ctrl-C", "timeout in a script"):
+                continue  # that misses the job without the lock too, and the script goes on waiting for it
+            if IS_LINUX or not needs_linux(ending, shape):
+                yield pytest.param(ending, shape, marks=() if is_quick else pytest.mark.deep)
+
+
+@pytest.fixture(scope="module")
+def laptop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Laptop]:
+    with contextlib.closing(Laptop(tmp_path_factory.mktemp("home"))) as made:
+        made.hold("keeps the embedded group running")
+        yield made
+
+
+@contextlib.contextmanager
+def started(laptop: Laptop, name: str, shape: str) -> Iterator[Run]:
+    folder = laptop.project / name
+    folder.mkdir()
+    (folder / "part").write_text(PART)
+    (folder / "detach.py").write_text(DETACH)
+    names = {"job"} | {shape} & {"step", "daemon"}
+    for part in names:
+        os.mkfifo(folder / f"{part}.input")
+    words = [*LOCK, name, "--", *shlex.split(SHAPES[shape].replace("inner", f"{name}-inner"))]
+    terminal, far_end = pty.openpty()
+    options = {"cwd": folder, "env": laptop.environment, "text": True, "start_new_session": True}
+    with contextlib.ExitStack() as stack:
+        stack.callback(os.close, terminal)
+        stack.callback(os.close, far_end)
+        shell = subprocess.Popen(
+            [sys.executable, "-c", SHELL, *words], stdin=far_end, stdout=subprocess.PIPE, **options
+        )
+        stack.enter_context(shell)
+        stack.callback(shell.kill)
+        lock = psutil.Process(int(shell.stdout.readline()))
+        stack.callback(kill, lock)
+        until(lambda: all((folder / part).exists() for part in names), TIMEOUT_S)
+        parts = {part: psutil.Process(int((folder / part).read_text())) for part in names}
+        for process in *parts.values(), *lock.children(recursive=True):
+            stack.callback(kill, process)
+        until(lambda: all(process.name() == "cat" for process in parts.values()))
+        watchdog = min(lock.children(), key=lambda child: (child.create_time(), child.pid))
+        yield Run(laptop, name, terminal, shell, lock, watchdog, parts)
+
+
+def wait_for_scan(watchdog: psutil.Process) -> None:
+    """It reads files only to list the descendants, and sleeps between two lists."""
+    for _ in range(3):
+        reads, sleeps = watchdog.io_counters().read_count, watchdog.num_ctx_switches().voluntary
+        until(lambda before=reads: watchdog.io_counters().read_count > before)
+        until(lambda before=sleeps: watchdog.num_ctx_switches().voluntary > before)
+
+
+@pytest.mark.parametrize(("ending", "shape"), list(cells()))
+def test_no_part_of_a_command_works_outside_the_lock(ending: str, shape: str, laptop: Laptop) -> None:
+    act, code = ENDINGS[ending]
+    with started(laptop, f"{ending}-{shape}".replace(" ", "-"), shape) as run:
+        if code == -signal.SIGKILL and shape in {"step", "timeout in a script"}:
+            wait_for_scan(run.watchdog)
+        act(run)
+        until(lambda: not is_running(run.lock))
+        assert int(run.shell.stdout.readline()) == code
+        until(lambda: not is_running(run.watchdog))
+        survivors = {"daemon", "step"} if code == 0 else {"daemon"}
+        until(lambda: {name for name, part in run.parts.items() if is_running(part)} == survivors & run.parts.keys())
