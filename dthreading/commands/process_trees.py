@@ -24,7 +24,7 @@ def stop_tree(pids: list[int], grace_s: float) -> None:
     """Sends SIGTERM to these processes and their descendants, and SIGKILL to those that are left after `grace_s`."""
     deadline = time.monotonic() + grace_s
     tree = process_tree(pids)
-    signal_all(tree, signal.SIGTERM)
+    signal_all(tree, signal.SIGTERM)  # parents first, or a shell would run its next command
     signal_all(tree, signal.SIGCONT)  # a suspended process must run to handle SIGTERM
     while tree := process_tree(tree):
         if time.monotonic() >= deadline:
@@ -34,22 +34,10 @@ def stop_tree(pids: list[int], grace_s: float) -> None:
 
 
 def process_tree(pids: list[int]) -> list[int]:
-    """Those of `pids` that still run, and their descendants where the system shows them.
-
-    Parents come before their children: a shell whose child is signalled first would run its next command.
-    """
+    """Those of `pids` that still run, and their descendants where the system shows them."""
     if processes.find(os.getpid()) is None:  # this system does not list its processes
         return signal_all(pids, 0)  # signal 0 only checks that they exist
-    parents = {process.pid: process.parent for process in processes.running()}
-    roots = set(pids)
-    tree = [pid for pid, parent in parents.items() if pid in roots and parent not in roots]
-    in_tree = set(tree)
-    while True:
-        children = {pid for pid, parent in parents.items() if parent in in_tree} - in_tree
-        if not children:
-            return tree
-        in_tree |= children
-        tree += children
+    return processes.with_descendants(pids)
 
 
 def signal_all(pids: list[int], number: int) -> list[int]:

@@ -1,22 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
 """A forked process that stops the user's command if `dthreading lock` is killed, and so loses its lock.
 
-The watchdog reads pids from a pipe, and acts when the pipe closes. After a normal end it is killed before that.
+The watchdog reads pids from a pipe, and acts when the pipe closes. After a normal end it is killed before that. Once
+the parent is dead, its orphans cannot be traced, so on Linux the watchdog also keeps track of its descendants.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import select
 import signal
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final
 
 from dthreading._system import processes
 
 assert sys.platform != "win32"
 
 __all__ = ["Watchdog"]
+
+SCAN_MS: Final = 200
+"""How often the descendants are listed. A younger one is missed if it is an orphan when the parent dies."""
 
 
 class Watchdog:
@@ -31,6 +38,8 @@ class Watchdog:
     def __init__(self, stop: Callable[[list[int]], None], ignored_signals: Iterable[int]) -> None:
         # The parent keeps the read end open too, so that a dead watchdog causes no SIGPIPE.
         self._read_end, self._write_end = os.pipe()
+        parent = os.getpid()
+        unrelated = set(_descendants(parent, set()))  # those of a shell that started it with `exec`
         self._pid: int | None = os.fork()
         """None once the watchdog has been reaped, since its pid may then be reused."""
         if self._pid == 0:  # in the child
@@ -38,7 +47,8 @@ class Watchdog:
                 os.close(self._write_end)
                 for number in ignored_signals:
                     signal.signal(number, signal.SIG_IGN)
-                stop(_read_pids(self._read_end))
+                _leave_group_and_name(b"lock-watchdog")
+                stop(_collect_pids(self._read_end, parent, unrelated | {os.getpid()}))
             finally:
                 os._exit(0)
 
@@ -67,10 +77,37 @@ class Watchdog:
         os.close(self._read_end)
 
 
-def _read_pids(descriptor: int) -> list[int]:
-    """Reads until the pipe closes. Returns the pids, except for those of processes that are known to have exited."""
-    with os.fdopen(descriptor, "rb") as pipe:
-        # Each process is identified at once, since its pid may be given to another one later.
-        by_pid = {pid: processes.find(pid) for pid in map(int, pipe)}
+def _leave_group_and_name(name: bytes) -> None:
+    """Keeps a signal that is sent to the parent's process group, name or command line from killing this process too."""
+    os.setpgid(0, 0)
+    with contextlib.suppress(OSError, ValueError):  # only Linux has these files and fields
+        Path("/proc/self/comm").write_bytes(name)
+        start, end = map(int, Path("/proc/self/stat").read_bytes().split()[47:49])  # the command line's addresses
+        os.pwrite(os.open("/proc/self/mem", os.O_WRONLY), name.ljust(end - start, b"\0")[: end - start], start)
+
+
+def _collect_pids(descriptor: int, parent: int, unrelated: set[int]) -> list[int]:
+    """Reads until the pipe closes. Returns the pids from it, and those of the parent's descendants except daemons."""
+    # Each process is identified at once, since its pid may be given to another one later.
+    by_pid: dict[int, processes.Process | None] = {}
+    seen: set[processes.Process] = set()
+    poller = select.poll()
+    poller.register(descriptor, select.POLLIN)
+    with os.fdopen(descriptor, "rb", buffering=0) as pipe:
+        for pid in map(int, pipe):  # the first is that of the command
+            by_pid[pid] = processes.find(pid)
+            while not poller.poll(SCAN_MS):
+                seen = {process for process in seen if processes.is_alive(str(process))}
+                seen.update(filter(None, map(processes.find, _descendants(parent, unrelated))))
+    by_pid |= {process.pid: process for process in seen if processes.session_of(process.pid) == os.getsid(0)}
     # A process that `find` did not show is kept, since some systems do not list their processes.
     return [pid for pid, process in by_pid.items() if process is None or processes.is_alive(str(process))]
+
+
+def _descendants(parent: int, unrelated: set[int]) -> Iterator[int]:
+    """Unlike `process_tree`, it does not read all processes, so it is cheap enough to poll. Only Linux shows any."""
+    with contextlib.suppress(OSError):  # the process or one of its threads has just exited
+        for file in Path(f"/proc/{parent}/task").glob("*/children"):
+            for child in set(map(int, file.read_bytes().split())) - unrelated:
+                yield child
+                yield from _descendants(child, unrelated)
