@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dthreading._system.advice import command_line
+from dthreading._system.children import keep_exit_codes
 from dthreading._system.text import rows_of
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings import option_table, options
@@ -58,6 +59,7 @@ def run(verb: str, words: Sequence[str]) -> None:
         FatalError: a step has failed.
 
     """
+    keep_exit_codes()
     is_install = verb == "install"
     arguments = _parse_install(words) if is_install else _parse_uninstall(words)
     root = _resolve_root(arguments.root)
