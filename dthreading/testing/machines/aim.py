@@ -11,8 +11,10 @@ case a careful program writes nothing.
 from __future__ import annotations
 
 import random
+import statistics
 import threading
 import time
+from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -32,6 +34,9 @@ PATIENCE_S: Final = (1.5, 0.75)
 LENGTH_MAX_S: Final = 0.5
 """A moment counts as this long if it is longer, or has not been seen to end."""
 
+LENGTHS_MAX: Final = 5
+"""Of how many moments the median length is taken, so that one that a fault has drawn out does not count."""
+
 STOP_BETWEEN: Final = (0.15, 0.5)
 """The fractions of a moment's length between which its program is stopped."""
 
@@ -50,6 +55,8 @@ class _Sighting(NamedTuple):
     moment: Moment
     since: float
     latest: float
+    has_known_start: bool
+    """False if the moment had begun at the first look, which `since` then dates."""
 
 
 class Aim:
@@ -63,9 +70,11 @@ class Aim:
         self._programs = programs
         self._ending = ending
         self._watched_s = 0.0
+        self._look_s = 0.0
+        """How long the latest look has taken."""
         self._sightings: dict[Program, _Sighting] = {}
-        self._lengths_s: dict[int, float] = {}
-        """How long the latest moment with that many objects has lasted. Their names may differ from job to job."""
+        self._lengths_s: defaultdict[int, deque[float]] = defaultdict(lambda: deque(maxlen=LENGTHS_MAX))
+        """How long the latest moments with that many objects have lasted. Their names may differ from job to job."""
         self._interrupted_jobs: set[str] = set()
         """As the timeline describes them. Each is passed over only once, since all jobs may look alike."""
         self._repeated_jobs: list[ShownHold] = []
@@ -110,8 +119,11 @@ class Aim:
                 continue
             program = preferred if preferred in good else good[0]
             missed = Aimed(program, [])
-            is_due = uses_resource(program) or self._progress(program) >= fraction  # a resource shows the read itself
-            if is_due and (holds := stop_if_holding(self._holders, program, are_good)):
+            delay_s = self._delay_s(program, fraction)
+            if delay_s > LOOK_S + self._look_s:  # there is time for another look
+                continue
+            self._ending.wait(max(0.0, delay_s))
+            if holds := stop_if_holding(self._holders, program, are_good):
                 return Aimed(program, holds)
         return missed
 
@@ -121,21 +133,30 @@ class Aim:
             self._repeated_jobs.append(hold)
         return hold in self._repeated_jobs
 
-    def _progress(self, program: Program) -> float:
-        """The fraction of its present moment that has probably passed."""
-        moment, since, _ = self._sightings[program]
-        length_s = min(self._lengths_s.get(len(moment), LENGTH_MAX_S), LENGTH_MAX_S)
-        return (time.monotonic() - since) / length_s if length_s else 1.0
+    def _delay_s(self, program: Program, fraction: float) -> float:
+        """How long it is until the program should be stopped in its present moment."""
+        if uses_resource(program):  # which shows the read itself
+            return 0.0
+        sighting = self._sightings[program]
+        length_s = min(statistics.median_low(self._lengths_s[len(sighting.moment)] or [LENGTH_MAX_S]), LENGTH_MAX_S)
+        if not sighting.has_known_start:  # it may be nearly over, unless it outlasts the usual length
+            return sighting.since + length_s - time.monotonic()
+        return sighting.since + fraction * length_s - time.monotonic()
 
     def _look(self) -> None:
+        asked = time.monotonic()
         moments = moments_in(self._holders.sessions(), self._programs())
         self._targets.record_look(moments.values())
-        now = time.monotonic()
+        self._look_s = time.monotonic() - asked
+        # On a busy host a look takes as long as a short hold. So an answer or a change is dated by the middle.
+        now = asked + self._look_s / 2
         earlier, self._sightings = self._sightings, {}
         for program, moment in moments.items():
-            former = earlier.get(program, _Sighting(moment, now, now))
+            former = earlier.get(program, _Sighting(moment, now, now, has_known_start=False))
             if former.moment == moment:
                 self._sightings[program] = former._replace(latest=now)
-            else:
-                self._lengths_s[len(former.moment)] = former.latest - former.since
-                self._sightings[program] = _Sighting(moment, now, now)
+                continue
+            changed = (former.latest + now) / 2
+            if former.has_known_start:
+                self._lengths_s[len(former.moment)].append(changed - former.since)
+            self._sightings[program] = _Sighting(moment, changed, now, has_known_start=True)

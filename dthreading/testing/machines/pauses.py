@@ -15,7 +15,7 @@ from dthreading.testing.machines.targets import PAUSES, Fault
 
 __all__ = ["Pauses"]
 
-EARLY_S: Final = 0.02
+EARLY_S: Final = 0.04
 """How long after the lease an early pause ends. A write before the successor's read would do no harm."""
 
 LATE_MIN_S: Final = 1.0

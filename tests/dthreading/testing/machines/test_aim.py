@@ -2,6 +2,7 @@
 """Where a nemesis stops a worker, and when it wakes it. The worker, its group and the clock are simulated."""
 
 import contextlib
+import random
 import signal
 from types import SimpleNamespace
 
@@ -50,6 +51,8 @@ class Worker(Holders):
         self.clock = clock
         self.name_of_job = str
         self.uses_lock = True
+        self.latency_s = 0.0
+        """How long the group's answer takes to arrive."""
         self.stops = []
         """The job, and the fraction of the lock's hold that had passed, at each SIGSTOP."""
         self.delays_s = []
@@ -84,6 +87,7 @@ class Worker(Holders):
 
     def sessions(self):
         titles = [hold["title"] for hold in self.holds_of(self)]
+        self.clock.now += self.latency_s
         return [] if self.paused else [{"session": 9, "label": "web:1", "holds": titles}]
 
     def describe(self, hold):
@@ -105,6 +109,7 @@ def nemesis_for(worker, *kinds, seed=0):
     victims = [Victim(SimpleNamespace(environment={}), worker)]
     nemesis = ProgramNemesis(Scene(None, 600), lambda: victims, worker, *kinds, seed=seed)
     nemesis._ending = nemesis._aim._ending = worker.clock
+    nemesis._aim._rng = random.Random(seed)
     return nemesis
 
 
@@ -115,10 +120,12 @@ def strike(nemesis, count):
     assert nemesis._error is None
 
 
+@pytest.mark.parametrize("latency_s", [0, LOCK_S / 5])
 @pytest.mark.parametrize("seed", range(4))
-def test_first_two_pauses_come_inside_lock_of_job_and_end_early_and_late(worker, seed):
+def test_first_two_pauses_come_inside_lock_of_job_and_end_early_and_late(worker, seed, latency_s):
+    worker.latency_s = latency_s
     strike(nemesis_for(worker, "pause", seed=seed), 2)
-    assert [0.1 < fraction < 0.7 for _, fraction in worker.stops] == [True, True]
+    assert [0.05 < fraction < 0.8 for _, fraction in worker.stops] == [True, True]
     assert sorted(worker.delays_s) == [EARLY_S, 1]
 
 
