@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dthreading._client.calls import runtime
+from dthreading._client.discovery.advised_commands import advised, given_credentials
 from dthreading._client.settings import client_file, config, projects
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.spellings import seconds_of
@@ -126,7 +127,8 @@ def _run_under_lock(supervisor: _Runner, arguments: argparse.Namespace, environm
         print_error(f"dthreading: {error}")
         return REFUSED if isinstance(error, ObjectMismatch) else UNAVAILABLE
     if hold is None:
-        print_error(f"dthreading: {arguments.name!r} is taken; `dthreading why` says by whom")
+        why = advised("why", arguments.name, namespace=config.current().namespace, options=given_credentials())
+        print_error(f"dthreading: {arguments.name!r} is taken; `{why}` says by whom")
         return TAKEN
     if hold.fence is not None:
         environment = environment | {FENCE_VARIABLE: str(hold.fence)}

@@ -49,6 +49,8 @@ def with_group(text: str) -> str:
 
     A command that only reads gets no more than the command line had.
     """
+    if "`dthreading " not in text:  # reading the settings may print warnings, and some commands need none
+        return text
     try:
         servers = _servers_option(config.current())
         given = [*(servers if config.is_argument("servers") else []), *given_credentials()]

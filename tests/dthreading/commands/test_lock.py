@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import os
 import pty
+import shlex
 import signal
 import subprocess
 import sys
@@ -88,10 +89,11 @@ def test_commands_run_one_at_a_time_with_increasing_fences(start: Start, cluster
     fence = int(hears(first).split()[1])
     assert "is held by lock -- sh " in typed(cluster, "why", "line").stdout
     for words in "--no-wait line", "line --wait 0.05":
-        assert ends(start(words, "echo ran >&2")) == (
-            75,
-            "dthreading: 'line' is taken; `dthreading why` says by whom\n",
-        )
+        code, said = ends(start(words, "echo ran >&2"))
+        before, why, after = said.split("`")
+        assert (code, before, after) == (75, "dthreading: 'line' is taken; ", " says by whom\n")
+        assert f"--servers {cluster.servers}" in why
+        assert "is held by lock -- sh " in typed(cluster, *shlex.split(why)[1:]).stdout
     leaves, second = start("line", "echo ran >&2"), start("line --wait inf")
     cluster.until(lambda: known(cluster, "line")["waiting"] == 2)
     leaves.terminate()
