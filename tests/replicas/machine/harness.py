@@ -23,6 +23,7 @@ class Parked:
 
 
 PARKED = Parked()
+_PLAIN_FIELDS = {"replies", "news", "ran"}
 
 
 class Bench:
@@ -44,6 +45,7 @@ class Bench:
         self.log.append(entry)
         self.last = self.machine.apply(entry)
         assert not self.last.faults, self.last.faults
+        assert not self.last.is_plain or vars(self.last).keys() <= _PLAIN_FIELDS, "a replica would skip an effect"
         for session, message in self.last.replies:
             self.heard.setdefault(session, []).append(message)
         return self.last

@@ -46,3 +46,10 @@ def test_failed_items_of_a_dropped_queue_go_with_its_name_unless_another_kind_ha
 def test_queue_that_is_only_named_like_failed_items_stays(bench: Bench) -> None:
     bench.open().attach("Queue", "q.failed", 0, False)
     assert delete(bench, "q") == DeletionOutcome.ABSENT
+
+
+def test_object_that_only_has_data_counts_as_unused(bench: Bench) -> None:
+    queue = bench.open().attach("Queue", "q", 0, False)
+    queue.put(False, b"item")
+    queue.detach()
+    assert delete(bench, "q", only_unused=True) == DeletionOutcome.DELETED

@@ -275,3 +275,15 @@ def test_follower_that_keeps_up_is_not_sent_to_a_snapshot() -> None:
     leader.compact(leader.chosen, leader.chain)
     bench.tick(TIMING.heartbeat_ms)
     assert not only(leader.take().send_now, Truncated)
+
+
+def test_acknowledgement_makes_room_only_for_the_pages_that_it_covers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 2)
+    bench = Bench(3)
+    bench.elect(1)
+    bench.nodes[3].holds_disk = True
+    for number in range(3):
+        bench.propose(1, b"%d" % number)
+        bench[1].confirm("so that the follower reports its progress")
+        bench.pump()
+    assert bench[3]._log.last == bench[1]._log.last - 1

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from dthreading._system.platforms import IS_LINUX
 from replicas.storage import direct
 from replicas.storage import disk as real
 from replicas.storage.disk import Directory
@@ -88,3 +89,9 @@ def test_direct_write_falls_back_to_cache_on_larger_sectors(tmp_path: Path, monk
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(second)
     file.close()
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="only Linux writes directly")
+def test_file_system_is_that_of_the_given_device() -> None:
+    assert direct._file_system(Path("/proc/self").stat().st_dev) == "proc"
+    assert direct._file_system(os.makedev(4095, 255)) == ""

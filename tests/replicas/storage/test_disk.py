@@ -331,3 +331,15 @@ def test_simulated_crash_is_deterministic_for_a_seed() -> None:
         disk.crash()
         contents.append(disk.contents("file"))
     assert contents[0] == contents[1]
+
+
+def test_new_files_belong_to_the_owner_of_the_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a replica could not start after root has run an offline command."""
+    given: list[int] = []
+    monkeypatch.setattr(real, "chown_to_folder_owner", lambda descriptor, _: given.append(os.fstat(descriptor).st_ino))
+    directory = real.Directory(tmp_path)
+    directory.lock()
+    directory.create("new").close()
+    directory.open("new").close()
+    directory.close()
+    assert sorted(given) == sorted(path.stat().st_ino for path in tmp_path.iterdir())

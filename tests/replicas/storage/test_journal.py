@@ -145,3 +145,13 @@ def test_log_goes_on_without_the_journal_only_if_no_file_can_be_made(
     else:
         assert not attempt()
         storage.sync([accepted(1)])
+
+
+def test_failure_of_the_disk_while_the_journal_is_closed_is_not_tolerated() -> None:
+    disk = RecordingDisk()
+    storage = formatted(disk)
+    storage.write_journal([accepted(1)], MARK)
+    storage.sync([accepted(1)])
+    disk.fail_at = len(disk.ops)
+    with pytest.raises(StorageFailed, match="Closing the journal"):
+        storage.close_journal()

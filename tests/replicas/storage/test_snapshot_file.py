@@ -14,6 +14,7 @@ from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotFileWriter,
 from replicas.storage.memory import MemorySnapshotWriter
 from replicas.storage.snapshot_file import SYNC_SLICE_BYTES
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
+from tests.replicas.storage.crashes.recorder import RecordingDisk
 from tests.replicas.storage.harness import accepted, formatted, header, open_storage, reopen, take_snapshot, view_of
 
 
@@ -255,3 +256,14 @@ def test_snapshot_promise_is_recovered_and_survives_next_snapshot() -> None:
         storage = Storage.open(disk, segment_bytes=64 * 1024)
         assert storage.recovered.durable.promised == Ballot(7, 2)
         assert storage.recovered.durable.snapshot_slot == slot
+
+
+def test_snapshot_is_synced_once_for_each_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A sync for each chunk would be slow, and a single one at the end would hold up the log's syncs."""
+    monkeypatch.setattr("replicas.storage.snapshot_file.SYNC_SLICE_BYTES", 4)
+    disk = RecordingDisk()
+    writer = formatted(disk).begin_snapshot(header(5))
+    disk.ops.clear()
+    for _ in range(5):
+        writer.write(b"ab")
+    assert [op.kind for op in disk.ops] == ["write", "write", "sync"] * 2 + ["write"]

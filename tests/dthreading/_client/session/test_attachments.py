@@ -189,3 +189,11 @@ def test_only_a_session_that_is_lost_tells_the_group_that_its_process_goes_on(is
     else:
         script.session.close()
     assert notes_in(script.sent()) == [Note("process", is_outlived=True)] * is_lost
+
+
+def test_detached_object_is_not_attached_again_on_a_new_connection() -> None:
+    script, first, second = opened(), named("Queue"), named("Queue", "second")
+    script.call(first, "get_first", others=(first, second))
+    script.receive(Reply(0, 1, Status.ERROR, ("empty", "no item", ())))
+    script.session.detach(second)
+    assert resent_handles(script) == []

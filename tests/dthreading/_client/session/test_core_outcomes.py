@@ -387,3 +387,21 @@ def test_keepalive_does_not_overtake_a_few_small_frames() -> None:
     script.call(target())
     script.session.renew_now(script.now)
     assert [type(message) for message in script.sent()] == [Attach, Call, Keepalive]
+
+
+def test_reply_for_no_call_is_harmless_after_a_pause() -> None:
+    script, nonce = Script(), marked(b"n" * 8, 5, 160).ljust(16, b"n")
+    script.session = ClientSession(namespace="test", label="a test", ttl_ms=10_000, doubt_s=5.0)
+    script.connect(nonce)
+    script.receive(Opened(nonce, 7, 10_000))
+    script.now += 2 * LEASE_S
+    script.receive(Reply(0, 1, Status.OK, None))
+    assert script.session.in_doubt(script.now)
+
+
+def test_object_that_must_exist_is_not_created() -> None:
+    script, lock = opened(), target()
+    lock.create = False
+    script.call(lock)
+    attach, _ = script.sent()
+    assert not attach.create

@@ -115,3 +115,11 @@ def test_journal_outlasts_the_upgrade_until_a_worker_reports_a_state(bench: Benc
     assert tags(bench) == [Tag.CLASS, Tag.TIME, Tag.CALL, Tag.GONE, Tag.RESET]
     assert ran(bench, change=change((0, 0, b"state")))
     assert tags(bench) == []
+
+
+@pytest.mark.usefixtures("timers")
+def test_object_that_is_restored_after_the_upgrade_is_not_registered_for_ticks(bench: Bench, cart: Handle) -> None:
+    call(cart)
+    upgrade(bench)
+    restore(bench)
+    assert not bench.machine.timed

@@ -12,7 +12,7 @@ from dthreading.wire.classes.following import DIGEST_BYTES, FOLLOW_PREFIX
 from dthreading.wire.classes.program import CLAIM, Program
 from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Forget
@@ -244,3 +244,12 @@ def test_claim_shows_its_last_successful_taker_also_after_a_restore(bench: Bench
     assert (summary["taken_by"], summary["taken_until"]) == ("ann", 5)
     ran(bench, due_ms=None)
     assert "taken_by" not in bench.object("cart").summary()
+
+
+@pytest.mark.parametrize(("version", "reports"), [(GUARD_TIMEOUTS_SINCE - 1, 1), (GUARD_TIMEOUTS_SINCE, 0)])
+def test_older_logs_report_a_duplicate_call_as_parked_before_its_guard(version: int, reports: int) -> None:
+    bench = bench_of(version)
+    bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
+    cart = bench.open().attach("Object", "cart", CLASS, b"")
+    pending = call(cart)
+    assert len(cart.client.again(cart.number, "call", "add", b"", call=pending.call)) == reports
