@@ -15,10 +15,13 @@ from tests.replicas.machine.restored_twin import checking_twins
 
 @pytest.fixture(autouse=True)
 def _restored_twins(request: pytest.FixtureRequest) -> Iterator[None]:
-    if request.node.get_closest_marker("no_twins"):
+    """To save time, a test that runs at two machine versions has twins at the first only among the deep tests."""
+    is_deep = os.environ.get("TWINS") == "deep"
+    is_first_version = hasattr(request.node, "callspec") and request.node.callspec.params.get("bench") == 1
+    if request.node.get_closest_marker("no_twins") or (is_first_version and not is_deep):
         yield
         return
-    with checking_twins(is_deep=os.environ.get("TWINS") == "deep"):
+    with checking_twins(is_deep=is_deep):
         yield
 
 

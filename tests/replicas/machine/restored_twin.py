@@ -9,7 +9,7 @@ not change.
 That is slow, so it is done only for the first entries of each test. With `TWINS=deep` in the environment it is done for
 many more, and all fields are compared too, whether or not a reply depends on them.
 
-A test that counts the machine's work has the marker `no_twins`.
+A test that counts the machine's work, or has very many sessions, has the marker `no_twins`.
 """
 
 from __future__ import annotations

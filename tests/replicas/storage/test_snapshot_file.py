@@ -267,3 +267,15 @@ def test_snapshot_is_synced_once_for_each_slice(monkeypatch: pytest.MonkeyPatch)
     for _ in range(5):
         writer.write(b"ab")
     assert [op.kind for op in disk.ops] == ["write", "write", "sync"] * 2 + ["write"]
+
+
+@pytest.mark.parametrize(
+    ("index", "value"),
+    [(0, 0), (0, 1.0), (2, [1]), (3, "digest"), (4, [1, "1"]), (5, -1), (5, 1.0), (6, b"short"), (6, None)],
+)
+def test_header_with_a_bad_field_raises_snapshot_damaged(disk: SimulatedDisk, index: int, value: object) -> None:
+    fields = msgpack.unpackb(take_snapshot(formatted(disk), 1, b"").encode())
+    assert SnapshotHeader.decode(msgpack.packb(fields)).slot == 1
+    fields[index] = "x" * len(fields[index]) if value is None else value
+    with pytest.raises(SnapshotDamaged, match="wrong type"):
+        SnapshotHeader.decode(msgpack.packb(fields))

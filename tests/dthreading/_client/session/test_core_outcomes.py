@@ -405,3 +405,17 @@ def test_object_that_must_exist_is_not_created() -> None:
     script.call(lock)
     attach, _ = script.sent()
     assert not attach.create
+
+
+def test_unwaited_call_is_not_among_those_that_were_answered_early() -> None:
+    script = opened()
+    submitted(script, CHANGE, unwaited=True)
+    assert script.session.unconfirmed == []
+
+
+@pytest.mark.parametrize(("is_connected", "unwaited"), [(False, False), (False, True), (True, True)])
+def test_only_an_unwaited_call_that_cannot_be_sent_begins_offline(is_connected: bool, unwaited: bool) -> None:
+    script = opened()
+    if not is_connected:
+        script.session.disconnected()
+    assert submitted(script, CHANGE, unwaited=unwaited).began_offline == (unwaited and not is_connected)

@@ -68,6 +68,7 @@ def sessions_of(calls: list[Pending]) -> list[int]:
 
 
 @pytest.mark.parametrize("size", [1, 2, 500])
+@pytest.mark.no_twins
 def test_cycle_of_any_length_is_a_deadlock(bench: Bench, size: int) -> None:
     calls = ring(bench, size)
     assert deadlocked(graph_of(bench, calls)) == [sessions_of(calls)]

@@ -6,6 +6,8 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LockLost, ObjectMismatch
+from dthreading.wire.messages import Call
+from replicas.objects.base import Blockers
 from tests.replicas.machine.harness import PARKED, Bench, Client
 
 
@@ -255,3 +257,30 @@ def test_acknowledged_notify_does_not_pass_on(bench: Bench, ann: Client, bob: Cl
         first.client.call(first.condition.number, "waiters", call_slot=waiting.call[0])
     bench.expire(ann)
     assert survivor.outcome() is PARKED
+
+
+def test_only_a_notify_of_the_holder_is_predicted_to_succeed(bench: Bench, ann: Client, bob: Client) -> None:
+    """The leader sends a predicted answer before the call is in the log."""
+    a, b = Guarded(ann, "Lock"), Guarded(bob, "Lock")
+    fence = a.acquire()
+
+    def is_predicted(user: Guarded, operation: str, *arguments: object) -> bool:
+        call = Call(user.client.id, 99, 1, user.condition.number, operation, (user.lock.number, *arguments), True)
+        return bench.machine.predict_answer(call) is not None
+
+    assert is_predicted(a, "notify", 1, 1, fence)
+    assert not is_predicted(a, "notify", 1, 1, fence + 1)
+    assert not is_predicted(b, "notify", 1, 1, fence)
+    assert not is_predicted(a, "wait", 1, fence)
+    a.release()
+    assert not is_predicted(a, "notify", 1, 1, fence)
+
+
+def test_waiter_is_blocked_by_the_holder_of_the_lock(bench: Bench, ann: Client, bob: Client) -> None:
+    a, b = Guarded(ann), Guarded(bob)
+    a.acquire()
+    a.wait()
+    (waiter,) = bench.machine.sessions[ann.id].waits.values()
+    assert bench.object("c").blockers(waiter) == Blockers()
+    b.acquire(thread=2)
+    assert bench.object("c").blockers(waiter) == Blockers(threads=((bob.id, 2),))

@@ -42,3 +42,14 @@ def test_open_from_cloned_machine_does_not_end_connected_session(where: str) -> 
         clients.group.send(clients.leader % 3 + 1, 70, resume)
     clients.opens(8, stack=320)
     assert clients.lives
+
+
+def test_processes_that_have_come_and_gone_are_forgotten_but_not_the_holder() -> None:
+    clients = Clients()
+    for pid in range(10, 20):
+        clients.opens(pid, stack=320, pid=pid)
+        clients.group.send(clients.leader, pid, wire.Close(max(clients.core.machine.sessions)))
+    assert len(clients.core._binder._exec_sessions._arrivals) < 8
+    clients.disconnects()
+    clients.opens(30, stack=320)
+    assert not clients.lives

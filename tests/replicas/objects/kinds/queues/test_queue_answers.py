@@ -172,3 +172,15 @@ def test_title_of_a_get_at_several_queues_omits_other_namespaces_and_long_names(
     queues[0].parked("get_first", pack_numbers([queue.number for queue in queues]), True, THREAD, BLOCK, False)
     known = bench.object("x")
     assert [known.title(waiter) for waiter in known.getters] == ["task_from('x', 3 not shown)"]
+
+
+def test_finished_block_leaves_no_record_of_its_items(bench: Bench, ann: Client) -> None:
+    queue = queue_of(ann)
+    queue.add_part(ITEM_REF, 0, b"part of a large item")
+    queue.put(True, ITEM_REF)
+    for is_done in False, True:
+        assert b"part of a large item" in bench.machine.dump()
+        queue.get_many(False, THREAD, 1, BLOCK)
+        queue.end_block(BLOCK, 0, is_done)
+    assert b"part of a large item" not in bench.machine.dump()
+    check(bench.machine)

@@ -13,6 +13,7 @@ from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.machine.lifetimes import needs_time
 from replicas.objects.clock import SOON, Time
+from replicas.objects.kinds.queues import retry_options
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.replica.harness import Group
 
@@ -159,3 +160,13 @@ def test_change_is_logged_once() -> None:
         attach = Attach(client.id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, max_deliveries), 0, True)
         notices += bench.do(attach).notices
     assert notices == ["Queue 'x' of 'n' now has max_deliveries=5 (was 3), as given by 'web'"]
+
+
+def test_only_the_latest_replaced_options_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retry_options, "REPLACED_MAX", 2)
+    deployment = Deployment()
+    for process, max_deliveries in ("a", 1), ("b", 2), ("c", 3), ("d", 4), ("b", 2), ("c", 3):
+        deployment.open(process, max_deliveries)
+    assert deployment.in_force == (4,)
+    deployment.open("a", 1)
+    assert deployment.in_force == (1,)

@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where a database keeps the log, replicas have no links, so a follower sends its clients to the leader."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire import messages as wire
+from replicas.paxos.core import Paxos
+from tests.replicas.replica.harness import TTL_MS, Group, other_than
+
+
+@pytest.fixture
+def group(monkeypatch: pytest.MonkeyPatch) -> Group:
+    monkeypatch.setattr(Paxos, "has_peers", False)
+    return Group()
+
+
+@pytest.mark.parametrize("message", [wire.Open(b"nonce", TTL_MS, "test", ""), wire.Query(1, "objects.list", ())])
+def test_follower_names_the_leader_and_disconnects(group: Group, message: object) -> None:
+    leader = group.leader()
+    group.send(other_than(leader), 1, message)
+    assert (group.received[1], group.disconnected) == ([wire.Leader(f"r{leader}")], {1: ""})
+
+
+def test_former_leader_sends_its_clients_on_and_forgets_their_commands(group: Group) -> None:
+    old = group.leader()
+    session = group.open(old, 1)
+    group.isolate(old)
+    group.attach(old, 1, session)
+    group.pass_ms(3_000)
+    group.cut.clear()
+    group.pass_ms(1_000)
+    assert group.leader() != old
+    assert 1 in group.disconnected
+    assert not group.replicas[old].clients.pending
+    assert not group.replicas[old].machine.sessions[session].handles
