@@ -52,6 +52,7 @@ SIMULATIONS: Final = {
     "priorities": ("priorities",),
     "rate_limits": ("rate-limits",),
     "many_keys": ("many-keys",),
+    "large_things": ("large",),
     "lifetimes": ("runs",),
     "signals": ("signals",),
     "pauses": ("pauses",),

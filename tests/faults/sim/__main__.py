@@ -26,7 +26,7 @@ from collections.abc import Iterator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, as_completed, wait
 
 from tests.faults.sim.batch import Result, simulate
-from tests.faults.sim.group.simulation import CURRENT_SEEDS
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.runner import Options, shrunk
 from tests.faults.sim.scenario_list import SCENARIOS
 from tests.faults.sim.summary import NOTHING, Tally, table
@@ -94,7 +94,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--minutes", type=float, default=0.0, help="run for this many minutes")
     parser.add_argument("--simulations", type=int, default=0, help="run at least this many simulations in all")
     parser.add_argument("--each", type=int, default=0, help="run at least this many of each scenario")
-    new_seed = random.choice(CURRENT_SEEDS)
+    new_seed = random.choice(NEW_SEEDS)
     parser.add_argument("--first", type=int, default=new_seed, help="the first seed; new by default")
     parser.add_argument("--only", nargs="+", choices=SCENARIOS, default=SCENARIOS, help="run only these scenarios")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)

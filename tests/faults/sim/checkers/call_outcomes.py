@@ -243,7 +243,7 @@ class CallChecker:
         slots, views = self.views.get((ask.target.namespace, ask.target.name), ([], []))
         first = max(0, bisect_right(slots, since) - 1)
         current = [view[place] for view in views[first:] if view]
-        assert value in current, f"{ask} answered {value!r}; since slot {since} it was {current}"
+        assert model.canonical(value) in current, f"{ask} answered {value!r}; since slot {since} it was {current}"
         self.kernel.seen["read without the log"] += 1
 
     def _count(self, ask: Ask, call: PendingCall, value: Any) -> None:

@@ -12,13 +12,13 @@ from replicas.paxos.values import Entry
 from tests.faults.sim.checkers.models.queues import Queue
 from tests.faults.sim.checkers.models.reference import Reference, Said, has_pledge
 
-__all__ = ["judged", "same_lines", "shows"]
+__all__ = ["judged", "replies_of", "same_lines", "shows"]
 
 
 def judged(reference: Reference, entry: Entry, command: Any, effects: Effects) -> list[Said]:
     """Apply an entry to the reference, check that the machine gave the same replies, and return them."""
     expected = sorted(reference.apply(entry, command), key=_name)
-    given = sorted(_replies(effects), key=_name)
+    given = sorted(replies_of(effects), key=_name)
     assert [_name(said) for said in given] == [_name(said) for said in expected], (
         f"slot {entry.slot} is {command}: it should answer {expected}, and answers {given}"
     )
@@ -66,7 +66,8 @@ def same_lines(reference: Reference, machine: Machine) -> None:
         assert waiting == Counter(len(line) for line in model.lines if line), f"{key}: {waiting}"
 
 
-def _replies(effects: Effects) -> list[Said]:
+def replies_of(effects: Effects) -> list[Said]:
+    """Return an entry's replies to calls, with only the code of each error."""
     return [
         (session, reply.call_slot, reply.number, int(reply.status), _said(reply))
         for session, reply in effects.replies

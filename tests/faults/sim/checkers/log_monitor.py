@@ -154,9 +154,13 @@ class LogMonitor:
         shows(self.reference, machine)
         if slot % SOUND_EVERY == 0:
             sound(machine)
-        self.probe.perhaps(machine)
+        self._probe(machine)
         key = next(iter(self.reference.touched), None) if len(self.reference.touched) == 1 else None
         self.log.append(Mark(entry.kind, entry.value, machine.digest, key, self._state(machine, key)))
+
+    def _probe(self, machine: Machine) -> None:
+        """Perhaps test a copy of the witness's state."""
+        self.probe.perhaps(machine)
 
     def _state(self, machine: Machine, key: tuple[str, str] | None) -> int:
         registry = machine.registry

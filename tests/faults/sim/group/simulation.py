@@ -24,6 +24,7 @@ from tests.faults.sim.clients.client import SimulatedClient
 from tests.faults.sim.core.host import Host
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.core.network import LinkConditions, Network
+from tests.faults.sim.group import thresholds
 from tests.faults.sim.group.plan import Part, Plan
 from tests.faults.sim.group.replica import GroupProgram
 from tests.faults.sim.injectors import permanent
@@ -38,11 +39,13 @@ NOBODY = 999
 """A nonexistent replica that is in some clients' server lists."""
 CLIENTS_MAX = 12
 """Clients stop forking at this number, which keeps simulations cheap."""
-CURRENT_SEEDS = range(10**9, 2 * 10**9)
-"""The seeds whose groups start at today's machine version, unless their scenario sets one. Long runs draw from these.
+CURRENT_SEEDS = range(10**9, 3 * 10**9)
+"""The seeds whose groups start at today's machine version, unless their scenario sets one.
 
 Other seeds start at version 1, on which the seeds of tests and mutants were found.
 """
+NEW_SEEDS = range(2 * 10**9, 3 * 10**9)
+"""The seeds that also draw tiny thresholds. Long runs draw from these, and the others stay as they were found."""
 RATES = (0.995, 1.005)
 """Clocks run within one percent of each other (`CLOCK_RATE_MARGIN`)."""
 
@@ -66,6 +69,7 @@ class Simulation:
         configuration = Configuration("simulated", 1, members, self.settings)
         self.configuration = configuration
         """The group's initial configuration."""
+        self.thresholds = self._draw_thresholds(kernel.rng("thresholds"))
         self.watch = self._make_watch()
         self._at_the_edge = kernel.rng("clocks").random() < 0.5
         """Whether all replicas' clocks run at the fastest rate and all clients' at the slowest, the worst case for
@@ -87,6 +91,9 @@ class Simulation:
         self.everyone: list[SimulatedClient] = []
         """All clients, including those that were killed."""
         self._parts: dict[SimulatedClient, Part] = {}
+
+    def _draw_thresholds(self, rng: random.Random) -> list[thresholds.Threshold]:
+        return thresholds.draw_neutral(rng) if self.plan.seed in NEW_SEEDS else []
 
     def _make_watch(self) -> LogMonitor:
         return LogMonitor(self.kernel)
@@ -111,6 +118,10 @@ class Simulation:
 
     def run(self) -> None:
         """Run the fault phase and the recovery phase, raising at the first violation."""
+        with thresholds.lowered(self.thresholds):
+            self._run_phases()
+
+    def _run_phases(self) -> None:
         for host in self.hosts.values():
             host.start()
         for part in self.plan.clients:
@@ -240,4 +251,6 @@ class Simulation:
         for client in self.clients:
             state = client.session.state.name
             lines.append(f"{client.name}: session {client.session.id} {state} waits in {client.waits_in}")
+        if self.thresholds:
+            lines.append(f"thresholds: {', '.join(f'{name}={value}' for name, value, _ in self.thresholds)}")
         return "\n".join(lines)

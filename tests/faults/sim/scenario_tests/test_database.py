@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import pytest
 
+from replicas.objects.fence_floors import FENCE_LEAP
 from tests.faults.sim.group.plan import CLASSES_FIRST
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.runner import Options, run_group
 
 MET = (
@@ -23,6 +25,13 @@ def test_database_scenario_reaches_coverage_goals() -> None:
 
 def test_user_classes_run_on_database_log() -> None:
     assert run_group(CLASSES_FIRST, Options("database")).kernel.seen["object: another call let one go on"]
+
+
+@pytest.mark.deep
+def test_fences_leap_after_database_has_lost_entries() -> None:
+    simulation = run_group(NEW_SEEDS[0], Options("database"))
+    assert simulation.kernel.seen["database: fences leap"]
+    assert simulation.watch.reference.fence > FENCE_LEAP
 
 
 @pytest.mark.deep

@@ -10,11 +10,14 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from replicas.database.database_log import DatabaseLog
 from replicas.database.requests import ConnectionLost, DatabaseRequest, Doubt, Save, SnapshotTask
 from replicas.machine.core import Machine
+from replicas.objects.fence_floors import fence_floor
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.core import Replica
 from replicas.storage import MemoryStorage, SnapshotHeader
@@ -23,6 +26,7 @@ from tests.faults.sim.classes import VERSIONS
 from tests.faults.sim.core.fake_database import Database, Rows
 from tests.faults.sim.group.plan import Menu, Plan, drawn
 from tests.faults.sim.group.replica import GroupProgram
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.injectors.common import leads
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 
@@ -72,12 +76,20 @@ class Server(GroupProgram):
             chain=header.chain,
             configuration=header.configuration,
             promised=header.promised,
-            raise_fence_floor=lambda settings: settings,
+            raise_fence_floor=self._raise_fence_floor,
             timing=self._timing,
             rng=self._rng.random,
             now_ms=now_ms,
         )
         return Replica(paxos=log, machine=self._load(), namespace_term_ms=5_000, now_ms=now_ms, life=0)
+
+    def _raise_fence_floor(self, settings: bytes) -> bytes:
+        """Return the settings with which fences leap after a failover. Earlier seeds were found without that."""
+        if self._simulation.plan.seed not in NEW_SEEDS:
+            return settings
+        self._seen["database: fences leap"] += 1
+        floor = fence_floor(self.core.machine.fence, now_s=0)
+        return replace(Limits.from_settings(settings), fence_floor=floor).to_settings()
 
     def _load(self) -> Machine:
         rows = self._simulation.database.rows

@@ -51,6 +51,7 @@ class ProgramsSimulation(Simulation):
 
     kinds: ClassVar[Mapping[str, type[Program]]] = PROGRAMS
     keep_locks = False
+    process_class = Process
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         super().__init__(plan, story)
@@ -77,7 +78,7 @@ class ProgramsSimulation(Simulation):
 
     def _play(self, part: Part) -> None:
         life = sum(other.name.startswith(f"{part.name}.") for other in self.everyone)
-        process = Process(
+        process = self.process_class(
             self.watch.told.takes_for_undone,
             self.kernel,
             self.network,

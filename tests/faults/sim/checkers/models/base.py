@@ -199,6 +199,11 @@ class Model:
         """Return the results of the read-only operations."""
         return ()
 
+    @staticmethod
+    def canonical(answer: Any) -> Any:
+        """Return the answer to a read as `view` has it, if the same result has several encodings."""
+        return answer
+
     def shown(self, shown: Any) -> tuple[Any, ...]:
         """Return the `view` of the replicas' object."""
         return tuple([getattr(shown, read)(None) for read in self.reads])

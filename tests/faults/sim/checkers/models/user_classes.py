@@ -54,6 +54,7 @@ class Object(Model):
         self.missed: list[int] = []
         self.passed: list[tuple[Any, ...]] = []
         self.waiting = self.line()
+        self.unfinished_change = b""
 
     @property
     def present(self) -> Version:
@@ -113,8 +114,17 @@ class Object(Model):
         heard = [key[2] for _, key, _ in entry.steps if key[:2] == LEFT]
         return entry.after == self.state and all(map(self._find, needed)) and set(heard) <= set(self.missed)
 
+    def receive(self, entry: log_commands.Ran) -> None:
+        """Apply a valid entry. The parts of a change have no effect before the last."""
+        change = self.unfinished_change + entry.change if entry.part else entry.change
+        if entry.is_whole:
+            self.ran(entry._replace(change=change))
+        else:
+            self.state, self.unfinished_change = entry.name, change
+            self.reference.seen.append("object: a change came in parts")
+
     def ran(self, entry: log_commands.Ran) -> None:
-        """Apply and check a valid entry."""
+        """Apply and check the results of a run."""
         reference = self.reference
         assert entry.now_ms >= self.now_ms, "the object's time went backwards"
         self.state, self.now_ms = entry.name, entry.now_ms
@@ -210,6 +220,8 @@ class Object(Model):
         if outcome is _ANY_ERROR:
             assert value[0] == "LookupError", value
             outcome = value
+        elif name == "sight" and outcome == self.canonical(value):
+            outcome = value
         self.told(waiting, False if isinstance(outcome, list) else outcome)
 
     def _step_follower(self, waiting: Waiting, step: int) -> None:
@@ -280,13 +292,18 @@ class Object(Model):
         passed, self.passed = self.passed, []
         return [*passed, self.view()]
 
+    @staticmethod
+    def canonical(answer: Any) -> Any:
+        """A dict that the worker keeps as a table has another encoding, and is decoded as a plain dict."""
+        return DATA.dumps(DATA.loads(answer)) if isinstance(answer, bytes) else answer
+
     def shown(self, shown: Any) -> tuple[Any, ...]:
         """Return the view of the stored image, as the next worker would load it."""
         if not shown.pickled.image:
             return (None,)
         image = Image(_loaded(self.arguments[0], shown.written_by[0]))
         image.load(shown.pickled.image, shown.pickled.tables)
-        return (DATA.dumps(image.user_object.sight()),)
+        return (self.canonical(DATA.dumps(image.user_object.sight())),)
 
 
 def _version(name: str, number: int) -> Version:
@@ -306,7 +323,7 @@ def ran(reference: Reference, entry: log_commands.Ran) -> None:
     if model is not None:
         reference.touched.add(model.key)
         if model.counts(entry):
-            model.ran(entry)
+            model.receive(entry)
         else:
             reference.seen.append("object: an entry did not count")
 
