@@ -53,6 +53,22 @@ def test_large_item_goes_back(late_group, monkeypatch, redeliver):
     assert not any(usage.bytes for usage in late_group.machine.registry.usages.values())
 
 
+def test_large_item_that_cannot_go_back_leaves_no_parts(late_group, monkeypatch, caplog):
+    class InterruptedAfterLoss(InterruptedOnce):
+        def loads(self, body):
+            late_group.lose(late_group.own)
+            return super().loads(body)
+
+    monkeypatch.setattr(queue_items, "ITEM_BYTES_MAX", 100)
+    monkeypatch.setattr(queue_items, "PART_BYTES", 100)
+    jobs = queue.Queue(name="jobs", serializer=InterruptedAfterLoss())
+    jobs.put(bytes(250))
+    with pytest.raises(KeyboardInterrupt):
+        jobs.get()
+    assert "could not put its items back" in caplog.text
+    assert not any(usage.bytes for usage in late_group.machine.registry.usages.values())
+
+
 def test_item_of_coroutine_goes_back():
     async def main():
         jobs = asyncio.Queue(name="jobs", serializer=InterruptedOnce(TimeoutError))

@@ -35,3 +35,8 @@ def test_invariants_hold_in_the_middle_of_each_kind_of_work() -> None:
 def test_seed_repeats_exactly() -> None:
     """Item references are random, and tasks are cancelled by timers."""
     assert run_group(4, LARGE).kernel.trace == run_group(4, LARGE).kernel.trace
+
+
+@pytest.mark.deep
+def test_interrupted_get_whose_session_has_ended_leaves_no_parts() -> None:
+    run_group(2500000012, LARGE)
