@@ -7,6 +7,7 @@ import pytest
 
 import dthreading.errors
 from dthreading.testing.plugin import reports
+from tests.cluster import ROOT
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -62,3 +63,33 @@ def test_frames_are_hidden_only_inside_block() -> None:
     with reports.our_frames_hidden():
         assert vars(dthreading.errors)["__tracebackhide__"]
     assert "__tracebackhide__" not in vars(dthreading.errors)
+
+
+LEAVES_GROUP = """
+from unittest import mock
+from tests.system.programs import temporary_home
+
+def test_stays():
+    dthreading.Event(name="ready").set()
+
+def test_clears_environment():
+    with temporary_home() as home, mock.patch.dict(os.environ, {"HOME": str(home)}, clear=True):
+        dthreading.Event(name="ready").set()
+
+def test_names_other_server(monkeypatch):
+    monkeypatch.setenv("DTHREADING_SERVERS", "unix:/nowhere")
+    monkeypatch.setenv("DTHREADING_LEASE", "1")
+    dthreading.Event(name="ready").set()
+
+def test_is_back():
+    dthreading.Event(name="ready").set()
+"""
+
+
+@pytest.mark.parametrize("workers", ["-n0", pytest.param("-n1", marks=pytest.mark.deep)])
+def test_summary_names_tests_that_have_left_the_group(pytester: pytest.Pytester, workers: str) -> None:
+    said = run(pytester, LEAVES_GROUP, "--dthreading=1", workers, "-Werror", f"-opythonpath={ROOT}", passed=3, failed=1)
+    assert [line for line in said.splitlines() if reports.LEFT_GROUP in line] == [
+        f"dthreading: test_it.py::test_clears_environment has passed, but {reports.LEFT_GROUP}the embedded group",
+        f"dthreading: test_it.py::test_names_other_server has not passed, and {reports.LEFT_GROUP}unix:/nowhere",
+    ]
