@@ -14,6 +14,7 @@ def install() -> None:
     assert "dthreading" not in sys.modules
     time.monotonic = lambda: _now_ns / 1e9
     time.monotonic_ns = lambda: _now_ns
+    time.__spec__ = None  # or dthreading would load the real module again
 
 
 def advance(microseconds: int) -> None:

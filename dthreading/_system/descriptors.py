@@ -5,8 +5,8 @@ import contextlib
 import os
 from typing import Final
 
-from dthreading._system.os_calls import os_close, os_fstat, os_pipe, os_read, os_write
-from dthreading._system.platforms import IS_POSIX, duplicate
+from dthreading._system.os_calls import os_close, os_fcntl, os_fstat, os_pipe, os_read, os_write
+from dthreading._system.platforms import IS_POSIX, fcntl
 
 __all__ = ["Descriptor", "Pipe", "move_to_high_number"]
 
@@ -18,9 +18,11 @@ _DRAIN_BYTES: Final = 4096
 
 def move_to_high_number(number: int) -> int:
     """Moves a descriptor to a number from `HIGH_DESCRIPTOR_MIN` on. Returns that, or on failure the old one."""
+    if not IS_POSIX:  # Windows chooses the numbers itself
+        return number
     try:
-        high = duplicate(number, HIGH_DESCRIPTOR_MIN)
-    except OSError:
+        high: int = os_fcntl(number, fcntl.F_DUPFD_CLOEXEC, HIGH_DESCRIPTOR_MIN)
+    except OSError:  # the process's limit allows no such number
         return number
     os_close(number)
     return high

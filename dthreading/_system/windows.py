@@ -89,13 +89,13 @@ def read_available(pipe: int, size: int) -> bytes:
     return os.read(pipe, size)
 
 
-def start_detached(command: Sequence[str], **options: Any) -> None:
+def start_detached(popen: type[subprocess.Popen[bytes]], command: Sequence[str], **options: Any) -> None:
     """Starts a process that outlives this one's console and, if that is allowed, its job."""
     flags = subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
     try:
-        process = subprocess.Popen(command, creationflags=flags | subprocess.CREATE_BREAKAWAY_FROM_JOB, **options)  # noqa: S603
+        process = popen(command, creationflags=flags | subprocess.CREATE_BREAKAWAY_FROM_JOB, **options)
     except PermissionError:  # this process's job allows no breakaway
-        process = subprocess.Popen(command, creationflags=flags, **options)  # noqa: S603
+        process = popen(command, creationflags=flags, **options)
     process.returncode = 0  # otherwise the object warns that nobody has waited for it
 
 

@@ -10,12 +10,12 @@ To the group a kept lock is held by the session, so leases, deaths and changes o
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.thread_ids import new_token
 from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall, Target
 from dthreading._client.session.core import ClientSession
+from dthreading._system.os_calls import getpid
 from dthreading.wire.messages import Status
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class KeepProtocol:
         self.target = target
         self._link = self._service.dialer.link
         """The connection of the request. The lock is kept only as long as this one is in use."""
-        self._pid = os.getpid()
+        self._pid = getpid()
         self._token = new_token()
         """Identifies this request in the group's recall, and in `give_back`."""
         # `_send_request` may replace the call's target with an older one. `others` has this one attached all the same.
@@ -107,7 +107,7 @@ class KeepProtocol:
             # intervals.
             self._client.yield_to_threads()
         until = self.clock() + TRUST_S
-        if self._session.runs(until) and os.getpid() == self._pid and not self._service.is_served_here():
+        if self._session.runs(until) and getpid() == self._pid and not self._service.is_served_here():
             self._trusted_until = until
         else:
             self.close()
@@ -117,7 +117,7 @@ class KeepProtocol:
 
         `held` is the token of the thread that holds the lock, or the number of held permits. 0 means nothing is held.
         """
-        if self._is_given_back or os.getpid() != self._pid:
+        if self._is_given_back or getpid() != self._pid:
             return
         service = self._service
         if self.is_agreed:

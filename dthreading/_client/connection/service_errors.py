@@ -8,12 +8,11 @@ retries with backoff.
 
 from __future__ import annotations
 
-import _thread
 import contextlib
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.logger import logger, report_exception
-from dthreading._system.os_calls import NEVER
+from dthreading._system.os_calls import NEVER, BlockedByPatch, sleep
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 if TYPE_CHECKING:
@@ -49,9 +48,6 @@ class ServiceErrors:
         self._pause_s = PAUSE_S_MIN
         self._last_at = -NEVER
         self._logged: set[type[BaseException]] = set()
-        self._sleep_lock = _thread.allocate_lock()
-        """Always locked: waiting for it is a sleep that cannot have been patched."""
-        self._sleep_lock.acquire()
 
     def recover(self, error: BaseException, session: ClientSession | None) -> None:
         """Handles an error that has ended an iteration. Returns when the next iteration is due, and never raises.
@@ -71,9 +67,11 @@ class ServiceErrors:
             why = f"{type(error).__name__} in the client: {error}"
         with contextlib.suppress(BaseException):  # the same cause may make this fail too
             self._dialer.drop(session, now, why)
-        if self._dialer.last_error is None:
+        if not isinstance(error, DThreadingError) and not self._dialer.cluster:
+            self._dialer.last_error = BlockedByPatch(why)
+        elif self._dialer.last_error is None:
             self._dialer.last_error = GroupUnreachable(why)
-        self._sleep_lock.acquire(timeout=self._pause_s)
+        sleep(self._pause_s)
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
 
     @staticmethod

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 from dthreading._client.discovery import resolve
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.process.logger import in_background
-from dthreading._system.os_calls import NEVER, run_in_thread
+from dthreading._system.os_calls import NEVER, BlockedByPatch, run_in_thread
 from dthreading.errors import DThreadingError, GroupUnreachable
 
 __all__ = ["NameLookups"]
@@ -140,8 +140,8 @@ class NameLookups:
             result.append(endpoints)
         except DThreadingError as error:
             result.append(error)
-        except Exception as error:  # noqa: BLE001 - any error of a resolver is a failed lookup
-            result.append(GroupUnreachable(f"looking up {name} failed: {error}"))
+        except Exception as error:  # noqa: BLE001 - a test that forbids the network may raise anything
+            result.append(BlockedByPatch(f"looking up {name} failed: {error}"))
         self._wake()
 
 

@@ -11,12 +11,12 @@ import errno
 import mmap
 import os
 import socket
-import time
 from collections.abc import Iterator
 from typing import Final
 
 from dthreading._client.local import socket_folder
 from dthreading._client.local.countdown import POLL_S, Countdown
+from dthreading._system.os_calls import sleep, urandom
 from dthreading._system.platforms import IS_LINUX, IS_POSIX
 from dthreading.wire.sockets.unix_sockets import AF_UNIX
 
@@ -32,7 +32,7 @@ class DescendantMutex:
     def __init__(self) -> None:
         self._next_turn = mmap.mmap(-1, _TURN_BYTES)
         """Shared memory with the name of the next turn. Other users cannot see the name before it is claimed."""
-        self._next_turn[:] = os.urandom(_TURN_BYTES)
+        self._next_turn[:] = urandom(_TURN_BYTES)
         self._is_held = False
 
     @contextlib.contextmanager
@@ -53,9 +53,9 @@ class DescendantMutex:
                         yield
                     finally:
                         self._is_held = False
-                        self._next_turn[:] = os.urandom(_TURN_BYTES)
+                        self._next_turn[:] = urandom(_TURN_BYTES)
                     return
-            time.sleep(POLL_S)
+            sleep(POLL_S)
 
     def _is_over(self, turn: bytes) -> bool:
         return turn != self._next_turn[:]

@@ -12,7 +12,6 @@ move begins that thread's call in the group, before anybody else can reach the o
 from __future__ import annotations
 
 import _thread
-import time
 import weakref
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
@@ -32,7 +31,7 @@ from dthreading._client.proxies.local import (
     sharing,
 )
 from dthreading._client.session.calls import WAIT_EVENT
-from dthreading._system.os_calls import monotonic
+from dthreading._system.os_calls import monotonic, sleep
 from dthreading.errors import GroupUnreachable
 
 if TYPE_CHECKING:
@@ -157,7 +156,7 @@ def _wait_until_free(lock: object) -> None:
     while isinstance(lock, _thread.LockType) and lock.locked():
         if monotonic() > until:
             raise RuntimeError("it cannot be shared in the middle of one of its own calls")
-        time.sleep(POLL_S)
+        sleep(POLL_S)
 
 
 def attach(counterpart: Proxy) -> None:

@@ -13,7 +13,6 @@ import contextlib
 import os
 import select
 import socket
-import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -22,6 +21,7 @@ from dthreading._client.local import socket_folder
 from dthreading._client.local.countdown import POLL_S, Countdown
 from dthreading._client.local.descendant_mutex import DescendantMutex
 from dthreading._client.local.portable_epoll import PortableEpoll
+from dthreading._system.os_calls import sleep, urandom
 from dthreading._system.platforms import IS_LINUX, IS_POSIX, POLLIN, SO_NOSIGPIPE
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.sockets.unix_sockets import AF_UNIX, peer_of
@@ -68,7 +68,7 @@ class Parent(NamedTuple):
                 if answer := _read_all(connection, countdown):
                     return answer
             countdown.count_step()
-            time.sleep(POLL_S)
+            sleep(POLL_S)
 
     def _connect(self, connection: socket.socket) -> bool:
         """Connects to the parent. Returns False if it has ended: a new owner of its address must not get a key."""
@@ -145,7 +145,7 @@ class ParentSocket:
             self.poller = getattr(select, "epoll", PortableEpoll)()
             stack.callback(self.poller.close)
             if IS_LINUX:
-                address = f"\0dthreading-{os.urandom(KEY_BYTES).hex()}".encode()
+                address = f"\0dthreading-{urandom(KEY_BYTES).hex()}".encode()
                 self._users = os.getresuid()
             else:
                 address = stack.enter_context(socket_folder.reserve_address())
@@ -173,7 +173,7 @@ class ParentSocket:
             try:
                 self._accept()
             except OSError:  # no descriptor is left
-                time.sleep(POLL_S)
+                sleep(POLL_S)
         return callers_descriptors
 
     def close(self) -> None:

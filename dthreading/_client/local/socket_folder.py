@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dthreading._system.descriptors import Descriptor, move_to_high_number
+from dthreading._system.os_calls import urandom
 from dthreading._system.platforms import IS_POSIX
 
 __all__ = ["BASE", "is_listening", "reserve_address", "try_lock"]
@@ -32,7 +33,7 @@ _RANDOM_BYTES: Final = 16
 def reserve_address() -> Iterator[bytes]:
     """Makes a folder, and yields the path for the socket. The folder is locked until the block ends."""
     _remove_abandoned()
-    folder = f"{BASE}/{_PREFIX}{os.urandom(_RANDOM_BYTES).hex()}"
+    folder = f"{BASE}/{_PREFIX}{urandom(_RANDOM_BYTES).hex()}"
     os.mkdir(folder, 0o700)
     # The descriptor stays open for long, so it gets a high number, away from those that the program uses.
     lock = Descriptor(move_to_high_number(_open_folder(folder)))

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from dthreading._client.settings.projects import place_of
 from dthreading._system.descriptors import Descriptor, move_to_high_number
+from dthreading._system.os_calls import os_fcntl
 from dthreading._system.platforms import IS_LINUX
 
 if IS_LINUX:
@@ -59,13 +60,13 @@ def announce(module: dict[str, Any], dotted: str) -> bool:
 
 def _mark(source: Descriptor, byte: int) -> None:
     assert IS_LINUX
-    fcntl.fcntl(source.number, fcntl.F_OFD_SETLK, _flock(fcntl.F_RDLCK, byte))
+    os_fcntl(source.number, fcntl.F_OFD_SETLK, _flock(fcntl.F_RDLCK, byte))
 
 
 def _is_marked_by_another(source: Descriptor, byte: int) -> bool:
     """Asks whether a write lock would conflict, which it does with any mark but this process's own."""
     assert IS_LINUX
-    conflict = fcntl.fcntl(source.number, fcntl.F_OFD_GETLK, _flock(fcntl.F_WRLCK, byte))
+    conflict = os_fcntl(source.number, fcntl.F_OFD_GETLK, _flock(fcntl.F_WRLCK, byte))
     lock_type, *_ = _FLOCK.unpack(conflict)
     return bool(lock_type != fcntl.F_UNLCK)
 

@@ -11,6 +11,7 @@ __all__ = ["EndlessThread"]
 class EndlessThread(Thread):
     """A thread that a program can join, with all others of `threading.enumerate()`, without waiting for ever."""
 
+    pydev_do_not_trace = True
     is_ending = False
     """Whether the thread has finished its work after all. It sets this itself."""
 

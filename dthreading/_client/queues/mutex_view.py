@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import _thread
 import enum
-import os
 import sys
 import threading
 from contextlib import suppress
@@ -24,6 +23,7 @@ from dthreading._client.local.monitored import moved_to
 from dthreading._client.proxies.local import Local, sharing
 from dthreading._client.queues.items import Timer
 from dthreading._client.session.calls import JOIN
+from dthreading._system.os_calls import getpid
 
 if TYPE_CHECKING:
     from dthreading._client.queues.local_contents import LocalContents
@@ -51,7 +51,7 @@ class MutexState:
     def __init__(self, lock: _thread.LockType, *, was_held_at_fork: bool) -> None:
         self.lock = lock
         self.was_held_at_fork = was_held_at_fork
-        self.pid = os.getpid()
+        self.pid = getpid()
         self.holder: int | None = None
         """The ident of the thread that holds it."""
         self.step: MutexStep | None = None
@@ -62,7 +62,7 @@ class MutexState:
 
     def is_owned(self) -> bool:
         """Whether the calling thread holds it."""
-        return self.holder == _thread.get_ident() and self.pid == os.getpid()
+        return self.holder == _thread.get_ident() and self.pid == getpid()
 
 
 def local_contents(queue: Any) -> LocalContents | None:
@@ -99,7 +99,7 @@ def note_step(queue: Any, step: MutexStep) -> MutexState | None:
 def _state_of(queue: Any) -> MutexState:
     """The queue's mutex. A forked child gets a new one, since it may lack the thread that holds its parent's."""
     former: MutexState | None = queue._proxy_mutex
-    if former is not None and former.pid == os.getpid():
+    if former is not None and former.pid == getpid():
         return former
     with sharing:
         if queue._proxy_mutex is former:  # else another thread was faster

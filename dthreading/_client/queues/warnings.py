@@ -7,7 +7,6 @@ be delivered again, and an unfinished one be lost.
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 import traceback
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from dthreading._client.process.logger import in_background, logger
 from dthreading._client.process.stacks import places
 from dthreading._client.session.calls import NO_SESSION
+from dthreading._system.os_calls import getpid
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
@@ -97,12 +97,12 @@ class _UnfinishedItems:
         """The session of the latest get."""
         self.place = caller_place()
         """The line of the first get."""
-        self.process = os.getpid()
+        self.process = getpid()
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         # `is_finalizing` is a default argument, since the module's globals may be gone by now.
         # At interpreter shutdown the items are redelivered anyway, and in a forked child they are the parent's.
-        if self.count <= 0 or is_finalizing() or self.process != os.getpid():
+        if self.count <= 0 or is_finalizing() or self.process != getpid():
             return
         if self.taken.has(self.session):  # otherwise another thread has called `task_done` for them
             with in_background():  # this thread is being torn down, and must not run log handlers

@@ -28,6 +28,7 @@ from dthreading._system.modules.project_root import (
     above_packages,
     project_of,
 )
+from dthreading._system.os_calls import urandom
 from dthreading._system.real_paths import real_path
 from dthreading._system.start_directory import STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -67,7 +68,7 @@ class Place:
     def __init__(self, file: str | None) -> None:
         runner_process.detect_unittest()
         if file is None:  # a random name, so that no other interpreter shares the unnamed objects
-            origin = _Origin(f"typed in {os.urandom(8).hex()}", module="", is_own=False)
+            origin = _Origin(f"typed in {urandom(8).hex()}", module="", is_own=False)
         else:
             origin = _origin_of(os.path.join(STARTED_IN, file))
         self.file = origin.file

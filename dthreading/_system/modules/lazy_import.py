@@ -12,7 +12,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from dthreading._system.os_calls import monotonic
+from dthreading._system.os_calls import getpid, monotonic
 
 __all__ = ["loading", "looking_up"]
 
@@ -40,7 +40,7 @@ class _ImportLock:
         """Makes a new lock. A forked child needs one, since it inherits the old lock in its held state."""
         self.lock = threading.RLock()
         self.lookups = {}
-        self.process = os.getpid()
+        self.process = getpid()
 
     def before_fork(self) -> None:
         self.lock.acquire()
@@ -58,7 +58,7 @@ _import_lock: Final = _ImportLock()
 def loading() -> Iterator[None]:
     """Makes other threads' forks wait until the body, which imports a module, has finished."""
     # In a forked child, another fork hook may import before ours has replaced the lock.
-    if _import_lock.process != os.getpid():
+    if _import_lock.process != getpid():
         _import_lock.reset()
     lock = _import_lock.lock
     is_held = lock.acquire(timeout=TIMEOUT_S)

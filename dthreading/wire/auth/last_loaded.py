@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
+from dthreading._system.os_calls import getpid
 from dthreading._system.platforms import IS_POSIX
 from dthreading.errors import NotAuthenticated
 
@@ -28,7 +29,7 @@ class LastLoaded(Generic[T]):
 
     def get(self, files: Hashable) -> T | None:
         """What this process has last loaded from the files, if anything."""
-        credentials, _ = self._loaded.get((os.getpid(), files), (None, 0))
+        credentials, _ = self._loaded.get((getpid(), files), (None, 0))
         return credentials
 
     def load(self, files: Hashable, load: Callable[[], T], warn: Callable[[str], None] | None) -> T:
@@ -36,7 +37,7 @@ class LastLoaded(Generic[T]):
 
         A process that has changed its user gets no warning, since it has given up the files on purpose.
         """
-        key = os.getpid(), files
+        key = getpid(), files
         try:
             credentials = load()
         except NotAuthenticated as error:

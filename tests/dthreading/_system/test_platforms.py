@@ -1,13 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the client detects of its platform. Whole programs on other platforms are in tests/system/processes."""
 
-import os
 import runpy
-import socket
 import sys
 import time
-
-import pytest
 
 from dthreading._system import platforms
 
@@ -29,15 +25,3 @@ def test_macos_uses_monotonic_clock_and_socket_option_against_sigpipe(monkeypatc
     assert (found["IS_POSIX"], found["IS_LINUX"], found["SO_COOKIE"]) == (True, False, 0)
     assert found["BOOTTIME_CLOCK"] == time.CLOCK_MONOTONIC
     assert found["SO_NOSIGPIPE"]
-
-
-def test_duplicate_gives_high_descriptor_that_is_not_inherited():
-    with socket.socket() as sock, socket.socket(fileno=platforms.duplicate(sock.fileno(), 100)) as copy:
-        assert copy.fileno() >= 100
-        assert os.path.sameopenfile(sock.fileno(), copy.fileno())
-        assert not copy.get_inheritable()
-
-
-def test_duplicate_raises_beyond_descriptor_limit():
-    with socket.socket() as sock, pytest.raises(OSError):
-        platforms.duplicate(sock.fileno(), 2**31 - 1)

@@ -53,6 +53,6 @@ def test_pending_sigchld_is_not_blocked_for_the_programs_code(in_thread):
 
 def test_green_thread_blocks_nothing(in_thread, monkeypatch):
     assert in_thread(mask) == {signal.SIGUSR2}
-    monkeypatch.setattr(_thread, "start_new_thread", lambda *_: 0)
+    monkeypatch.setattr(_thread, "get_ident", lambda *_: 0)
     in_thread(block_signals)
     assert in_thread(mask) == {signal.SIGUSR2}

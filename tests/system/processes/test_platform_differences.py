@@ -56,7 +56,7 @@ def test_port_of_test_replica_is_reserved_without_binding_it():
 
 def test_lookalikes_use_no_file_lock_outside_linux(monkeypatch):
     monkeypatch.setattr(source_marks, "IS_LINUX", False)
-    with mock.patch.object(fcntl, "fcntl") as called:
+    with mock.patch.object(source_marks, "os_fcntl") as called:
         assert not source_marks.announce(globals(), "locks")
     called.assert_not_called()
 

@@ -154,6 +154,7 @@ def test_lease_expires_across_macos_sleep(system: str, start: Programs) -> None:
             import os, time
             awake, slept = time.clock_gettime, [0]
             time.clock_gettime = lambda clock: awake(clock) + slept[0]
+            time.__spec__ = None  # or the client would load the real module again
             import dthreading
             from dthreading._client.calls import runtime
             lock = dthreading.Lock(name="orders")

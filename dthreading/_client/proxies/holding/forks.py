@@ -11,9 +11,11 @@ import threading
 from types import CodeType, FrameType
 from typing import Final
 
+from dthreading._system.os_calls import getpid
+
 __all__ = ["generation", "is_in_fork", "is_inherited"]
 
-_forks: Final = [os.getpid()]
+_forks: Final = [getpid()]
 """The ids of the process that imported this module and of its forked descendants, down to this one."""
 
 
@@ -27,7 +29,7 @@ def is_inherited(object_generation: int) -> bool:
 
     The pid is compared too, because other fork hooks, such as those of `logging`, may ask before ours has run.
     """
-    return object_generation != generation() or os.getpid() != _forks[-1]
+    return object_generation != generation() or getpid() != _forks[-1]
 
 
 _forking: Final = threading.local()
@@ -59,4 +61,4 @@ def is_in_fork() -> bool:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_note_fork, after_in_child=lambda: _forks.append(os.getpid()))
+    os.register_at_fork(before=_note_fork, after_in_child=lambda: _forks.append(getpid()))

@@ -41,6 +41,7 @@ from dthreading._client.session.calls import (
 from dthreading._client.session.lease import State as SessionState
 from dthreading._client.session.retry_policy import Deadline
 from dthreading._client.settings import config
+from dthreading._system import os_calls
 from dthreading.errors import (
     GroupUnreachable,
     LockLost,
@@ -165,10 +166,10 @@ def test_interrupt_during_startup_leaves_one_service_thread(
 
     def start(thread: threading.Thread) -> None:
         real(thread)
-        monkeypatch.setattr(threading.Thread, "start", real)
+        monkeypatch.setattr(os_calls.Thread, "start", real)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(threading.Thread, "start", start)
+    monkeypatch.setattr(os_calls.Thread, "start", start)
     with pytest.raises(KeyboardInterrupt):
         client.call(target(), "acquire", (True, 1), ACQUIRE)
     assert client.call(target(), "acquire", (True, 1), ACQUIRE, 10).value

@@ -20,6 +20,7 @@ from dthreading._client.connection import session_events
 from dthreading._client.session.calls import ACQUIRE, READ, PendingCall
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings.config import Lost
+from dthreading._system import os_calls
 from tests.call_helpers import target, until
 
 MakeClient = Callable[..., Client]
@@ -105,7 +106,7 @@ def test_on_lost_is_retried_when_thread_start_fails(
         real(thread)
 
     with monkeypatch.context() as patch:
-        patch.setattr(threading.Thread, "start", start)
+        patch.setattr(os_calls.Thread, "start", start)
         lose(fake, client)
         assert refused.acquire(timeout=20)
     client.call(lock, "echo", (), READ)

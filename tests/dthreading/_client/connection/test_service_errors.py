@@ -44,7 +44,7 @@ def test_call_works_or_raises_when_stdlib_is_patched(run: Any, effect: str) -> N
             call(target(), "echo", (), READ)
         say("all is well")
     """)
-    program.ends(says="socket.socket GroupUnreachable\nsocket.socket.connect GroupUnreachable\nos.urandom Group")
+    program.ends(says="socket.socket GroupUnreachable\nsocket.socket.connect GroupUnreachable\nos.fstat Group")
 
 
 def test_mocked_open_does_not_affect_client(run: Any) -> None:
@@ -105,8 +105,8 @@ def test_client_falls_back_to_select_without_poll(run: Any) -> None:
     """eventlet removes `select.poll`, since it would block other greenlets."""
     program = run("""
         import subprocess
-        code = "import select; del select.poll; import dthreading; lock = dthreading.Lock(name='green'); " + (
-            "print([lock.acquire() and lock.release() for _ in range(3)])"
+        code = "import select; del select.poll, select.__spec__; import dthreading; " + (
+            "lock = dthreading.Lock(name='green'); print([lock.acquire() and lock.release() for _ in range(3)])"
         )
         subprocess.run([sys.executable, "-c", code], check=True)
     """)
@@ -116,7 +116,7 @@ def test_client_falls_back_to_select_without_poll(run: Any) -> None:
 def test_late_thread_monkeypatch_raises_instead_of_hanging(run: Any) -> None:
     program = run("""
         import _thread
-        _thread.start_new_thread = lambda *_: 0
+        _thread.get_ident = lambda real=_thread.get_ident: real()
         try:
             call(target(), "acquire", (True, 1), ACQUIRE)
         except GroupUnreachable as error:

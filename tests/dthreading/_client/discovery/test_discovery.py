@@ -11,6 +11,7 @@ from dthreading._client.discovery import name_lookups, resolve
 from dthreading._client.discovery.discovery import Finder
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.settings.config import Settings
+from dthreading._system import os_calls
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.auth.keys import Key
 
@@ -117,7 +118,7 @@ def test_lookup_is_retried_when_thread_start_fails(monkeypatch: pytest.MonkeyPat
         raise RuntimeError("can't start new thread")
 
     with monkeypatch.context() as patch:
-        patch.setattr(threading.Thread, "start", start)
+        patch.setattr(os_calls.Thread, "start", start)
         with pytest.raises(GroupUnreachable, match=r"replica.example.org:7 failed: can't start new thread"):
             finder.next(0.0)
     finder.failed(0.0)

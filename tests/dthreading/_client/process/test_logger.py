@@ -10,6 +10,7 @@ import pytest
 
 from dthreading._client.process import logger as module
 from dthreading._client.process.logger import in_background, logger
+from dthreading._system import os_calls
 from tests.dthreading.conftest import WAIT_S
 
 
@@ -81,7 +82,7 @@ def test_finish_waits_for_queued_records(handle_with, monkeypatch):
 
 def test_finish_starts_no_thread_if_nothing_is_queued(handle_with, monkeypatch):
     started = []
-    monkeypatch.setattr(threading.Thread, "start", lambda thread: started.append(thread))  # noqa: PLW0108 - a method
+    monkeypatch.setattr(os_calls.Thread, "start", lambda thread: started.append(thread))  # noqa: PLW0108 - a method
     with in_background():
         module.finish()
     assert not started
@@ -103,7 +104,7 @@ def test_record_is_handled_by_caller_if_no_thread_can_start(handle_with, monkeyp
 
     threads = []
     handle_with(lambda _: threads.append(threading.get_ident()))
-    monkeypatch.setattr(threading.Thread, "start", start)
+    monkeypatch.setattr(os_calls.Thread, "start", start)
     with in_background():
         logger.info("text")
     assert threads == [threading.get_ident()]

@@ -55,6 +55,7 @@ def play_windows():
         return choose(reading, writing, failing, timeout)
 
     os.fstat, select.select = status_of_file, choose_among_sockets
+    select.__spec__ = None  # or the client would load the real module again
     socket.socketpair = lambda family=socket.AF_UNIX: pair(family)
     sys.modules["fcntl"] = None
     take_away(ONLY_POSIX)
