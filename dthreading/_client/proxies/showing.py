@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The reads behind `repr` and `str`. An error report makes them for each variable, and must not wait for each."""
+
+import _thread
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import Any
+
+from dthreading._client.calls import runtime
+from dthreading._client.calls.client import showing_thread
+from dthreading.errors import GroupUnreachable
+
+__all__ = ["ReprInOutage", "read_to_show", "repr_of_read"]
+
+
+def read_to_show(read: Callable[..., Any], *arguments: object) -> Any:
+    """Returns `read(*arguments)`. All such reads together wait for an outage only once: see `Client._showing_s`."""
+    context = copy_context()  # so that no interrupt can leave the variable set
+    context.run(showing_thread.set, _thread.get_ident())
+    return context.run(read, *arguments)
+
+
+def repr_of_read(read: Callable[..., object], *arguments: object) -> str:
+    """The `repr` of a view, which must not raise in an outage."""
+    try:
+        return repr(read_to_show(read, *arguments))
+    except GroupUnreachable:
+        return "<unknown>"
+
+
+class ReprInOutage:
+    """Sentry's hook: `repr` once an outage is too long for a failover. Otherwise None, and Sentry reads all items."""
+
+    def __get__(self, instance: object, cls: type | None = None) -> Callable[[object], str] | None:
+        clients = [] if runtime.is_in_process() else runtime.clients.copy().values()
+        return repr if any(client.outage_s > client.settings.lease / 3 for client in clients) else None
