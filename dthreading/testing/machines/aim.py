@@ -84,6 +84,8 @@ class Aim:
 
     def watch(self, total_s: float) -> None:
         """Learns what the programs hold, until this and the earlier calls have taken `total_s` seconds."""
+        if all(map(uses_resource, self._programs())):
+            return  # a resource shows the moment between a read and a write, and no other is better
         self._sightings = {}
         deadline = time.monotonic() + total_s - self._watched_s
         while time.monotonic() < deadline and not self._ending.wait(LOOK_S):

@@ -143,6 +143,12 @@ def test_interrupted_job_is_passed_over_once(worker):
     assert worker.stops[-1][0] == following == repeated + 1
 
 
+def test_programs_with_resource_are_not_watched(worker, monkeypatch):
+    monkeypatch.setattr(aim, "uses_resource", lambda _: True)
+    nemesis_for(worker, "pause")._aim.watch(1)
+    assert worker.clock.now == 0
+
+
 def test_moment_that_never_returns_is_awaited_once_and_named(worker):
     nemesis = nemesis_for(worker, "cut")
     nemesis._aim.watch(1)
