@@ -117,3 +117,14 @@ def test_call_that_is_withdrawn_abandoned_or_overdue_is_never_sent() -> None:
     script.receive(Alive(7, 2))
     assert operations_sent(script) == []
     assert not script.session.kept_back
+
+
+def test_renewal_after_one_pause_does_not_count_for_the_next() -> None:
+    script = paused()
+    keep_back(script, new_call())
+    assert operations_sent(script) == []
+    script.receive(Alive(7, 2))
+    assert operations_sent(script) == ["put"]
+    script.now += 2 * TTL_S
+    keep_back(script, new_call())
+    assert operations_sent(script) == []

@@ -24,6 +24,7 @@ from dthreading.wire.messages import (
     Keepalive,
     Opened,
     Reply,
+    Resumed,
     Status,
     Withdraw,
 )
@@ -419,3 +420,19 @@ def test_only_an_unwaited_call_that_cannot_be_sent_begins_offline(is_connected: 
     if not is_connected:
         script.session.disconnected()
     assert submitted(script, CHANGE, unwaited=unwaited).began_offline == (unwaited and not is_connected)
+
+
+def test_caller_is_woken_when_a_call_that_was_never_sent_times_out() -> None:
+    script = opened()
+    script.session.disconnected()
+    call = script.call(target())
+    script.session.withdraw(call)
+    assert (call.completed, call.value, script.session.news) == (True, False, [call])
+
+
+def test_duplicate_of_a_resumption_sends_nothing_again() -> None:
+    script = opened()
+    script.call(target())
+    script.reconnect()
+    script.receive(Resumed(7))
+    assert script.sent() == []

@@ -11,6 +11,7 @@ from dthreading._client.session.calls import (
     PendingCall,
 )
 from dthreading._client.session.retry_policy import (
+    RECHECKS_PER_TIMEOUT,
     Deadline,
     NextStep,
     give_up,
@@ -148,3 +149,9 @@ def test_deadline_of_read_starts_again_after_a_suspension():
 
 def test_deadline_of_a_call_that_parks_is_never_extended():
     assert Deadline(10.0, 2.0, 100.0).plan_wait(call_in("parked", "ACQUIRE"), 200.0, starved_s=500.0) == -190.0
+
+
+def test_starved_process_waits_no_longer_than_its_extension_or_the_next_check() -> None:
+    deadline, read = Deadline(10.0, 0.0, 100.0), call_in("sent", "READ")
+    assert deadline.plan_wait(read, 111.0, starved_s=1.125) == 0.125
+    assert deadline.plan_wait(read, 111.0, starved_s=50.0) == 10.0 / RECHECKS_PER_TIMEOUT

@@ -201,3 +201,10 @@ def test_title_omits_other_namespaces_and_long_names(bench):
     get_first(y, attach(x.client, "secret", namespace="other"), x, y, long)
     (shown,) = bench.machine.describe("locks", ("x",))
     assert [waiter["operation"] for waiter in shown["waiters"]] == ["task_from('y', 'x', 2 not shown)"]
+
+
+def test_one_queue_and_the_largest_number_of_queues_are_accepted(bench):
+    queues = queues_of(bench, [f"q{number}" for number in range(QUEUES_MAX)])
+    for waited in queues[-1:], queues:
+        queues[-1].put(False, b"item")
+        assert get_first(*waited).outcome() == answer(b"item", len(waited) - 1)
