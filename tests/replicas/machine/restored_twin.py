@@ -25,6 +25,7 @@ from typing import Any, Final
 import pytest
 
 from replicas.machine.core import Effects, Machine
+from replicas.objects.kinds.expiry import Expiry
 from replicas.objects.registry import GONE
 from replicas.paxos.values import EntryKind
 from tests.replicas.machine.harness import Bench
@@ -46,7 +47,7 @@ _LOCAL: Final = {
     "Replicated.stored", "QueueContents.stored", "Registry._putters", "NamespaceUsage.putters", "LargeItem.putter",
     "PartialChange.writer",
     # Hints that save work.
-    "Getters._unchecked", "Sorted._serial_bound",
+    "Getters._unchecked", "Sorted._serial_bound", "Replicated.may_defer",
 }  # fmt: skip
 """The fields that are no part of the replicated state."""
 
@@ -103,8 +104,7 @@ def different_fields(machine: Machine, twin: Machine) -> set[str]:
         if own is other or getattr(own, "fault", None) is GONE:  # snapshots omit a deleted object
             continue
         if isinstance(own, _PLAIN) or isinstance(other, _PLAIN):
-            # Some containers are None until they are needed.
-            if own != other and not ({} in (own, other) and None in (own, other)):
+            if own != other and not (_is_absent(own) and _is_absent(other)):
                 different.add(field)
         elif not _have_same_shape(own, other):
             different.add(field)
@@ -112,6 +112,11 @@ def different_fields(machine: Machine, twin: Machine) -> set[str]:
             seen.add(id(own))
             pairs += _parts_of(field, own, other)
     return different
+
+
+def _is_absent(value: Any) -> bool:
+    """Some containers are None until they are needed, and may stay when they are empty again."""
+    return value is None or value == {} or (isinstance(value, Expiry) and value.alarm_us is None)
 
 
 def _have_same_shape(own: Any, other: Any) -> bool:
