@@ -111,9 +111,8 @@ QUERIES: Final = {
     "members.add": QueryRow(Answerer.MEMBERS, _NEWCOMER, Repeat.WITH_TICKET),
     "members.replace": QueryRow(Answerer.MEMBERS, {"old_member": str, **_NEWCOMER}, Repeat.WITH_TICKET),
     "members.join": QueryRow(Answerer.MEMBERS, {**_NEWCOMER, "old_member": str, "claimed_id": int}, Repeat.SAFE),
-    "members.remove": QueryRow(
-        Answerer.MEMBERS, {"member": str}, Repeat.SAFE
-    ),  # if it names an id, as the command does
+    # A copy is safe only if the member is given by its id, as the command does.
+    "members.remove": QueryRow(Answerer.MEMBERS, {"member": str}, Repeat.SAFE),
     "members.transfer": QueryRow(Answerer.MEMBERS, {"member": str, "former_leader": int}, Repeat.SAFE),
     "objects.list": QueryRow(Answerer.CLASSES, needs_leader=True),
     "objects.constants": QueryRow(Answerer.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True),
