@@ -116,3 +116,10 @@ def test_former_class_of_a_removed_one_goes_with_the_next_change_once_its_object
         bench.do(Define("n", 1, program("pass", name), replaces=False))
         assert len(bench.machine.classes.former) == former
         bench.do(Delete("n", "cart"))
+
+
+def test_object_whose_class_is_replaced_no_longer_counts_as_attached() -> None:
+    """Otherwise it would never be dropped as unused."""
+    bench, _ = with_cart()
+    define(bench, 2, "LIMIT = 2")
+    assert bench.object("cart").attached == 0

@@ -11,7 +11,7 @@ from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Delete
 from replicas.objects import fence_floors
-from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, DiscardedStates, fence_floor
+from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, DiscardedStates, election_floor, fence_floor
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
 from tests.replicas.classes.harness import Led
 from tests.scale import SCALE
@@ -148,3 +148,9 @@ def test_discarded_state_does_not_make_other_elections_skip_terms():
     discarded = DiscardedStates()
     discarded.add("n", "first")
     assert (discarded.may_include("n", "first"), discarded.may_include("n", "second")) == (True, False)
+
+
+def test_floor_of_elections_counts_slots_until_fences_follow_the_clock() -> None:
+    now_s = 1_800_000_000
+    assert election_floor(7, 100, now_s * 1000) == 107
+    assert election_floor(now_s * FENCES_PER_S, 100, now_s * 1000) == 2 * now_s * FENCES_PER_S

@@ -174,3 +174,17 @@ def test_call_with_invalid_arguments_reaches_no_worker(
 ) -> None:
     boxes.send(boxes.at, 1, wire.Call(boxes.session, 0, 1, 1, operation, arguments, False))
     assert (boxes.hand(), boxes.answers()) == ([], {0: code})
+
+
+def test_next_leader_runs_a_timer_without_a_call_and_gives_its_state_a_new_name(boxes: Boxes) -> None:
+    """Equal names would let a late entry of one leader continue from a state of the other."""
+    boxes.call(0, "call", "ring_in", 1.0)
+    boxes.run()
+    first = boxes.at
+    before = boxes.replicas[first].machine.registry.find("test", "x").state
+    boxes.replicas[first].hand_over()
+    run_for(boxes, 1_500)
+    machine = boxes.replicas[boxes.leader()].machine
+    box = machine.registry.find("test", "x")
+    assert (boxes.leader() != first, box.due_ms) == (True, None)
+    assert box.state[:2] == machine.ballot_in_force != before[:2]

@@ -14,11 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from replicas.storage import Storage, StorageFailed, StorageLocked, StorageRefused, direct
+from replicas.storage import JournalMark, Storage, StorageFailed, StorageLocked, StorageRefused, direct
 from replicas.storage import disk as real
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR
+from replicas.storage.journal import KEY_BYTES
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.replicas.storage.harness import INCARNATION, Run, accepted, header, take_snapshot, view_of
 
@@ -343,3 +344,16 @@ def test_new_files_belong_to_the_owner_of_the_directory(tmp_path: Path, monkeypa
     directory.open("new").close()
     directory.close()
     assert sorted(given) == sorted(path.stat().st_ino for path in tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("closes_journal", [False, True])
+def test_storage_with_a_journal_leaks_no_files(tmp_path: Path, closes_journal: bool) -> None:
+    before = len(list(Path("/dev/fd").iterdir()))
+    storage = open_directory(tmp_path)
+    storage.format(INCARNATION)
+    assert storage.write_journal([accepted(1)], JournalMark(b"k" * KEY_BYTES, fence_limit=100))
+    storage.sync([accepted(1)])
+    if closes_journal:
+        storage.close_journal()
+    storage.close()
+    assert len(list(Path("/dev/fd").iterdir())) <= before

@@ -190,3 +190,11 @@ def test_unwaited_call_is_behind_a_backlog_that_is_no_upload() -> None:
     assert not script.session.may_be_behind_uploads()
     script.session.disconnected()
     assert not script.session.may_be_behind_uploads()
+
+
+def test_upload_that_is_being_undone_is_still_in_the_way() -> None:
+    script = with_item()
+    script.call(JOBS, "qsize", policy=READ)  # it takes the call slot of the get
+    script.session.abandon(upload(script))
+    script.sent()
+    assert script.session.may_be_behind_uploads()

@@ -171,3 +171,13 @@ def test_handles_that_a_quota_has_refused_are_forgotten_oldest_first(monkeypatch
         group.send(leader, CONNECTION, attach(session, handle, "test")._replace(name=str(handle)))
     assert list(group.replicas[leader].clients.link(CONNECTION).forbidden) == [4, 5]
     assert CONNECTION not in group.disconnected
+
+
+@pytest.mark.parametrize(("operation", "arguments"), [(DELETE, (1, 2)), (DELETE, ()), ("no such operation", ())])
+def test_invalid_call_is_refused_without_an_entry_at_the_newest_version(operation: str, arguments: tuple) -> None:
+    group = Group(1, version=MACHINE_VERSION)
+    session = group.open(group.leader(), CONNECTION)
+    applied = group.replicas[1].machine.applied
+    group.send(1, CONNECTION, wire.Call(session, 0, 1, NO_HANDLE, operation, arguments, False))
+    assert [reply.status for reply in group.replies(CONNECTION)] == [wire.Status.ERROR]
+    assert group.replicas[1].machine.applied == applied

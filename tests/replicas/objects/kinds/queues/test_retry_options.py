@@ -170,3 +170,12 @@ def test_only_the_latest_replaced_options_are_remembered(monkeypatch: pytest.Mon
     assert deployment.in_force == (4,)
     deployment.open("a", 1)
     assert deployment.in_force == (1,)
+
+
+def test_older_client_does_not_change_them_for_a_named_queue() -> None:
+    """Its handle has no flags, and it sends defaults as if the program had given them."""
+    deployment = Deployment()
+    deployment.open("new", 3)
+    with pytest.raises(ObjectMismatch):
+        deployment.open("old", 5, flags=0)
+    assert deployment.in_force == (3,)
