@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.faults.sim.group.plan import CLASSES_EVERY, CLASSES_FIRST
-from tests.faults.sim.runner import DRAWN, run_group
+from tests.faults.sim.runner import DRAWN, Options, run_group
 from tests.faults.sim.scenarios import deploys
 
 MET = (
@@ -52,3 +54,8 @@ def test_only_some_seeds_have_user_classes() -> None:
     assert len(having) >= 10
     assert {seed % CLASSES_EVERY for seed in having} == {CLASSES_FIRST % CLASSES_EVERY}
     assert min(having) == CLASSES_FIRST
+
+
+@pytest.mark.deep
+def test_waiting_read_is_refused_when_its_class_is_replaced() -> None:
+    run_group(2500000000, Options("deploys"))
