@@ -211,6 +211,8 @@ class CallChecker:
         decided = self.calls.get(name)
         if ask.operation == DELETE:
             assert decided is not None, f"{ask} was answered, and is not in the log"
+        elif decided is None and call.status == Status.ERROR and self._is_handle_refused(ask, session, value):
+            return False
         elif decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
             self._read(ask, value, since)
             return False
@@ -234,6 +236,12 @@ class CallChecker:
             lock = ask.others[0]
             self._believe((lock.namespace, lock.name), Belief(client, session, ask.arguments[1], call))
         return True
+
+    def _is_handle_refused(self, ask: Ask, session: ClientSession, error: str) -> bool:
+        """Return whether the log has left this error on a read's handle, which may happen while the read waits."""
+        known = self.reference.sessions.get(session.id)
+        is_read = ask.operation in MODELS[ask.target.kind].reads
+        return is_read and known is not None and known.handles.get(session.handles.get(ask.target)) == error
 
     def _read(self, ask: Ask, value: Any, since: int) -> None:
         """Check that a read which bypassed the log saw a state that was current at some time during the call."""
