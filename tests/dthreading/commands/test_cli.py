@@ -100,6 +100,7 @@ def start_in_shell(script: str, words: str, cluster: Cluster, **options: object)
     [
         ("lock --no-wait orders -- true", "2>/dev/full", 75),
         ("lock --no-wait orders -- true", "2>&-", 75),
+        ("lock free -- missing-\udcff", "2>&-", 127),  # the message has a byte that is not UTF-8
         ("stauts", "2>/dev/full", 2),
         ("up missing.toml", "2>/dev/full", 2),
     ],
@@ -137,7 +138,7 @@ def test_worker_with_a_full_log_runs_calls_and_exits_with_0(busy: Cluster) -> No
     assert worker.returncode == 0
 
 
-@pytest.mark.parametrize(("name", "code"), [("SIGTERM", 143), ("SIGHUP", 129)])
+@pytest.mark.parametrize(("name", "code"), [("SIGTERM", -15), ("SIGHUP", -1)])
 def test_backup_that_a_signal_ends_leaves_no_file(name: str, code: int, busy: Cluster, tmp_path: Path) -> None:
     program = f"""
 import signal

@@ -142,6 +142,19 @@ def test_time_limit_kills_other_groups_of_the_call_and_spares_earlier_servers(tm
     os.kill(pids["served"], signal.SIGKILL)
 
 
+def test_time_limit_spares_an_earlier_server_that_has_replaced_its_process(tmp_path):
+    """None of the processes from before the second call is left, but their group is."""
+    os.mkfifo(tmp_path / "request")
+    server = "(read line < request; sleep 600 & echo $! > server) &"
+    with Executor(1, time_limit=5) as pool:
+        pool.submit(functions.run_script, server, tmp_path).result()
+        with pytest.raises(TimeLimitExceeded):
+            pool.submit(functions.run_script, "echo > request; sleep 600", tmp_path).result()
+    pid = int((tmp_path / "server").read_text())
+    assert state_of(pid) not in {"", "Z"}
+    os.kill(pid, signal.SIGKILL)
+
+
 def test_map_with_buffersize_reads_ahead_only_so_far_and_keeps_nothing(pool):
     alive, read = weakref.WeakSet(), itertools.count()
 

@@ -7,8 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from replicas.daemon.disk.directory_contents import read_directory
+from replicas.daemon.process.exits import FatalError
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import TIMEOUT_S
+
+RESTORE = [sys.executable, "-m", "replicas.cli", "--restore", "-", "--data-dir"]
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +27,7 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> bytes:
 
 
 def restore(backup: bytes, folder: Path) -> subprocess.CompletedProcess[bytes]:
-    command = [sys.executable, "-m", "replicas.cli", "--restore", "-", "--data-dir", str(folder)]
+    command = [*RESTORE, str(folder)]
     return subprocess.run(command, input=backup, cwd=ROOT, capture_output=True, timeout=TIMEOUT_S, check=False)
 
 
@@ -33,9 +37,36 @@ def test_restore_reads_standard_input(backup: bytes, tmp_path: Path) -> None:
     assert b"restored: 1 objects" in done.stdout
 
 
-@pytest.mark.parametrize(("end", "reason"), [(0, b"is no backup"), (-1, b"is damaged or cut short")])
-def test_restore_refuses_incomplete_input(backup: bytes, tmp_path: Path, end: int, reason: bytes) -> None:
-    done = restore(backup[:end], tmp_path / "new")
+def assert_is_unfinished(folder: Path) -> None:
+    with pytest.raises(FatalError, match="has not finished"):
+        read_directory(folder, include_unchosen=False)
+
+
+def test_restore_of_empty_input_leaves_no_folder(tmp_path: Path) -> None:
+    done = restore(b"", tmp_path / "parent" / "new")
     assert done.returncode == 2
-    assert b"standard input " + reason in done.stderr
-    assert not (tmp_path / "new").exists()
+    assert b"standard input is no backup" in done.stderr
+    assert not list(tmp_path.iterdir())
+
+
+def test_restore_of_empty_input_leaves_an_existing_folder_empty(tmp_path: Path) -> None:
+    assert restore(b"", tmp_path).returncode == 2
+    assert not list(tmp_path.iterdir())
+
+
+def test_restore_of_incomplete_input_is_unfinished_until_it_is_repeated(backup: bytes, tmp_path: Path) -> None:
+    done = restore(backup[:-1], tmp_path)
+    assert done.returncode == 2
+    assert b"standard input is damaged or cut short" in done.stderr
+    assert restore(b"", tmp_path).returncode == 2  # a refusal keeps the mark of an earlier restore
+    assert_is_unfinished(tmp_path)
+    assert restore(backup, tmp_path).returncode == 0
+    assert len(read_directory(tmp_path, include_unchosen=False).machine.registry.objects) == 1
+
+
+def test_restore_that_is_killed_while_it_reads_is_unfinished(backup: bytes, tmp_path: Path) -> None:
+    with subprocess.Popen([*RESTORE, str(tmp_path / "new")], stdin=subprocess.PIPE, cwd=ROOT) as process:
+        process.stdin.write(backup)  # more than the pipe holds, so the restore has begun to read
+        process.stdin.flush()
+        process.kill()
+    assert_is_unfinished(tmp_path / "new")
