@@ -26,7 +26,7 @@ class _LossyStream(io.TextIOWrapper):
 def ignore_stderr_failures() -> None:
     """Makes `sys.stderr` drop what it cannot write. Text left in a buffer would change the exit code to 120."""
     if (stream := sys.stderr) is None:  # it is closed, and `print` would use standard output instead
-        sys.stderr = open(os.devnull, "w")  # noqa: PTH123, SIM115
+        sys.stderr = open(os.devnull, "w", errors="ignore")  # noqa: PTH123, SIM115
     elif isinstance(stream, io.TextIOWrapper) and stream is sys.__stderr__:
         unbuffered: Any = getattr(stream.buffer, "raw", stream.buffer)
         sys.stderr = _LossyStream(unbuffered, stream.encoding, stream.errors, line_buffering=True)
