@@ -12,6 +12,7 @@ import os
 import select
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
@@ -24,6 +25,9 @@ __all__ = ["Watchdog"]
 
 SCAN_MS: Final = 200
 """How often the descendants are listed. A younger one is missed if it is an orphan when the parent dies."""
+
+SCAN_CPU_SHARE_MAX: Final = 0.02
+"""Lists are made less often if they would take more of a CPU than this, as for a command with hundreds of threads."""
 
 
 class Watchdog:
@@ -91,21 +95,25 @@ def _collect_pids(descriptor: int, parent: int, unrelated: set[int]) -> list[int
     # Each process is identified at once, since its pid may be given to another one later.
     by_pid: dict[int, processes.Process | None] = {}
     seen: set[processes.Process] = set()
+    pause_ms: float = SCAN_MS
     poller = select.poll()
     poller.register(descriptor, select.POLLIN)
     with os.fdopen(descriptor, "rb", buffering=0) as pipe:
         for pid in map(int, pipe):  # the first is that of the command
             by_pid[pid] = processes.find(pid)
-            while not poller.poll(SCAN_MS):
+            while not poller.poll(pause_ms):
+                began_s = time.process_time()
                 seen = {process for process in seen if processes.is_alive(str(process))}
                 seen.update(filter(None, map(processes.find, _descendants(parent, unrelated))))
-    by_pid |= {process.pid: process for process in seen if processes.session_of(process.pid) == os.getsid(0)}
+                pause_ms = max(SCAN_MS, 1000 * (time.process_time() - began_s) / SCAN_CPU_SHARE_MAX)
+    own_session = os.getsid(0)  # a daemon has left it
+    by_pid |= {process.pid: process for process in seen if processes.session_of(process.pid) == own_session}
     # A process that `find` did not show is kept, since some systems do not list their processes.
     return [pid for pid, process in by_pid.items() if process is None or processes.is_alive(str(process))]
 
 
 def _descendants(parent: int, unrelated: set[int]) -> Iterator[int]:
-    """Unlike `process_tree`, it does not read all processes, so it is cheap enough to poll. Only Linux shows any."""
+    """The descendants, on Linux only. Unlike `process_tree`, this does not read all processes, so it can be polled."""
     with contextlib.suppress(OSError):  # the process or one of its threads has just exited
         for file in Path(f"/proc/{parent}/task").glob("*/children"):
             for child in set(map(int, file.read_bytes().split())) - unrelated:
