@@ -23,7 +23,7 @@ from typing import BinaryIO, Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack, unpack
 
-__all__ = ["CHECKSUM_BYTES", "PART_BYTES", "Backup", "BackupChecker", "sealed"]
+__all__ = ["CHECKSUM_BYTES", "PART_BYTES", "Backup", "BackupChecker", "BackupDamaged", "sealed"]
 
 _MAGIC: Final = b"dthreading backup "
 _HEADER: Final = _MAGIC + b"1\n"
@@ -31,6 +31,10 @@ _LENGTH_BYTES: Final = 4
 CHECKSUM_BYTES: Final = 32
 PART_BYTES: Final = 1024 * 1024
 """The size of one read, or of one answer: a sixteenth of the largest frame."""
+
+
+class BackupDamaged(ProtocolError):
+    """The input begins as a backup, but its checksum does not match."""
 
 
 class BackupChecker:
@@ -109,7 +113,7 @@ class Backup(NamedTuple):
             while part := file.read(PART_BYTES):
                 checker.update(part)
             if not checker.is_whole:
-                raise ProtocolError(f"{name} is damaged or cut short: its checksum does not match its contents")
+                raise BackupDamaged(f"{name} is damaged or cut short: its checksum does not match its contents")
             metadata_end = checker.size - CHECKSUM_BYTES - _LENGTH_BYTES
             file.seek(metadata_end)
             length = int.from_bytes(file.read(_LENGTH_BYTES), "big")
