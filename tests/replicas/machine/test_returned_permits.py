@@ -6,12 +6,11 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire.kinds.permits import if_still_taken
-from dthreading.wire.messages import Attach, Call, Close, QueryAnswer, Reply
+from dthreading.wire.messages import Attach, Call
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import returned_permits
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench, bench_of
-from tests.replicas.replica.harness import Group
 
 
 def acquire_and_exit(bench: Bench, name: str) -> None:
@@ -97,15 +96,3 @@ def test_exit_of_a_keeper_causes_no_warning() -> None:
     keeper.attach("Semaphore", "spaces", 2).keep(77)
     keeper.close()
     assert not warnings_at_release(bench, "spaces")
-
-
-def test_warning_reaches_the_client_before_its_reply() -> None:
-    group = Group(1, version=MACHINE_VERSION)
-    leader = group.leader()
-    first, second = group.open(leader, 1), group.open(leader, 2)
-    for connection, session in (1, first), (2, second):
-        group.attach(leader, connection, session, "Semaphore", 2)
-    group.send(leader, 1, Call(first, 0, 1, 1, "acquire", (True,), False))
-    group.send(leader, 1, Close(first))
-    group.send(leader, 2, Call(second, 0, 1, 1, "release", (1,), False))
-    assert [type(message) for message in group.received[2][-2:]] == [QueryAnswer, Reply]

@@ -214,3 +214,12 @@ def test_voter_with_slow_disk_replaces_candidate_that_has_led_without_delay() ->
     paxos.step(1, Accept(Ballot(1, 1), base=1, first=1, kinds=b"", values=(), commit=0, chain=paxos.chain, heartbeat=1))
     pass_time(paxos, TIMING.election_ms)
     assert grants_pre_vote(paxos)
+
+
+def test_later_syncs_do_not_renew_the_wait_for_a_candidate() -> None:
+    """That wait would delay the next election."""
+    bench = led_by_first()
+    deadline_ms = bench[2]._election.candidate_deadline_ms
+    bench.propose(1, b"a")
+    bench.run(200)
+    assert bench[2]._election.candidate_deadline_ms == deadline_ms
