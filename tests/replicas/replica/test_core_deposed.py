@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from dthreading.wire import messages as wire
 from dthreading.wire.versions import MACHINE_VERSION
 from tests.replicas.replica.harness import Group
+from tests.replicas.replica.test_executor import Boxes
 
 
 def test_read_that_the_old_leader_could_not_confirm_is_answered_through_the_new_one() -> None:
@@ -22,3 +25,15 @@ def test_read_that_the_old_leader_could_not_confirm_is_answered_through_the_new_
     group.cut.clear()
     group.pass_ms(500)
     assert [reply.value for reply in group.replies(1)] == [False]
+
+
+def test_read_that_a_worker_of_the_old_leader_has_is_answered_through_the_new_one(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "look", "all")
+    boxes.replicas[boxes.at].hand_over()
+    boxes.pass_ms(1_000)
+    assert boxes.leader() != boxes.at
+    assert not list(boxes.replicas[boxes.at]._executor._workers.loaded_runs())
+    boxes.run()
+    boxes.pass_ms(100)
+    assert boxes.answers() == {0: []}

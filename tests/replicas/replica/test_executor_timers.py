@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.classes.worker_messages import AT, LEFT, MAKING, WorkerFailed
+from replicas.machine.log_commands import Forget
 from replicas.replica import executor, worker_pool
 from replicas.replica.executor import RECHECK_MS
 from tests.replicas.replica.test_executor import DATA, Boxes
@@ -188,3 +190,29 @@ def test_next_leader_runs_a_timer_without_a_call_and_gives_its_state_a_new_name(
     box = machine.registry.find("test", "x")
     assert (boxes.leader() != first, box.due_ms) == (True, None)
     assert box.state[:2] == machine.ballot_in_force != before[:2]
+
+
+def test_objects_are_loaded_again_only_when_the_floor_of_fences_leaps(boxes: Boxes) -> None:
+    """A loaded election would go on counting from its former fences."""
+    boxes.call(0, "call", "wait")
+    boxes.run()
+    replica, before = boxes.replicas[boxes.at], loaded(boxes)
+    replica._executor.start_leading(replica.machine)
+    assert loaded(boxes) == before
+    replica.machine.limits = replace(replica.machine.limits, fence_floor=10**13)
+    replica._executor.start_leading(replica.machine)
+    after = loaded(boxes)
+    assert after.keys() == before.keys()
+    assert after != before
+    replica._executor.start_leading(replica.machine)
+    assert loaded(boxes) == after
+
+
+def test_timer_of_an_object_without_its_class_does_not_keep_the_leader_awake(boxes: Boxes) -> None:
+    boxes.call(0, "call", "ring_in", 0.2)
+    boxes.run()
+    replica = boxes.replicas[boxes.at]
+    replica.submit_own(Forget("test", boxes.made_of[0]))
+    run_for(boxes, 500)
+    assert replica.wake_ms > boxes.now_ms
+    assert all(run.due_ms is None for run in replica._executor._runs.values())

@@ -82,3 +82,9 @@ def test_final_reply_racing_with_early_reply_frees_call_slot(
     assert (call.completed, call.status) == (True, Status.OK)
     script.session.finish(call)
     assert (script.session.lent(), script.session.unconfirmed) == (0, [])
+
+
+def test_early_release_is_unconfirmed_until_its_final_answer() -> None:
+    script = opened()
+    script.session.finish(released(script))
+    assert [call.operation for call in script.session.unconfirmed] == ["release"]
