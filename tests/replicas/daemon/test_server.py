@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import resource
 import signal
@@ -368,3 +369,10 @@ def test_leader_whose_disk_hangs_sends_its_clients_on_once_it_has_a_successor(
     daemon.log.add(0, [], [(2, None)])
     daemon._run_once()
     assert move_on.called == moves
+
+
+def test_log_filter_leaves_a_record_with_wrong_arguments_to_the_handler() -> None:
+    """The handler reports the mistake. An error in the filter would be raised in the code that logs."""
+    record = logging.makeLogRecord({"msg": "replica %d", "args": (None,)})
+    assert server.Daemon.add_servers_to_record(mock.Mock(), record)
+    assert (record.msg, record.args) == ("replica %d", (None,))

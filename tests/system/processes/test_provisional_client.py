@@ -142,6 +142,19 @@ def test_first_use_after_deletion_works_in_a_group_that_was_set_up_anew(cluster,
     program.ends(says=("True",), complains=None)
 
 
+def test_settings_of_a_deletion_outlast_a_local_group(start):
+    source = """
+        from dthreading.testing import local
+
+        threading.configure(servers=os.environ["DTHREADING_SERVERS"])
+        threading.delete("jobs")
+        with local.group():
+            threading.Event(name="done").set()
+        assert not runtime.bind().embedded
+    """
+    start(source).ends()
+
+
 def test_outage_does_not_end_a_process_that_has_only_deleted(cluster, start):
     source = """
         threading.configure(on_lost="exit", lease=4)

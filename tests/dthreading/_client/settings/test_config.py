@@ -168,6 +168,15 @@ def test_addresses_of_another_type_raise_type_error_that_names_the_argument(valu
         dthreading.Group(value)
 
 
+def test_servers_may_be_a_sequence_that_has_only_getitem() -> None:
+    class Servers:
+        def __getitem__(self, index: int) -> str:
+            return ("a:1", "b:1")[index]
+
+    config.configure(servers=Servers())  # type: ignore[arg-type]
+    assert config.current().servers == ("a:1", "b:1")
+
+
 def test_invalid_on_lost_raises() -> None:
     with pytest.raises(ValueError, match="neither a callable"):
         config.configure(on_lost="panic")
