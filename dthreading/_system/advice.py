@@ -27,7 +27,7 @@ _COMMAND: Final = rf"(?<=`)dthreading (?P<subcommand>{'|'.join(_CHANGING + _READ
 _USERS_NAME: Final = r"""(?<!\w)(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
 """A name as `repr` shows it. A command in there is the user's text."""
 _UNQUOTED_ADDRESS: Final = r"""(dthreading members (?:add|replace \d+) )((?:\[|unix:)[^'"]*)"""
-"""A leader's refusal has such a command. Its text is the same in all releases."""
+"""A command in a leader's reply, with an IPv6 address or a path. Leaders of all releases leave that unquoted."""
 
 
 def command_line(subcommand: str, *arguments: object, options: Options = ()) -> str:
@@ -48,10 +48,11 @@ def with_options(text: str, options: Options, *, for_changes: Options = ()) -> s
     """
 
     def completed(found: re.Match[str]) -> str:
-        if found["subcommand"] is None:
+        if found["subcommand"] is None:  # a user's name
             return found[0]
         command = found[0]
-        if " --servers " not in command and (reply := re.fullmatch(_UNQUOTED_ADDRESS, command)):
+        is_completed = " --servers " in command  # then its address is quoted already
+        if not is_completed and (reply := re.fullmatch(_UNQUOTED_ADDRESS, command)):
             command = reply[1] + quoted(reply[2])
         words = re.findall(_WORD, command)
         end = words.index("--") if "--" in words else len(words)

@@ -33,25 +33,25 @@ class ProvisionalClient(Client):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings._replace(on_lost=None))
-        self._users: set[object] = set()
+        self._deletions: set[object] = set()  # a token for each that is inside `kept_open`
         self._has_handed_over = False
 
     @contextmanager
     def kept_open(self) -> Iterator[None]:
         """Encloses a deletion, so that a hand-over in another thread does not close the client meanwhile."""
-        user = object()
+        token = object()
         try:
-            self._users.add(user)
+            self._deletions.add(token)
             yield
         finally:
-            self._users.discard(user)
+            self._deletions.discard(token)
             self._close_if_finished()
 
     def successor(self, settings: Settings) -> Client:
         """A client with these settings, whose calls follow this one's. It has no effect until its first call.
 
-        Its callers wait for the hand-over as for a group that has yet to answer, with their own timeouts. This client
-        is not used further if it has lost its connection, since its group may have been replaced.
+        It is this client if that has these settings and is connected. Without a connection, its group may have been
+        replaced. A new client's callers wait for the hand-over as for a slow group, with their own timeouts.
         """
         is_connected = self.service.dialer.link is not None and not self.closed
         can_connect_anew = not sys.is_finalizing()  # that needs imports
@@ -74,10 +74,10 @@ class ProvisionalClient(Client):
 
     def _is_busy(self) -> bool:
         if self.service.is_behind():
-            return not self.closed
+            return not self.closed  # a closed client never catches up
         session = self.service.session
         return session is not None and not session.over and bool(session.in_flight() or session.pending)
 
     def _close_if_finished(self) -> None:
-        if self._has_handed_over and not self._users:
+        if self._has_handed_over and not self._deletions:
             self.close()

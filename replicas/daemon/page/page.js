@@ -110,7 +110,8 @@ function stuckCard(object) {
 
 const letter = (index) => h("span.letter", String.fromCharCode(97 + index));
 
-function deadlock({ size, waits }, command) {
+/** A replica of an earlier release sends no command. */
+function deadlock({ size, waits }, command = "dthreading release --force") {
   const wait = (one, index) => h("li", letter(index), h("div",
     h("p", one.operation ? [program(one), " waits at ", named(one)] : "One of another namespace waits",
       " for ", one.waits_for.length ? one.waits_for.map(letter) : "one that is not listed"),
