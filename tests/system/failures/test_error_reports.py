@@ -37,7 +37,8 @@ from dthreading.objects import replicated
 
 @replicated
 class Basket(dict):
-    pass
+    def label(self, name, text):
+        setattr(self, name, text)
 """
 
 SHOWS = """
@@ -60,6 +61,7 @@ SHOWS = """
         for one in printed:
             with contextlib.suppress(threading.GroupUnreachable):
                 say(one)
+            assert not hasattr(one, "awehoi234_wdfjwljet234_234wdfoijsdfmmnxpi492")  # rich asks this before `repr`
     client.SAME_REPORT_S, client.SHOWING_S_MIN = 0, 600
     say("reported")
     told()

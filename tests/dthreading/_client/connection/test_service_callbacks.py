@@ -6,11 +6,13 @@ There is only one service thread. If it dies or drops a call, a caller waits for
 
 from __future__ import annotations
 
+import functools
 import logging
 import queue
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest import mock
 
 import pytest
 from client_fake import Fake
@@ -112,6 +114,30 @@ def test_on_lost_is_retried_when_thread_start_fails(
     client.call(lock, "echo", (), READ)
     assert reports.get(timeout=20).session == number
     assert reports.empty()
+
+
+@pytest.mark.parametrize("is_wrapper", [True, False], ids=["wrapper", "mock"])
+def test_on_lost_goes_through_wrapper_of_thread_start_but_not_mock(
+    fake: Fake, make_client: MakeClient, is_wrapper: bool
+) -> None:
+    """Sentry wraps `Thread.start` to report a thread's exception, and may do so after our import."""
+    names: queue.SimpleQueue[str] = queue.SimpleQueue()
+    client = make_client(fake, on_lost=lambda _: names.put(threading.current_thread().name))
+    client.call(target(), "echo", (), READ)
+    real = threading.Thread.start
+
+    @functools.wraps(real)
+    def wrapper(thread: threading.Thread) -> None:
+        thread.name = "wrapped"
+        real(thread)
+
+    def mocked(thread: threading.Thread) -> None:
+        if thread.name != "dthreading-on-lost":  # the fake group needs its threads
+            real(thread)
+
+    with mock.patch.object(threading.Thread, "start", wrapper if is_wrapper else mocked):
+        lose(fake, client)
+        assert names.get(timeout=20) == ("wrapped" if is_wrapper else "dthreading-on-lost")
 
 
 def test_log_handler_that_calls_group_does_not_deadlock(fake: Fake, client: Client) -> None:
