@@ -4,13 +4,16 @@
 import _thread
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Any
+from typing import Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.calls.client import showing_thread
 from dthreading.errors import GroupUnreachable
 
-__all__ = ["ReprInOutage", "read_to_show", "repr_of_read"]
+__all__ = ["RICH_PROBE", "ReprInOutage", "read_to_show", "repr_of_read"]
+
+RICH_PROBE: Final = "awehoi234_wdfjwljet234_234wdfoijsdfmmnxpi492"
+"""The attribute that rich asks of each object before `repr`, to detect a catch-all `__getattr__`. It is never read."""
 
 
 def read_to_show(read: Callable[..., Any], *arguments: object) -> Any:
