@@ -126,3 +126,29 @@ except dthreading.GroupUnreachable as error:
 )
 def test_gevent_with_one_module_unpatched_works_or_is_refused(start: Programs, unpatched: str, outcome: str) -> None:
     start.run(["-c", PARTLY_GREEN, unpatched]).ends(says=(outcome,), complains=None)  # a slow start is logged
+
+
+POLLS = """
+import {library}
+{patch}
+import dthreading
+flags, done = dthreading.Dict(name="flags"), []
+flags["stop"] = False
+{library}.{spawn_later}(0.5, done.append, True)
+while not done:
+    flags["stop"]  # answered from the cache, without a wait
+"""
+
+
+@pytest.mark.parametrize(
+    ("library", "patch", "spawn_later"),
+    [
+        pytest.param("gevent", "import gevent.monkey as m; m.patch_all(thread=False)", "spawn_later", id="gevent"),
+        pytest.param("eventlet", "eventlet.monkey_patch()", "spawn_after", id="eventlet"),
+    ],
+)
+def test_loop_of_reads_lets_green_threads_run(start: Programs, library: str, patch: str, spawn_later: str) -> None:
+    if importlib.util.find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    program = POLLS.format(library=library, patch=patch, spawn_later=spawn_later)
+    start.run(["-c", program], DTHREADING_LEASE=600).ends(complains=None)
