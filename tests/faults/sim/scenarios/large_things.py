@@ -10,7 +10,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from functools import partial
-from types import SimpleNamespace
 from typing import Any, ClassVar, Final
 from unittest import mock
 
@@ -84,10 +83,10 @@ class LargeSimulation(ContainersSimulation, CoroutinesSimulation):
 
     def run(self) -> None:
         """Run with item references that the seed decides, and with interrupts aimed at puts and gets."""
-        seeded_os = SimpleNamespace(urandom=self.kernel.rng("references").randbytes)
+        random_bytes = self.kernel.rng("references").randbytes
         with (
             mock.patch.multiple(items, os=seeded_os, monotonic=self._now_s),
-            mock.patch.object(steps, "os", seeded_os),
+            mock.patch.object(steps, "urandom", random_bytes),
             mock.patch.object(items, "delayed", partial(self._before_put, items.delayed)),
             mock.patch.object(gets, "decode", partial(self._decode, gets.decode)),
             mock.patch.object(gets, "_undo", partial(self._undo_get, gets._undo)),
