@@ -51,6 +51,8 @@ class Worker(Holders):
         self.clock = clock
         self.name_of_job = str
         self.uses_lock = True
+        self.job_count = 100
+        self.keeps_session = False
         self.latency_s = 0.0
         """How long the group's answer takes to arrive."""
         self.stops = []
@@ -88,10 +90,15 @@ class Worker(Holders):
     def sessions(self):
         titles = [hold["title"] for hold in self.holds_of(self)]
         self.clock.now += self.latency_s
-        return [] if self.paused else [{"session": 9, "label": "web:1", "holds": titles}]
+        if self.paused and not self.keeps_session:
+            return []
+        return [{"session": 9, "label": "web:1", "namespace": "", "holds": titles, "ttl_ms": 3000}]
 
     def describe(self, hold):
         return self.name_of_job(hold["grant"]) if "queue" in hold else hold["title"]
+
+    def backlog(self, programs):
+        return max(0, self.job_count - self.place[0] - 1)
 
     def deadlocked(self, programs):
         return []
@@ -135,6 +142,12 @@ def test_second_pause_comes_once_each_kind_has_struck(worker, seed):
     assert sorted(worker.delays_s) == [EARLY_S, 1]
 
 
+def test_pause_inside_lock_that_nobody_waits_for_is_not_drawn_out(worker):
+    worker.keeps_session = True
+    strike(nemesis_for(worker, "pause"), 2)
+    assert worker.delays_s == [0, 0]
+
+
 def test_interrupted_job_is_passed_over_once(worker):
     worker.name_of_job = lambda _: "the same job"
     strike(nemesis_for(worker, "pause"), 2)
@@ -147,6 +160,23 @@ def test_programs_with_resource_are_not_watched(worker, monkeypatch):
     monkeypatch.setattr(aim, "uses_resource", lambda _: True)
     nemesis_for(worker, "pause")._aim.watch(1)
     assert worker.clock.now == 0
+
+
+@pytest.mark.parametrize(("job_count", "watched_s"), [(1, 0.3), (3, 0.3), (100, 1)])
+def test_first_watch_is_short_unless_jobs_are_plentiful(worker, job_count, watched_s):
+    worker.job_count = job_count
+    worker.clock.now = began = JOB_S / 2
+    nemesis = nemesis_for(worker, "pause")
+    nemesis._aim.watch(1)
+    assert worker.clock.now - began == pytest.approx(watched_s, abs=0.01)
+    nemesis._aim.watch(1)
+    assert worker.clock.now - began == pytest.approx(1, abs=0.01)
+
+
+def test_third_pause_comes_in_job_outside_its_lock(worker):
+    strike(nemesis_for(worker, "pause"), 3)
+    _, fraction = worker.stops[-1]
+    assert fraction < 0
 
 
 def test_moment_that_never_returns_is_awaited_once_and_named(worker):

@@ -28,13 +28,14 @@ def strike(targets, fault, moments):
 @pytest.mark.parametrize(
     "strikes",
     [
-        [("early pause", JOB | STOCK), ("late pause", JOB | STOCK), ("early pause", LEADER), ("late pause", LEADER)],
+        [("early pause", JOB | STOCK), ("late pause", JOB | STOCK), ("early pause", LEADER), ("late pause", JOB)],
+        [("late pause", JOB | STOCK), ("cut", LEADER), ("early pause", JOB | STOCK), ("late pause", JOB)],
         [("late pause", JOB | STOCK), ("cut", LEADER), ("kill", JOB | STOCK), ("early pause", JOB | STOCK)],
         [("cut", JOB | STOCK), ("cut", LEADER), ("cut", JOB | STOCK)],
         [("kill", JOB | STOCK), ("kill", LEADER), ("cut", JOB | STOCK), ("cut", LEADER)],
     ],
 )
-def test_strikes_reach_lock_inside_job_and_leader(strikes):
+def test_strikes_reach_lock_inside_job_and_leader_and_rest_of_job(strikes):
     targets = having_seen([JOB, LEADER], [JOB | STOCK, LEADER])
     assert [(fault, strike(targets, fault, [JOB, JOB | STOCK, LEADER])) for fault, _ in strikes] == strikes
 
@@ -56,11 +57,13 @@ def test_lock_for_each_job_reaches_goal_and_does_not_keep_pauses_from_leader():
     assert struck == [JOB | {"Lock 1"}, JOB | {"Lock 2"}, LEADER]
 
 
-def test_standby_may_be_paused_only_once_leader_has_been():
+def test_standby_may_be_paused_only_once_leader_and_job_have_been():
     targets = having_seen([JOB, LEADER], [JOB | STOCK, LEADER])
     targets.record_strike("early pause", JOB | STOCK)
     assert targets.needs_holder("early pause")
     targets.record_strike("cut", LEADER)
+    assert targets.needs_holder("early pause")
+    targets.record_strike("early pause", JOB)
     assert not targets.needs_holder("early pause")
     assert targets.needs_holder("late pause")
 
