@@ -28,6 +28,12 @@ __all__ = ["Aim", "Aimed"]
 LOOK_S: Final = 0.003
 """The time between two looks at the programs. A lock around one write is held for a few milliseconds."""
 
+BRIEF_WATCH_S: Final = 0.3
+"""How long the programs are watched before the first strike, unless they have enough jobs for a longer watch."""
+
+BACKLOG_LEFT_MIN: Final = 0.8
+"""The jobs are enough if more than this fraction of them still waits after the brief watch."""
+
 PATIENCE_S: Final = (1.5, 0.75)
 """How long the best moment is awaited, and then the second best."""
 
@@ -83,14 +89,19 @@ class Aim:
         self._rng = random.SystemRandom()
 
     def watch(self, total_s: float) -> None:
-        """Learns what the programs hold, until this and the earlier calls have taken `total_s` seconds."""
+        """Learns what the programs hold, until this and the earlier calls have taken `total_s` seconds.
+
+        The first call may return sooner, since a test may have prepared only enough work for one immediate strike.
+        """
         if all(map(uses_resource, self._programs())):
             return  # a resource shows the moment between a read and a write, and no other is better
         self._sightings = {}
-        deadline = time.monotonic() + total_s - self._watched_s
-        while time.monotonic() < deadline and not self._ending.wait(LOOK_S):
-            self._look()
-        self._watched_s = max(self._watched_s, total_s)
+        if not self._watched_s:
+            backlog = self._holders.backlog(self._programs())
+            self._watch_until(BRIEF_WATCH_S)
+            if self._holders.backlog(self._programs()) <= BACKLOG_LEFT_MIN * backlog:
+                return
+        self._watch_until(total_s)
 
     def stop(self, fault: Fault, preferred: Program) -> Aimed | None:
         """Stops a program at the best moment for the fault. None if any hold is as good, or if no better one comes."""
@@ -105,8 +116,14 @@ class Aim:
         """Avoids the next delivery of the jobs among these holds, which are about to be struck."""
         self._interrupted_jobs.update(self._holders.describe(hold) for hold in holds if "queue" in hold)
 
+    def _watch_until(self, total_s: float) -> None:
+        deadline = time.monotonic() + total_s - self._watched_s
+        while time.monotonic() < deadline and not self._ending.wait(LOOK_S):
+            self._look()
+        self._watched_s = max(self._watched_s, total_s)
+
     def _await(self, is_good: Goal, preferred: Program, patience_s: float) -> Aimed | None:
-        """Stops a program at a good moment. None if no program has had one."""
+        """Stops a program at a good moment. If each attempt misses, the program runs on. None if no moment comes."""
         deadline = time.monotonic() + patience_s
         fraction = self._rng.uniform(*STOP_BETWEEN)
         missed = None

@@ -9,6 +9,9 @@ faults, since they show different bugs at the same moment.
 That alone could spend all the strikes of a short test on workers. So a *neglected* object comes first: one that is held
 most of the time, and whose holder has never been paused or cut off. Only the first early and the first late pause do
 not give way to it.
+
+A pause inside a job's lock does not show whether the job is safe to repeat, since a fence refuses the stale write. So
+for later pauses the job stays neglected until one has come outside that lock.
 """
 
 from __future__ import annotations
@@ -52,6 +55,8 @@ class Targets:
         self._sightings: Counter[str] = Counter()
         """In how many looks each object was held."""
         self._struck: defaultdict[Fault, set[str]] = defaultdict(set)
+        self._paused_outside_brief_holds: set[str] = set()
+        """The objects whose holder was paused while it held only what is held most of the time."""
 
     @property
     def seen(self) -> set[str]:
@@ -72,6 +77,8 @@ class Targets:
 
     def record_strike(self, fault: Fault, moment: Moment) -> None:
         self._struck[fault] |= moment
+        if fault in PAUSES and moment <= self._usually_held():
+            self._paused_outside_brief_holds |= moment
 
     def forget(self, missed: Goal) -> None:
         """Stops expecting the moments of a goal that was awaited in vain, until they are seen again."""
@@ -89,7 +96,9 @@ class Targets:
 
         def rank(moment: Moment) -> _Rank:
             new = moment - struck
-            return _Rank(len(moment & neglected), len(new), len(moment), len(new - usual))
+            is_pause_in_brief_hold = fault in PAUSES and not moment <= usual
+            neglected_count = 0 if is_pause_in_brief_hold else len(moment & neglected)
+            return _Rank(neglected_count, len(new), len(moment), len(new - usual))
 
         def reaches(wanted: _Rank, moment: Moment) -> bool:
             return rank(moment) >= wanted
@@ -106,4 +115,7 @@ class Targets:
         is_first_pause = fault in PAUSES and not self._struck[fault]
         if fault == "kill" or is_first_pause:
             return set()
-        return self._usually_held() - self._struck["cut"] - self._struck["early pause"] - self._struck["late pause"]
+        uncut = self._usually_held() - self._struck["cut"]
+        if fault in PAUSES:
+            return uncut - self._paused_outside_brief_holds
+        return uncut - self._struck["early pause"] - self._struck["late pause"]
