@@ -85,7 +85,7 @@ class LargeSimulation(ContainersSimulation, CoroutinesSimulation):
         """Run with item references that the seed decides, and with interrupts aimed at puts and gets."""
         random_bytes = self.kernel.rng("references").randbytes
         with (
-            mock.patch.multiple(items, os=seeded_os, monotonic=self._now_s),
+            mock.patch.multiple(items, urandom=random_bytes, monotonic=self._now_s),
             mock.patch.object(steps, "urandom", random_bytes),
             mock.patch.object(items, "delayed", partial(self._before_put, items.delayed)),
             mock.patch.object(gets, "decode", partial(self._decode, gets.decode)),
