@@ -2,6 +2,7 @@
 """A method that a class has gained hides nothing that a user's subclass already has under its name."""
 
 import pickle
+import sys
 
 import pytest
 
@@ -103,3 +104,13 @@ def test_descriptor_in_subclass_pickles_under_its_released_name():
     pickled = pickle.dumps(descriptor_class)
     assert b"dthreading._client.containers.added_methods" in pickled
     assert pickle.loads(pickled) is descriptor_class
+
+
+def test_subclass_pickled_by_value_names_no_module_that_earlier_releases_lack(monkeypatch):
+    cloudpickle = pytest.importorskip("cloudpickle")
+    monkeypatch.delitem(sys.modules, "dthreading._client.containers.added_methods", raising=False)
+
+    class Entries(dthreading.Dict, Delegating):
+        pass
+
+    assert b"dthreading._system.added_methods" not in cloudpickle.dumps(Entries)
