@@ -92,8 +92,10 @@ def test_command_that_another_process_kills_leaves_no_descendant():
 
 def test_descendant_that_may_not_be_stopped_is_awaited_and_gets_later_signals():
     def signal_until_done(process, _):
-        while not select.select([process.stdout], [], [], 0.1)[0]:
+        pause_s = 0.1
+        while not select.select([process.stdout], [], [], pause_s)[0]:
             process.terminate()
+            pause_s *= 2  # on a busy machine the handler, which lists all processes, may outlast any fixed pause
 
     assert not step_outlives(f"{STEP}; :", signal_until_done, grace_s=None)
 
