@@ -92,12 +92,43 @@ def test_command_that_another_process_kills_leaves_no_descendant():
 
 def test_descendant_that_may_not_be_stopped_is_awaited_and_gets_later_signals():
     def signal_until_done(process, _):
-        pause_s = 0.1
-        while not select.select([process.stdout], [], [], pause_s)[0]:
+        while not select.select([process.stdout], [], [], 0.1)[0]:
             process.terminate()
-            pause_s *= 2  # on a busy machine the handler, which lists all processes, may outlast any fixed pause
 
     assert not step_outlives(f"{STEP}; :", signal_until_done, grace_s=None)
+
+
+def test_signals_that_come_faster_than_processes_are_listed_are_forwarded():
+    """Handlers that interrupt each other would exceed the recursion limit, and leave the command without its lock."""
+    storm = """
+import signal
+from dthreading.commands import supervisor
+def process_tree(pids, real=supervisor.process_tree):
+    signal.raise_signal(signal.SIGUSR1)
+    return real(pids)
+supervisor.process_tree = process_tree
+"""
+    with supervised("trap '' HUP; trap 'exit 3' USR1; kill -HUP $PPID; read line", 0, storm) as process:
+        assert process.wait() == 0
+        assert process.stdout.read() == "3\n"
+
+
+def test_command_that_may_not_be_signalled_is_awaited():
+    as_under_sudo = """
+import os, signal
+def kill(pid, number, real=os.kill):
+    if number == signal.SIGTERM:
+        print("refused")
+        raise PermissionError
+    real(pid, number)
+os.kill = kill
+"""
+    with supervised("echo $$; exec sleep 3600 >&-", 0, as_under_sudo) as process:
+        command = int(process.stdout.readline())
+        process.terminate()
+        assert process.stdout.readline() == "refused\n"
+        os.kill(command, signal.SIGKILL)
+        assert process.stdout.read() == f"{128 + signal.SIGKILL}\n"
 
 
 @pytest.mark.parametrize(
