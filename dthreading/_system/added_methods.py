@@ -5,7 +5,6 @@ A subclass may already use the name of such a method for something else: it may 
 provide it through `__getattr__`. Python would find our method first in both cases.
 """
 
-import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
@@ -54,7 +53,6 @@ class _LeftToSubclass:
     __module__ = "dthreading._client.containers.added_methods"
 
     def __init__(self, name: str, method: Any) -> None:
-        sys.modules.setdefault(self.__module__, sys.modules[__name__])  # cloudpickle looks only in loaded modules
         self._name = name
         self._method = method
 

@@ -2,6 +2,7 @@
 """A method that a class has gained hides nothing that a user's subclass already has under its name."""
 
 import pickle
+import subprocess
 import sys
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 import dthreading
 from dthreading import asyncio, queue
 from dthreading.futures import Executor
+from tests.cluster import ROOT
 
 LOCKS = [dthreading.Lock, dthreading.RLock, dthreading.ReadWriteLock, asyncio.Lock, asyncio.ReadWriteLock]
 
@@ -106,11 +108,34 @@ def test_descriptor_in_subclass_pickles_under_its_released_name():
     assert pickle.loads(pickled) is descriptor_class
 
 
-def test_subclass_pickled_by_value_names_no_module_that_earlier_releases_lack(monkeypatch):
+def test_subclass_pickled_by_value_names_no_module_that_earlier_releases_lack():
     cloudpickle = pytest.importorskip("cloudpickle")
-    monkeypatch.delitem(sys.modules, "dthreading._client.containers.added_methods", raising=False)
 
     class Entries(dthreading.Dict, Delegating):
         pass
 
     assert b"dthreading._system.added_methods" not in cloudpickle.dumps(Entries)
+
+
+def test_descriptor_is_found_under_its_released_name_without_import():
+    """cloudpickle looks in `sys.modules`, and dill at the package's attribute. Other tests import that name."""
+    program = """
+import sys, dthreading
+class Entries(dthreading.Dict):
+    def __getattr__(self, name): ...
+descriptor_class = type(vars(Entries)["touch"])
+module = sys.modules[descriptor_class.__module__]
+assert module._LeftToSubclass is descriptor_class
+assert sys.modules["dthreading._client.containers"].added_methods is module
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)
+
+
+def test_subclass_can_be_defined_after_patch_of_sys_modules_has_ended(monkeypatch):
+    """`mock.patch.dict(sys.modules)` removes the modules that were imported under it."""
+    monkeypatch.delitem(sys.modules, "dthreading._system.added_methods")
+
+    class Entries(dthreading.Dict, Delegating):
+        pass
+
+    assert Entries(private=True).touch == "delegated"
