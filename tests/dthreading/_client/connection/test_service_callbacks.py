@@ -140,6 +140,40 @@ def test_on_lost_goes_through_wrapper_of_thread_start_but_not_mock(
         assert names.get(timeout=20) == ("wrapped" if is_wrapper else "dthreading-on-lost")
 
 
+class Derived(threading.Thread):
+    @functools.wraps(threading.Thread.start)
+    def start(self) -> None:
+        super().start()
+
+
+@pytest.mark.parametrize("replacement", [functools.partial(threading.Thread), Derived], ids=["factory", "subclass"])
+def test_on_lost_is_called_if_thread_class_is_replaced(fake: Fake, make_client: MakeClient, replacement: Any) -> None:
+    reports: queue.SimpleQueue[Lost] = queue.SimpleQueue()
+    client = make_client(fake, on_lost=reports.put)
+    client.call(target(), "echo", (), READ)
+    number = client.session
+    with mock.patch.object(threading, "Thread", replacement):
+        lose(fake, client)
+        assert reports.get(timeout=20).session == number
+
+
+def test_on_lost_goes_through_wrapper_of_thread_run(fake: Fake, make_client: MakeClient) -> None:
+    """An error reporter may wrap `Thread.run` instead of `start`."""
+    names: queue.SimpleQueue[str] = queue.SimpleQueue()
+    client = make_client(fake, on_lost=lambda _: names.put(threading.current_thread().name))
+    client.call(target(), "echo", (), READ)
+    real = threading.Thread.run
+
+    @functools.wraps(real)
+    def wrapper(thread: threading.Thread) -> None:
+        thread.name = "wrapped"
+        real(thread)
+
+    with mock.patch.object(threading.Thread, "run", wrapper):
+        lose(fake, client)
+        assert names.get(timeout=20) == "wrapped"
+
+
 def test_log_handler_that_calls_group_does_not_deadlock(fake: Fake, client: Client) -> None:
     """A handler puts records into a shared queue, and another thread waits inside it when a loss is logged. The service
     thread must not wait for that handler's lock.
