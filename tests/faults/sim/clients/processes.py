@@ -95,6 +95,9 @@ class _Client(Client):
         assert len(asked) < ATTEMPTS_MAX, f"{call.operation} of {call.target} is retried endlessly"
 
     def _sleep(self, call: PendingCall, most_s: float) -> None:
+        if not self._process.alive:
+            call.completed = True  # an interrupted `Condition.wait` drops every exception until then, even `Gone`
+            raise Gone
         if not call.wake.acquire(False):
             self._process.sleep(most_s, call.wake)
             call.wake.acquire(False)
