@@ -116,7 +116,7 @@ class LogMonitor:
         self.early.watch(machine)
         self.ballots_in_force.begins()
         assert machine.applied <= self.top, f"replica {replica} begins above all that was ever applied"
-        sound(machine)
+        self._check_state(machine)
         if machine.applied:
             mark = self.log[machine.applied - 1]
             assert machine.digest == mark.digest, (
@@ -135,7 +135,7 @@ class LogMonitor:
 
     def applied(self, replica: int, machine: Machine, entry: Entry, effects: Effects) -> None:
         """Check an entry that `replica` has applied."""
-        assert not effects.faults, effects.faults
+        self._check_faults(effects)
         slot = entry.slot
         if slot <= len(self.log):
             mark = self.log[slot - 1]
@@ -153,10 +153,18 @@ class LogMonitor:
         self._witness(entry, command, effects)
         shows(self.reference, machine)
         if slot % SOUND_EVERY == 0:
-            sound(machine)
+            self._check_state(machine)
         self._probe(machine)
         key = next(iter(self.reference.touched), None) if len(self.reference.touched) == 1 else None
         self.log.append(Mark(entry.kind, entry.value, machine.digest, key, self._state(machine, key)))
+
+    def _check_faults(self, effects: Effects) -> None:
+        """Check that no object has raised an unexpected exception."""
+        assert not effects.faults, effects.faults
+
+    def _check_state(self, machine: Machine) -> None:
+        """Check that the state's redundant fields agree."""
+        sound(machine)
 
     def _probe(self, machine: Machine) -> None:
         """Perhaps test a copy of the witness's state."""
@@ -237,6 +245,7 @@ def check_no_lost_wake_up(machine: Machine) -> None:
                 free = False
             case _:
                 getters, putters = waiting[0], waiting[1]
-                free = bool(getters and summary["size"]) or bool(putters and summary["size"] < summary["maxsize"])
+                occupied = summary["size"] + summary.get("delayed", 0)
+                free = bool(getters and summary["size"]) or bool(putters and occupied < summary["maxsize"])
                 free = free or bool(waiting[2:] and waiting[2] and not summary["unfinished"])
         assert not (free and any(waiting)), f"{kind} {replicated.name!r}: {waiting} wait for what is free, {summary}"
