@@ -53,6 +53,7 @@ SIMULATIONS: Final = {
     "rate_limits": ("rate-limits",),
     "many_keys": ("many-keys",),
     "large_things": ("large",),
+    "quarantine": ("quarantine",),
     "lifetimes": ("runs",),
     "signals": ("signals",),
     "pauses": ("pauses",),
