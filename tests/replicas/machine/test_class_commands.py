@@ -11,7 +11,11 @@ from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Program
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.versions import FORMER_CLASSES_SINCE, MACHINE_VERSION
 from replicas.classes.worker_messages import Change, pack
+from replicas.machine import former_classes
+from replicas.machine.former_classes import ClassChange
 from replicas.machine.log_commands import Define, Delete, Forget
+from replicas.objects.base import Refused
+from replicas.objects.class_catalogue import Definition
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.objects.kinds.test_user_object import CLASS, ran
 from tests.replicas.objects.test_class_catalogue import program
@@ -123,3 +127,61 @@ def test_object_whose_class_is_replaced_no_longer_counts_as_attached() -> None:
     bench, _ = with_cart()
     define(bench, 2, "LIMIT = 2")
     assert bench.object("cart").attached == 0
+
+
+def test_replaced_class_leaves_the_objects_of_other_classes_attached() -> None:
+    bench, cart = with_cart()
+    bench.do(Define("n", 1, program("pass", "shop.Other"), replaces=False))
+    other = cart.client.attach("Object", "other", "shop.Other", b"")
+    define(bench, 2)
+    assert other.is_made() is False
+
+
+def test_class_is_ignored_if_too_many_former_ones_would_be_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another request may have been logged since the leader has checked this one."""
+    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 1)
+    bench, _ = with_cart()
+    for version in 2, 3:
+        define(bench, version)
+    assert present_version(bench) == 2
+
+
+def test_failed_upgrade_can_be_undone_at_the_limit_of_former_classes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(former_classes, "FORMER_CLASSES_MAX", 1)
+    bench, _ = with_cart()
+    define(bench, 2)
+    ran(bench, last_error="its upgrade has raised")
+    define(bench, 1)
+    assert present_version(bench) == 1
+
+
+SERVING_1 = Program(CLASS, (), options=ClassOptions(serves=(1,))).encode()
+
+
+def test_served_class_without_objects_outlasts_a_change_of_another_class() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    define(bench, 1)
+    bench.do(Define("n", 2, SERVING_1, replaces=False))
+    bench.do(Define("n", 1, program("pass", "shop.Other"), replaces=False))
+    classes = bench.machine.classes
+    assert list(classes.served_by(classes.find("n", CLASS))) == [1]
+
+
+@pytest.mark.parametrize("obstacle", [None, "quarantine", "served"])
+def test_object_is_upgraded_early_only_if_that_can_free_its_former_class(obstacle: str | None) -> None:
+    """Otherwise the request to add a class would wait for ever."""
+    bench, _ = with_cart()
+    define(bench, 2)
+    if obstacle == "quarantine":
+        bench.object("cart").fault = Refused("internal", "it broke")
+    new = Definition("n", 3, SERVING_1 if obstacle == "served" else program("pass"))
+    objects = ClassChange(bench.machine, new.key, new).objects_to_upgrade()
+    assert [obj.name for obj in objects] == ([] if obstacle else ["cart"])
+
+
+@pytest.mark.parametrize(("version", "is_served"), [(1, True), (2, False)])
+def test_refusal_of_an_earlier_version_says_whether_the_group_serves_it(version: int, is_served: bool) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    bench.do(Define("n", 3, SERVING_1, replaces=False))
+    why = bench.machine.classes.why_refused(Definition("n", version, program("pass")), replaces=False)
+    assert ("which it serves" in why) == is_served

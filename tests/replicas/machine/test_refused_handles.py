@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import RESIZE_SINCE
+from dthreading.wire.versions import MACHINE_VERSION, RESIZE_SINCE
 from replicas.machine.refused_handles import ARGUMENTS_KEPT_MAX, attach_to_retry, stored_refusal
 from replicas.objects.base import Refused
 
@@ -44,3 +44,11 @@ def test_other_refusal_is_copied_and_not_retried(code: str, arguments: tuple[Any
 
 def test_details_of_other_error_are_not_read_as_attach() -> None:
     assert attach_to_retry(Refused("class_mismatch", "outdated", True)) is None
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_kept"), [((5, False, None), True), ((b"large",), False), ((1,) * 100, False)]
+)
+def test_mismatch_of_a_resizable_kind_keeps_only_small_arguments(arguments: tuple[Any, ...], is_kept: bool) -> None:
+    stored = stored_refusal(Refused("mismatch", "it is a Lock"), attach(*arguments), MACHINE_VERSION)
+    assert (attach_to_retry(stored) is not None) == is_kept

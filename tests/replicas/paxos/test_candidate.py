@@ -8,7 +8,7 @@ import pytest
 from replicas.paxos import limits, log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Fetch, Prepare, PreVote, PreVoteGranted, Promise, Refuse
-from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, Promised, encode_ballot
+from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, HistoriesDiffer, Promised, encode_ballot
 from tests.replicas.paxos.harness import Bench, accept, configuration, core, drain, entry, only
 
 
@@ -316,3 +316,19 @@ def test_doubtful_slot_below_candidates_floor_is_ignored() -> None:
     paxos, prepare = candidate(Durable(promised=Ballot(1, 2), entries=(entry(1, (1, 2), b"a"),), chosen=1))
     paxos.step(3, Promise(prepare.ballot, 2, (), 0, (1,), 0))
     assert paxos.role is Role.LEADER
+
+
+def test_two_kinds_of_entry_under_one_ballot_stop_the_candidate() -> None:
+    own = entry(1, (1, 2), b"")
+    paxos, prepare = candidate(Durable(promised=Ballot(1, 2), entries=(own,)))
+    with pytest.raises(HistoriesDiffer, match="two kinds"):
+        paxos.step(2, Promise(prepare.ballot, 1, (own._replace(kind=EntryKind.NOOP),), 0, (), 0))
+
+
+def test_pre_vote_for_an_earlier_ballot_does_not_count() -> None:
+    paxos = core()
+    paxos.tick(260)
+    earlier = only(drain(paxos), PreVote)[0].ballot
+    paxos.step(3, Refuse(Ballot(6, 3), 0))
+    paxos.step(2, PreVoteGranted(earlier, 0))
+    assert not only(drain(paxos), Prepare)

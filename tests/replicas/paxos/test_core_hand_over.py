@@ -227,3 +227,14 @@ def test_learner_catches_up_from_guides_when_members_are_gone() -> None:
     bench[bench.leader()].reconfigure(configuration((2, 3, 4), 4))
     bench.run(1000)
     assert bench[4].role is not Role.LEARNER
+
+
+def test_leaders_own_pause_does_not_end_the_wait_for_its_successor() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.propose(1, b"a")
+    paxos.hand_over(2)
+    bench.tick(10 * TIMING.election_ms, 1)
+    assert paxos.role is Role.LEADER
+    bench.pump()
+    assert (bench.leader(), bench.nodes[2].values) == (2, [b"a"])

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.consensus import Role
-from replicas.paxos.messages import Accept, Promise
+from replicas.paxos.messages import Accept, Accepted, Promise
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_configuration
 from tests.replicas.paxos.harness import Bench, accept, configuration, core, drain, entry
 
@@ -190,3 +190,13 @@ def test_chosen_configuration_applies_after_restart() -> None:
     value = encode_configuration(configuration((1, 2), epoch=2))
     durable = Durable(promised=Ballot(1, 2), entries=(Entry(1, Ballot(1, 2), CONFIGURATION, value),), chosen=1)
     assert core(3, durable=durable).role is Role.LEARNER
+
+
+def test_only_a_ready_leader_changes_the_members() -> None:
+    """Before its LEADS entry is chosen, a change of an earlier leader may still be chosen."""
+    bench = Bench(3)
+    bench[1]._election.deadline_ms = 0
+    bench.tick(1, 1)
+    bench.pump(lambda source, target, message: not isinstance(message, Accepted))
+    assert bench[1].role is Role.LEADER
+    assert [(change(bench, replica, (1, 2)), bench[replica].changing) for replica in (1, 2)] == [(None, False)] * 2

@@ -239,3 +239,11 @@ def test_long_catch_up_is_fetched_in_pages(monkeypatch: pytest.MonkeyPatch) -> N
     bench.run(3000)
     assert bench.leader() in {2, 3}
     assert bench.nodes[3].values == bench.nodes[2].values == [b"%d" % number for number in range(30)]
+
+
+def test_snapshot_install_leaves_only_later_slots_doubtful() -> None:
+    entries = tuple(entry(slot, (3, 2), b"%d" % slot) for slot in range(1, 5))
+    paxos = core(durable=Durable(promised=Ballot(3, 2), entries=entries, doubtful=frozenset({2, 4})))
+    paxos.installed(2, configuration((1, 2, 3)), 77, Ballot(3, 2))
+    paxos.step(3, Prepare(Ballot(9, 3), 1, False))
+    assert only(drain(paxos), Promise)[0].unknown == (4,)

@@ -438,3 +438,30 @@ def test_leader_ignores_refusal_at_its_own_ballot() -> None:
     assert leader.ballot == ballot
     leader.step(2, Refuse(ballot._replace(round=ballot.round + 1), 0))
     assert leader.role is Role.CANDIDATE
+
+
+def test_take_over_is_ignored_by_a_replica_that_follows_nobody() -> None:
+    paxos = core(durable=Durable(promised=Ballot(3, 2)))
+    paxos.step(2, TakeOver(Ballot(3, 2)))
+    assert paxos.role is Role.FOLLOWER
+
+
+def test_pre_vote_for_the_promised_ballot_is_refused() -> None:
+    """A restarted candidate then asks for a higher ballot at once."""
+    paxos = core(durable=Durable(promised=Ballot(3, 2)))
+    paxos.step(2, PreVote(Ballot(3, 2)))
+    assert drain(paxos) == [(2, Refuse(Ballot(3, 2), 0))]
+
+
+def test_voter_allows_its_candidate_time_by_the_sync_of_its_promise_and_not_of_an_earlier_batch() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 1, b"a"))
+    earlier = paxos.take().batch
+    paxos.step(2, Prepare(Ballot(2, 2), 1, False))
+    promise = paxos.take().batch
+    for now_ms, batch in (10, earlier), (400, promise):
+        paxos.tick(now_ms)
+        paxos.synced(batch)
+    paxos.tick(600)
+    paxos.step(3, PreVote(Ballot(9, 3)))
+    assert not only(drain(paxos), PreVoteGranted)

@@ -287,3 +287,25 @@ def test_acknowledgement_makes_room_only_for_the_pages_that_it_covers(monkeypatc
         bench[1].confirm("so that the follower reports its progress")
         bench.pump()
     assert bench[3]._log.last == bench[1]._log.last - 1
+
+
+@pytest.mark.parametrize("is_window_trimmed", [False, True])
+def test_large_entries_are_sent_in_pages_of_limited_size(
+    monkeypatch: pytest.MonkeyPatch, is_window_trimmed: bool
+) -> None:
+    """A larger message would end the connection, each time that it is sent."""
+    monkeypatch.setattr(leader_module, "PAGE_BYTES", 1500)
+    monkeypatch.setattr(log, "PAGE_BYTES", 1500)
+    if is_window_trimmed:
+        monkeypatch.setattr(leader_module, "WINDOW_ENTRIES", 1)
+    bench = Bench(3)
+    bench.elect(1)
+    bench.cut = {(1, 3)}
+    for _ in range(3):
+        bench.propose(1, bytes(1000))
+        bench.pump()
+    bench.heal()
+    bench.tick(TIMING.heartbeat_ms)
+    sent = []
+    bench.pump(lambda *message: sent.append(message) is None)
+    assert [len(page.values) for page in only(sent, Accept) if page.values] == [1, 1, 1]

@@ -515,3 +515,24 @@ def test_hooks_run_after_each_entry() -> None:
     replica = group.replicas[group.leader()]
     replica.after_entry.append(lambda: slots.append(replica.machine.applied))
     assert [group.open(1, 7)] == slots
+
+
+def test_connection_that_ends_before_its_session_opens_leaves_the_others_alone() -> None:
+    group = Group()
+    leader = group.leader()
+    session = group.open(leader, 7)
+    group.held = {paxos.Accepted}
+    group.send(leader, 8, wire.Open(b"nonce 8", TTL_MS, "test", "a test"))
+    group.replicas[leader].client_gone(8)
+    group.held = set()
+    group.send(leader, 7, wire.Keepalive(session, 1))
+    assert has_alive(group, 7, 1)
+    assert 8 not in group.received
+
+
+def test_replica_names_a_leader_only_once_it_knows_one() -> None:
+    group = Group()
+    assert {(replica.leader_address, replica.is_ready_leader) for replica in group.replicas.values()} == {("", False)}
+    leader = group.leader()
+    for number, replica in group.replicas.items():
+        assert (replica.leader_address, replica.is_ready_leader) == (f"r{leader}", number == leader)

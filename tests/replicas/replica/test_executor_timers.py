@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire import messages as wire
-from replicas.classes.worker_messages import AT, LEFT, MAKING, WorkerFailed
+from replicas.classes.worker_messages import AT, LEFT, MAKING, Tag, WorkerFailed
 from replicas.machine.log_commands import Forget
 from replicas.replica import executor, worker_pool
 from replicas.replica.executor import RECHECK_MS
@@ -216,3 +216,44 @@ def test_timer_of_an_object_without_its_class_does_not_keep_the_leader_awake(box
     run_for(boxes, 500)
     assert replica.wake_ms > boxes.now_ms
     assert all(run.due_ms is None for run in replica._executor._runs.values())
+
+
+def test_next_leader_evaluates_a_guard_that_reads_the_clock(boxes: Boxes) -> None:
+    boxes.call(0, "call", "now")
+    boxes.run()
+    boxes.call(1, "call", "sleep", boxes.answers()[0] + 0.5)
+    boxes.run()
+    boxes.replicas[boxes.at].paxos.hand_over()
+    run_for(boxes, 2 * RECHECK_MS)
+    assert boxes.answers()[1] == "awake"
+
+
+@pytest.mark.parametrize("has_journal", [False, True])
+def test_next_leader_loads_an_object_without_calls_only_to_replay_its_journal(boxes: Boxes, has_journal: bool) -> None:
+    """Until then, it cannot know of the timers that the journal's calls have set."""
+    boxes.pass_ms(200)  # the followers apply the attachment
+    if has_journal:
+        for replica in boxes.replicas.values():
+            replica.machine.find("test", "x").journal.add(Tag.TIME, 0)
+    boxes.replicas[boxes.at].paxos.hand_over()
+    boxes.pass_ms(100)
+    boxes.at = boxes.leader()
+    assert list(loaded(boxes)) == ["x"] * has_journal
+
+
+def test_timer_that_is_due_runs_before_the_next_call(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED + "    def count(self): return self.rung\n")
+    boxes.call(0, "call", "ring_in", 0.004)
+    boxes.run()
+    boxes.pass_ms(10, step_ms=10)  # too short for the periodic tasks
+    boxes.call(1, "call", "count")
+    boxes.run()
+    assert boxes.answers()[1] == 1
+
+
+def test_object_stays_loaded_while_its_call_runs(boxes: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(executor, "IDLE_MS", 200)
+    boxes.call(0, "call", "now")
+    before = loaded(boxes)
+    boxes.pass_ms(500)
+    assert loaded(boxes) == before

@@ -339,3 +339,12 @@ def test_two_mismatched_members_are_not_reported_repeatedly() -> None:
     assert "Replica 2 belongs" in notices[0]
     assert "Replica 3 belongs" in notices[1]
     assert notices[2:] == ["", ""]
+
+
+def test_copies_of_one_data_directory_are_reported() -> None:
+    simulation = Simulation()
+    simulation.directories[3] = Directory(simulation.directories[2].incarnation)
+    simulation.start()
+    simulation.run()
+    assert not simulation.formed
+    assert any("copies of one data directory" in notice for notice in simulation.notices[1])

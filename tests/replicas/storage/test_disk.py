@@ -357,3 +357,14 @@ def test_storage_with_a_journal_leaks_no_files(tmp_path: Path, closes_journal: b
         storage.close_journal()
     storage.close()
     assert len(list(Path("/dev/fd").iterdir())) <= before
+
+
+def test_refused_attempt_to_lock_leaves_no_file_open(tmp_path: Path) -> None:
+    """A replica tries again for as long as its predecessor is stopping."""
+    storage = open_directory(tmp_path)
+    gc.collect()  # close what earlier tests have left open
+    before = len([*Path("/dev/fd").iterdir()])
+    with pytest.raises(StorageLocked):
+        open_directory(tmp_path)
+    assert len([*Path("/dev/fd").iterdir()]) <= before
+    storage.close()

@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from replicas.paxos.values import Ballot, Entry
-from replicas.storage.records import Doubtful, decode_all, encode_doubtful, encode_entry
+from replicas.storage.records import Doubtful, decode_all, decode_intact, encode_doubtful, encode_entry
 
 
 def test_decode_stops_at_record_with_any_damaged_byte() -> None:
@@ -30,3 +32,10 @@ def test_record_encoding_round_trip() -> None:
     encoded = [encode_doubtful(one) if isinstance(one, Doubtful) else encode_entry(one) for one in stored]
     assert list(decode_all(b"".join(encoded))) == stored
     assert list(decode_all(b"".join(encoded)[:-1])) == stored[:-1]
+
+
+@pytest.mark.parametrize("value", [b"", b"value"])
+def test_search_of_a_damaged_body_finds_the_records_at_both_ends(value: bytes) -> None:
+    entries = [Entry(slot, Ballot(1, 2), 1, value) for slot in (1, 2, 3)]
+    first, second, third = map(encode_entry, entries)
+    assert list(decode_intact(first + bytes(len(second)) + third, range(1, 4))) == [entries[0], entries[2]]

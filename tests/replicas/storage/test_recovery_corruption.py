@@ -468,3 +468,31 @@ def test_damaged_batch_that_fills_its_segment_is_corruption_if_the_next_segment_
     disk.remove(END_MARK_NAME)
     disk.flip(FIRST, 3 * SECTOR + 100)
     assert "batch 1 of its log was durable" in (reopen(disk).recovered.rot or "")
+
+
+@pytest.mark.parametrize(("floor", "doubtful"), [(4, {5}), (5, set())])
+def test_damaged_last_batch_leaves_no_doubt_about_slots_in_the_snapshot(floor: int, doubtful: set[int]) -> None:
+    disk, _ = small_log()
+    start, _ = last_batch(disk)
+    take_snapshot(reopen(disk), floor)
+    disk.flip(FIRST, start + batches.STAMP_BYTES + batches.HEADER_BYTES + 200)
+    assert reopen(disk).recovered.durable.doubtful == doubtful
+
+
+def test_intact_slot_between_doubtful_ones_stays_certain_after_the_repair() -> None:
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    storage.sync([accepted(slot) for slot in (1, 2, 3)])
+    storage.sync([accepted(slot, b"x" * 150, Ballot(2, 1)) for slot in (2, 1, 3)])
+    start, _ = last_batch(disk)
+    disk.flip(FIRST, start + batches.STAMP_BYTES + batches.HEADER_BYTES + 200)
+    assert [reopen(disk).recovered.durable.doubtful for _ in range(2)] == [{1, 3}] * 2
+
+
+def test_damage_that_the_caller_finds_keeps_the_storage_from_being_written() -> None:
+    disk, _ = small_log()
+    disk.kill()
+    storage = Storage.open(disk, check=lambda _: "the state cannot be loaded")
+    assert storage.recovered.rot == "the state cannot be loaded"
+    with pytest.raises(StorageError):
+        storage.sync([accepted(6)])

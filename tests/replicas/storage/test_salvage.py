@@ -153,3 +153,22 @@ def test_time_of_the_last_change_is_that_of_the_newest_file(tmp_path: Path) -> N
     os.utime(tmp_path / FIRST, (0, 200))
     os.utime(tmp_path, (0, 100))
     assert DamagedDirectory(tmp_path).changed_at_s() == 200
+
+
+def test_ignored_file_counts_as_missing(tmp_path: Path) -> None:
+    write(tmp_path, numbered(1, 2))
+    with closing(DamagedDirectory(tmp_path)) as directory:
+        directory.ignored = FIRST
+        assert not read_remains(directory).entries
+
+
+def test_read_error_that_is_no_damage_is_not_taken_for_lost_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> bytes:
+        raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+
+    write(tmp_path, numbered(1, 2))
+    monkeypatch.setattr(disk.system, "read_at", fail)
+    with pytest.raises(OSError, match=os.strerror(errno.ENOMEM)):
+        remains_of(tmp_path)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from dthreading._client.primitives.permit_calls import ACQUIRE_SIGNAL
 from dthreading._client.session import calls
 from dthreading._client.session.calls import CHANGE, GET, PUT, READ, RELEASE, CoroutineWake, PendingCall
 from dthreading._client.session.core import ClientSession
@@ -14,12 +15,14 @@ from dthreading._client.session.endings import RESTORED
 from dthreading._client.session.lease import State
 from dthreading._system.nonces import marked
 from dthreading.errors import LimitExceeded, ProtocolError, WrongGroup
+from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, SIGNAL
 from dthreading.wire.limits import LANES_PER_SESSION_MAX, NESTING_MAX
 from dthreading.wire.messages import (
     WITHDRAWN,
     Alive,
     Attach,
     Call,
+    Close,
     Ended,
     Keepalive,
     Opened,
@@ -436,3 +439,113 @@ def test_duplicate_of_a_resumption_sends_nothing_again() -> None:
     script.reconnect()
     script.receive(Resumed(7))
     assert script.sent() == []
+
+
+@pytest.mark.parametrize(
+    "end",
+    [PendingCall.mark_lost, lambda call: call.expire(""), lambda call: call.fail(ValueError())],
+    ids=["lost", "expired", "failed"],
+)
+def test_call_has_no_answer_to_read_once_it_has_ended_otherwise(end: Any) -> None:
+    call = completed_call(opened(), target(), 0, 1)
+    assert call.has_unread_answer
+    end(call)
+    assert not call.has_unread_answer
+
+
+def test_item_that_its_caller_did_not_get_is_not_acknowledged() -> None:
+    script = opened()
+    get = completed_call(script, target(), 0, 1, GET)
+    get.mark_lost()
+    script.session.finish(get)
+    script.sent()
+    script.session.close()
+    assert script.sent() == [Close(7)]
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_call_whose_caller_has_the_answer_is_not_undone(is_finished: bool) -> None:
+    script = opened()
+    get = completed_call(script, target(), 0, 1, GET)
+    if is_finished:
+        script.session.finish(get)
+    else:
+        get.is_received = True
+    script.sent()
+    script.session.abandon(get)
+    assert script.sent() == []
+
+
+def test_call_that_its_caller_has_given_up_neither_waits_nor_counts_as_sent() -> None:
+    script = opened()
+    script.session.disconnected()
+    call = script.call(target(), policy=CHANGE)
+    assert script.session.find_waiting_call(0, 1) is call
+    call.mark_abandoned()
+    script.reconnect()
+    assert (script.session.find_waiting_call(0, 1), call.sent) == (None, False)
+
+
+def test_resumption_of_another_session_is_ignored() -> None:
+    script = opened()
+    script.connect()
+    script.receive(Resumed(6))
+    assert not script.session.ready
+
+
+def test_lease_that_was_given_up_is_invalid_for_a_thread_that_read_the_clock_earlier() -> None:
+    script = opened()
+    assert not script.session.settle_lease(script.now + LEASE_S)
+    assert not script.session.runs(script.now)
+
+
+def test_session_is_not_relied_on_before_it_opens() -> None:
+    assert not Script().session.settle_lease(0.0)
+
+
+def test_change_is_not_kept_back_by_a_session_that_is_over() -> None:
+    script = paused()
+    script.receive(Ended(7))
+    assert not script.session.keep_back(PendingCall(target(), "put", (), PUT), script.now)
+
+
+@pytest.mark.parametrize("value", ["a", 5, (1, 2)])
+def test_malformed_early_answer_is_a_protocol_error(value: Any) -> None:
+    script = opened()
+    call = script.call(target(), "release", policy=RELEASE)
+    with pytest.raises(ProtocolError):
+        script.receive(Reply(0, 1, Status.PARKED, value))
+    assert not call.completed
+
+
+def waiting_for_signal(script: Script) -> PendingCall:
+    call = script.call(target(), ACQUIRE_PERMITS, True, 1, 1, SIGNAL, policy=ACQUIRE_SIGNAL)
+    script.sent()
+    return call
+
+
+def test_wait_for_a_signal_that_gets_none_returns_false() -> None:
+    script = opened()
+    call = waiting_for_signal(script)
+    script.receive(Reply(0, 1, Status.OK, False))
+    assert (call.completed, call.value, script.sent()) == (True, False, [])
+
+
+def test_signal_is_not_confirmed_for_a_caller_that_has_given_up() -> None:
+    script = opened()
+    call = waiting_for_signal(script)
+    call.mark_abandoned()
+    script.receive(Reply(0, 1, Status.OK, (1, SIGNAL)))
+    script.session.abandon(call)
+    assert script.sent() == [Withdraw(7, 0, 1, True)]
+
+
+@pytest.mark.parametrize("is_received", [False, True])
+def test_confirmed_signal_is_released_with_its_session_unless_the_caller_has_it(is_received: bool) -> None:
+    script = opened()
+    call = waiting_for_signal(script)
+    script.receive(Reply(0, 1, Status.OK, (1, SIGNAL)))
+    script.receive(Reply(0, 2, Status.ERROR, WITHDRAWN))
+    call.is_received = is_received
+    call.mark_lost()
+    assert script.session.unreceived_signals() == ([] if is_received else [call])

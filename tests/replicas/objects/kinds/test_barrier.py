@@ -7,8 +7,9 @@ from threading import BrokenBarrierError
 
 import pytest
 
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
-from tests.replicas.machine.harness import PARKED, Bench, Handle, client_of
+from tests.replicas.machine.harness import PARKED, Bench, Handle, bench_of, client_of
 
 
 def barriers(bench: Bench, parties: int, count: int | None = None) -> list[Handle]:
@@ -252,3 +253,20 @@ def test_restored_barrier_knows_who_runs_its_action(bench: Bench) -> None:
     bench.machine = Machine.restore([bench.machine.dump()])
     runner.action_done(True)
     assert pending.outcome() == (0, False)
+
+
+@pytest.mark.parametrize(
+    ("operation", "arguments", "title"), [("meet", (1,), "Barrier.wait"), ("abort", (), "Barrier.abort")]
+)
+def test_call_that_leaves_during_the_action_has_no_effect_and_is_shown_by_its_public_name(
+    operation: str, arguments: tuple[int, ...], title: str
+) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    runner, late = barriers(bench, 1, 2)
+    runner.wait(True)
+    pending = late.parked(operation, *arguments)
+    barrier = bench.object("b")
+    assert [barrier.title(waiter) for waiter in barrier.all_waiters()] == [title]
+    assert pending.withdraw() is False
+    runner.action_done(True)
+    assert runner.state() == (1, 0, False)

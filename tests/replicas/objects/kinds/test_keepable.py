@@ -10,6 +10,7 @@ from dthreading.wire.messages import Call, Recall
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
+from replicas.objects.base import Blockers
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Client
 
@@ -216,3 +217,21 @@ def test_keep_that_had_to_wait_keeps_the_lock(ann: Client, bob: Client) -> None:
     assert ann.heard[-1] == Recall(TOKEN)
     lock.give_back(TOKEN, 0)
     assert not waiting.waits
+
+
+@pytest.mark.parametrize("kind", [("Lock", "a"), ("Semaphore", "a", 2)], ids=["lock", "semaphore"])
+def test_keep_without_a_token_is_declined(ann: Client, kind: tuple[object, ...]) -> None:
+    """It could never be recalled."""
+    obj = ann.attach(*kind)
+    assert obj.keep(0) is False
+    assert not ann.bench.object("a").holders()
+
+
+def test_kept_semaphore_is_shown_without_a_count_and_blocks_nobody(ann: Client, bob: Client) -> None:
+    """Only the keeper knows how many permits its threads have, so a report could only invent a deadlock."""
+    ann.attach("Semaphore", "s", 2).keep(TOKEN)
+    bob.attach("Semaphore", "s", 2).parked("acquire", True)
+    semaphore = ann.bench.object("s")
+    assert semaphore.summary()["kept"] is True
+    assert [(holder["session"], "permits" in holder) for holder in semaphore.shown_holders()] == [(ann.id, False)]
+    assert [semaphore.blockers(waiter) for waiter in semaphore.all_waiters()] == [Blockers()]

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire.kinds.permits import HOLD, SIGNAL, UNOWNED
-from dthreading.wire.messages import Withdraw
+from dthreading.wire.messages import Call, Withdraw
 from dthreading.wire.versions import PERMITS_SINCE
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import PARKED, Bench, Client, Handle, Pending, bench_of, client_of
@@ -158,3 +158,33 @@ def test_waiter_behind_a_large_request_is_blocked_by_it(bench: Bench, ann: Clien
     large, small = map(semaphore.blockers, semaphore.waiting)
     assert large.takers == {ann.id: 1}
     assert small.threads == ((bob.id, THREAD),)
+
+
+@pytest.mark.parametrize(("waiters", "blocking", "would_park"), [(1, True, False), (2, True, True), (2, False, False)])
+def test_acquire_may_be_delayed_only_if_it_would_join_a_line(
+    ann: Client, waiters: int, blocking: bool, would_park: bool
+) -> None:
+    (semaphore,) = attach(0, ann)
+    for _ in range(waiters):
+        wait(semaphore, 1)
+    call = Call(ann.id, 0, 1, semaphore.number, "acquire", (blocking,), False)
+    assert ann.bench.machine.would_park(call) == would_park
+
+
+def test_release_is_answered_early_only_for_the_sessions_own_permits(ann: Client, bob: Client) -> None:
+    anns, _ = attach(4, ann, bob)
+    anns.acquire_permits(False, THREAD, 2, HOLD, call_slot=0)
+
+    def is_early(*arguments: int) -> bool:
+        return ann.bench.machine.predict_answer(Call(ann.id, 0, 2, anns.number, "release", arguments, True)) is not None
+
+    assert [is_early(n, ann.id) for n in range(4)] == [False, True, True, False]
+    assert not is_early(1, bob.id)
+
+
+def test_semaphore_counts_as_held_only_while_a_call_has_to_wait_for_a_holder(ann: Client, bob: Client) -> None:
+    anns, bobs = attach(4, ann, bob)
+    take(anns, 2)
+    assert ann.bench.object("s").hold_id() is None
+    wait(bobs, 4)
+    assert ann.bench.object("s").hold_id() is not None

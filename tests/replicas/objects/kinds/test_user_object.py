@@ -16,6 +16,7 @@ from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Forget
+from replicas.objects.base import Refused
 from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
 from replicas.objects.kinds.user_object import Ran
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
@@ -253,3 +254,23 @@ def test_older_logs_report_a_duplicate_call_as_parked_before_its_guard(version: 
     cart = bench.open().attach("Object", "cart", CLASS, b"")
     pending = call(cart)
     assert len(cart.client.again(cart.number, "call", "add", b"", call=pending.call)) == reports
+
+
+def test_client_learns_what_the_group_supports(cart: Handle) -> None:
+    assert (cart.machine_version(), cart.can_spend()) == (MACHINE_VERSION, True)
+
+
+def test_ran_has_no_effect_on_an_object_in_quarantine(bench: Bench, cart: Handle) -> None:
+    """The leader would otherwise answer reads from a state that was never stored."""
+    bench.object("cart").fault = Refused("internal", "it broke")
+    assert not ran(bench, change=change((0, 0, b"state")))
+
+
+def test_error_of_a_timer_is_no_failure_to_load(bench: Bench, cart: Handle) -> None:
+    written = pack(Change(bench.machine.classes.find("n", CLASS).writer, False, [(0, 0, b"state")], {}))
+    ran(bench, change=written, last_error="its timer has raised")
+    assert not bench.object("cart").has_failed_to_load
+    bench.do(Forget("n", CLASS))
+    ran(bench, last_error="its timer has raised")
+    assert not bench.object("cart").has_failed_to_load
+    assert not bench.object("cart").is_election

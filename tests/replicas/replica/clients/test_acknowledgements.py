@@ -106,3 +106,12 @@ def test_undo_after_acknowledgement_requeues_item(here: tuple[Group, int, int]) 
     group.pass_ms(40)
     assert len(group.replies(7)) > heard, "a missed reply is repeated"
     assert items(group) == 1
+
+
+def test_acknowledgement_is_held_back_for_the_next_call(here: tuple[Group, int, int]) -> None:
+    group, number, session = here
+    group.pass_ms(2 * HOLD_MS)
+    before = applied(group)
+    group.send(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.pass_ms(HOLD_MS - 40)
+    assert applied(group) == before

@@ -150,3 +150,9 @@ def test_stream_restarts_after_gap_with_nothing_pending() -> None:
     forwarding.add(b"two")
     (after,) = forwarding.take()
     assert (after.number, after.bodies) == (0, (b"two",))
+
+
+def test_cancelled_command_is_not_forwarded() -> None:
+    client_table, forwarding = passing([b"kept", b"cancelled"])
+    forwarding.cancel(b"cancelled")
+    assert said(forwarding.take()) == list(client_table.pending) == [b"kept"]

@@ -9,9 +9,10 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.machine.log_commands import Admit
+from replicas.paxos.messages import Accept
 from replicas.replica.members.member_requests import DIGITS_MAX
 from replicas.replica.members.reconfiguration import PARTNER_MS
-from tests.replicas.replica.harness import Group
+from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group
 
 
@@ -280,3 +281,66 @@ def test_transfer_to_an_unreachable_member_waits_at_a_new_leader_and_is_then_ref
     assert "a new leader is checking" in made.ask(leader, "transfer", "3", 0)["say"]
     made.pass_ms(1500)
     assert "replica 3 cannot be reached" in made.ask(leader, "transfer", "3", 0)["say"]
+
+
+def test_replica_that_has_lost_its_data_takes_the_place_of_the_member_at_its_address() -> None:
+    made, leader = group(3)
+    old = other_than(leader)
+    made.isolate(old)
+    new = made.join(f"r{old}", replaces=f"r{old}")
+    made.pass_ms(2 * PARTNER_MS)
+    assert set(made.members(leader)) == {1, 2, 3, new} - {old}
+
+
+def test_replica_at_a_members_address_is_not_admitted_unless_it_replaces_that() -> None:
+    made, leader = group(3)
+    answer = made.ask(leader, "join", f"r{other_than(leader)}", b"new", "", 0)
+    assert "is the address of replica" in answer["say"]
+    assert not made.replicas[leader].machine.roster.learners
+
+
+def test_request_that_was_lost_with_the_leadership_is_logged_when_it_is_repeated() -> None:
+    made, first = group(3)
+    made.isolate(first)
+    made.ask(first, "add", "fourth", b"fourth")
+    made.pass_ms(3000)
+    made.cut.clear()
+    made.pass_ms(1000)
+    made.until_done(made.leader(), "transfer", str(first), 0)
+    assert not made.replicas[first].machine.roster.learners
+    made.ask(first, "add", "fourth", b"fourth")
+    assert [learner.address for learner in made.replicas[first].machine.roster.learners.values()] == ["fourth"]
+
+
+def test_transfer_without_a_target_moves_the_leadership_to_any_member() -> None:
+    made, leader = group(3)
+    made.until_done(leader, "transfer", "", leader)
+    assert made.leader() != leader
+
+
+def test_second_removal_waits_for_the_first() -> None:
+    made, leader = group(5)
+    first, second, *_ = (number for number in made.replicas if number != leader)
+    made.held = {Accept}
+    made.ask(leader, "remove", str(first))
+    assert "another change" in made.ask(leader, "remove", str(second))["say"]
+
+
+def test_admitted_learner_may_be_told_whom_to_replace() -> None:
+    made, leader = group(3)
+    old = other_than(leader)
+    made.ask(leader, "add", "fourth", b"fourth")
+    made.ask(leader, "replace", str(old), "fourth", b"fourth")
+    assert [learner.replaces for learner in made.replicas[leader].machine.roster.learners.values()] == [old]
+
+
+def test_two_members_can_be_replaced_at_the_same_time() -> None:
+    made, leader = group(3)
+    for old in 1, 2:
+        made.ask(leader, "replace", str(old), f"new {old}", b"new %d" % old)
+    assert [learner.replaces for learner in made.replicas[leader].machine.roster.learners.values()] == [1, 2]
+
+
+def test_digits_of_another_script_name_no_replica() -> None:
+    made, leader = group(3)
+    assert "there is no replica" in made.ask(leader, "remove", "\N{ARABIC-INDIC DIGIT TWO}")["say"]

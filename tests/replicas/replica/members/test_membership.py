@@ -3,8 +3,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from dthreading.wire import messages as wire
+from replicas.replica.members import membership
 from replicas.replica.members.reconfiguration import PARTNER_MS
+from replicas.replica.peer_messages import MemberQuery
+from tests.replicas.replica.harness import other_than
 from tests.replicas.replica.members.harness import group
 
 
@@ -50,3 +55,34 @@ def test_replica_serves_clients_only_while_a_member() -> None:
     made.pass_ms(3000)
     made.send(two, 10, wire.Open(b"n", 10_000, "test", "late"))
     assert any(isinstance(message, wire.MoveOn) for message in made.received[10])
+
+
+@pytest.mark.parametrize("message", [wire.Call(0, 0, 1, 1, "locked", (), False), wire.Acknowledge(0, ())])
+def test_removed_replica_sends_the_client_of_an_open_session_elsewhere(message: wire.ToReplica) -> None:
+    made, leader = group(3)
+    removed = other_than(leader)
+    session = made.open(removed, 9)
+    made.until_done(leader, "remove", str(removed))
+    made.pass_ms(3000)
+    assert 9 not in made.disconnected
+    made.send(removed, 9, message._replace(session=session))
+    assert (type(made.received[9][-1]), made.disconnected[9]) == (wire.MoveOn, "")
+
+
+def test_follower_forgets_the_oldest_of_too_many_relayed_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(membership, "RELAYED_MAX", 2)
+    made, leader = group(3)
+    made.held = {MemberQuery}
+    for number in 1, 2, 3:
+        made.send(other_than(leader), 9, wire.Query(number, "members.list", ()))
+    made.held = set()
+    made.deliver_all()
+    assert [answer.number for answer in made.received[9]] == [2, 3]
+
+
+def test_relayed_query_that_reaches_a_follower_is_told_to_wait() -> None:
+    made, leader = group(3)
+    follower = made.replicas[other_than(leader)]
+    follower.on_peer_message(leader, MemberQuery(5, "members.list", ()))
+    ((_, reply),) = follower.take().send_now
+    assert (reply.value["done"], reply.value["say"]) == (False, "the group is changing its leader")
