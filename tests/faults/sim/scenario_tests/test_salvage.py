@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations whose replicas' files are copied, damaged and salvaged."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.faults.sim.runner import Options, run_group
+from tests.scale import SCALE
+
+SALVAGE = Options("salvage")
+SEEDS = 6 * SCALE
+
+GOALS = (
+    "damage has cost nothing",
+    "calls have lost their object",
+    "an object has its changes after a gap",
+    "an object has lost its later changes",
+    "an upload has preceded a gap",
+)
+
+
+def test_object_of_class_keeps_its_changes_after_a_gap() -> None:
+    assert run_group(1, SALVAGE).kernel.seen["salvage: an object has its changes after a gap"]
+
+
+@pytest.mark.deep
+def test_report_tells_of_each_kind_of_loss() -> None:
+    seen = sum((run_group(seed, SALVAGE).kernel.seen for seed in range(SEEDS)), Counter())
+    assert [goal for goal in GOALS if not seen[f"salvage: {goal}"]] == []
+
+
+@pytest.mark.deep
+def test_object_that_has_missed_a_change_is_not_patched_after_an_upgrade_of_its_class() -> None:
+    run_group(14, SALVAGE)
+
+
+@pytest.mark.deep
+def test_value_whose_part_is_lost_is_not_stored() -> None:
+    run_group(204, SALVAGE)
