@@ -25,6 +25,9 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.effects import Effects
 from replicas.machine.logged_objects import LoggedObjects, calls_of, commands_in
+from replicas.objects.kinds.containers.container import Container
+from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -186,6 +189,8 @@ class _Replay:
         """Counts the readable calls for which only a lost entry said which object they were for."""
         self.stale_objects: dict[int, str] = {}
         """By number, the names of users' objects whose later changes are patches of a state that is lost."""
+        self._stale_states: dict[int, tuple[int, ...]] = {}
+        """The ids of the states that those objects were left in."""
         self._reopened: set[int] = set()
 
     def run(self) -> None:
@@ -225,6 +230,8 @@ class _Replay:
     def _make_up_for_gaps(self, entry: Entry, objects: LoggedObjects) -> Entry:
         """Supplies what `entry` needs of the lost entries, where that can be inferred. Returns the entry to apply."""
         machine = self.machine
+        if self._is_lost(entry.slot - 1):
+            _drop_uploads(machine)
         if entry.kind == EntryKind.CONFIGURATION:
             epoch = decode_configuration(entry.value).epoch
             machine.configuration_epoch = max(machine.configuration_epoch, epoch - 1)
@@ -245,7 +252,11 @@ class _Replay:
                     self.orphaned_calls += 1
             case log_commands.Ran() as ran:
                 self._close_sessions_that_left(ran, entry)
-                return _with_command(entry, ran._replace(object=_prepare_object(ran, objects)))
+                number = _prepare_object(ran, objects)
+                obj = machine.registry.numbers.get(number)
+                if isinstance(obj, UserObject) and number in self.stale_objects and obj.pickled.image:
+                    obj.state = self._stale_states[number]  # a new class gives a new id, which the next patch would fit
+                return _with_command(entry, ran._replace(object=number))
         return entry
 
     def _close_sessions_that_left(self, ran: log_commands.Ran, entry: Entry) -> None:
@@ -265,12 +276,13 @@ class _Replay:
     def _note_results(self, ran: log_commands.Ran, *, took_effect: bool) -> None:
         """Records whether the results of a user's methods could be applied after a gap."""
         obj = self.machine.registry.numbers.get(ran.object)
-        if obj is None:
+        if not isinstance(obj, UserObject):
             self.orphaned_calls += len(ran.steps)
         elif took_effect:  # so any earlier mismatch was due to a change of leaders
             self.stale_objects.pop(ran.object, None)
         else:
             self.stale_objects[ran.object] = obj.name
+            self._stale_states[ran.object] = obj.state
 
     def _reopen(self, session: int, namespace: str, entry: Entry) -> None:
         """Opens the session if the entry that opened it is lost, which would otherwise cost all of its calls."""
@@ -297,6 +309,14 @@ def _prepare_object(ran: log_commands.Ran, objects: LoggedObjects) -> int:
         obj.state = ()
     objects.match(ran.object, obj)
     return obj.number
+
+
+def _drop_uploads(machine: Machine) -> None:
+    """Drops the items and values that are being sent in parts. If a part is lost, they would be stored cut short."""
+    for obj in [obj for session in machine.sessions.values() for obj in session.holdings.values()]:
+        if isinstance(obj, Container | SimpleQueue):
+            uploads = obj.staged if isinstance(obj, Container) else obj.contents.large_items
+            uploads.drop(*[item_ref for item_ref, large in uploads.items() if not large.is_put])
 
 
 def _is_deletion_call(entry: Entry) -> bool:

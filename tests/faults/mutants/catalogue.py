@@ -54,6 +54,7 @@ SIMULATIONS: Final = {
     "many_keys": ("many-keys",),
     "large_things": ("large",),
     "quarantine": ("quarantine",),
+    "salvage": ("salvage",),
     "lifetimes": ("runs",),
     "signals": ("signals",),
     "pauses": ("pauses",),
