@@ -76,6 +76,8 @@ class SentMessages:
         """The decoded messages of earlier connections that may be lost and that the session must resend."""
         self.again: dict[bytes, Any] = {}
         """The messages that were resent on this connection, and may be lost again."""
+        self.before_ready: set[bytes] = set()
+        """All that was sent on this connection before it was ready. A later note may have the same bytes."""
         self.session: ClientSession | None = None
 
 
@@ -127,12 +129,13 @@ class OrderChecker:
         elif tag not in _ORDERED or _is_forced_deletion(body):
             return
         elif words.ready_us < 0:
+            words.before_ready.add(body)
             if (word := words.owed.pop(body, None)) is not None:
                 words.again[body] = word
         elif body in self._reads:
             self._reads.discard(body)
             words.reads[body] = words.count
-        elif body not in self._words:
+        elif body not in self._words and body not in words.before_ready:
             words.count += 1
             words.said[body] = words.count
             self._words[body] = words
@@ -151,7 +154,7 @@ class OrderChecker:
         for body in words.owed:
             self._words[body] = words
         words.said, words.again, words.reads, words.beats = {}, {}, {}, {}
-        words.connection, words.ready_us = connection, -1
+        words.connection, words.ready_us, words.before_ready = connection, -1, set()
 
     def _forget(self, bodies: dict[bytes, Any]) -> None:
         for body in bodies:
