@@ -59,6 +59,7 @@ SIMULATIONS: Final = {
     "signals": ("signals",),
     "pauses": ("pauses",),
     "uploads": ("uploads",),
+    "sharing": ("quotas",),
     "keeping": ("keeping",),
     "operators": ("operators", "members"),
     "partitions": ("partitions",),

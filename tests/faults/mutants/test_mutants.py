@@ -23,6 +23,7 @@ from tests.faults.mutants.records import Recorded, SimulationRun
 from tests.faults.mutants.trial import BROKEN, NO_MUTANT
 from tests.faults.mutants.unit_runner import FirstFailure
 from tests.faults.sim.conftest import CONSENSUS_SEEDS, GROUP_SEEDS, PROGRAM_SEEDS
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.scenario_tests import (
     test_containers,
     test_coroutines,
@@ -78,8 +79,9 @@ def test_mutant_is_caught_by_recorded_simulation(name: str) -> None:
     The mutant's unit test must then catch it or, if it has none, one of some further seeds.
     """
     simulation, unit = CAUGHT[name], MUTANTS[name].unit
+    seeds = NEW_SEEDS if simulation.seed in NEW_SEEDS else range(NEW_SEEDS[0])  # only new seeds reach some code
     further = [
-        f"{simulation.simulation}:{seed}" for seed in range(RECORDED[name].tried + FURTHER) if seed != simulation.seed
+        f"{simulation.simulation}:{seed}" for seed in seeds[: RECORDED[name].tried + FURTHER] if seed != simulation.seed
     ]
     ran = search.trial(name, [simulation.name, *([] if unit else further)])[-1]
     if ran.check is None and unit:

@@ -47,6 +47,7 @@ ERRORS = {
     "action_done": frozenset({"runtime", "broken"}),
     "call": frozenset({"class_mismatch", "runtime"}),
     "reset": frozenset({"class_mismatch"}),
+    "reset_as": frozenset({"class_mismatch"}),
     "look": frozenset({"class_mismatch"}),
 }
 """The errors that each operation may raise, besides "gone" for a private object and "mismatch" for a name that others

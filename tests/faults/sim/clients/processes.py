@@ -22,6 +22,7 @@ from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
 from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
+from dthreading.wire.notes import Note
 from tests.faults.sim.clients.client import SWITCH_US, SimulatedClient
 from tests.faults.sim.core.network import evenly
 from tests.faults.sim.core.virtual_threads import Gone, VirtualThread
@@ -158,6 +159,16 @@ class Process(SimulatedClient):
             (slow_keepers, "ask_any"): lambda *_: (),  # it would open a real connection
             (runtime, "_clients"): {OWN_GROUP: _Client(self, settings, self._service)},
         }
+
+    def describe_itself(self) -> None:
+        """Have its sessions send notes with its name, and its age from now on. To be called before its first call."""
+        began = self.now()
+
+        def note() -> Note:
+            return Note(self.name, age_ms=int(1000 * (self.now() - began)))
+
+        self.send_notes(note)
+        self._service.note = note
 
     # --- for programs
 

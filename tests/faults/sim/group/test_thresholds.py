@@ -21,7 +21,8 @@ def test_each_threshold_is_in_force_only_during_the_run() -> None:
     """This also fails if a module no longer has a constant that is listed for it."""
     for seed in range(30):
         rng = random.Random(seed)
-        for drawn in thresholds.draw_neutral(rng), thresholds.draw_all(rng, entries_max=10):
+        of_scenarios = thresholds.draw_for_classes(rng) + thresholds.draw_for_owners(rng)
+        for drawn in thresholds.draw_neutral(rng), thresholds.draw_all(rng, entries_max=10), of_scenarios:
             places = [(module, name) for name, _, modules in drawn for module in modules]
             real = [getattr(*place) for place in places]
             with thresholds.lowered(drawn):

@@ -2,7 +2,8 @@
 """Tiny values for the product's thresholds, so that small programs reach the code for large things.
 
 A *neutral* threshold changes no answer, so every scenario can lower it, and the models still apply. The others decide
-which calls a client makes, or in which entry a call is answered. Only the scenario `large` lowers those.
+which calls a client makes, or in which entry a call is answered. The scenario `large` lowers most of those, and
+`deploys` and `runs` the few that their models follow.
 
 Values keep the relations that the real ones have, since work in parts may otherwise never end.
 """
@@ -20,7 +21,7 @@ from dthreading._client.containers import base, steps
 from dthreading._client.queues import batches as put_batches
 from dthreading._client.queues import items
 from replicas.classes import images, table_set
-from replicas.machine import alarms, garbage
+from replicas.machine import alarms, former_classes, garbage, lifetimes
 from replicas.objects import timers
 from replicas.objects.kinds import blocks, expiry, large_items, pickled_state, transactions
 from replicas.objects.kinds.containers import batches, container, deferrals, entries, pages, snapshot_rows
@@ -29,8 +30,9 @@ from replicas.replica import executor, executor_entries
 from replicas.replica.audits import schedule
 from replicas.replica.clients import forwarding
 from replicas.replica.leases import leader_tasks, reads
+from replicas.replica.members import class_requests
 
-__all__ = ["Threshold", "draw_all", "draw_neutral", "lowered"]
+__all__ = ["Threshold", "draw_all", "draw_for_classes", "draw_for_owners", "draw_neutral", "lowered"]
 
 NEUTRAL_CHANCE: Final = 0.6
 """How likely each group of neutral thresholds is lowered. The others keep their real values, so that both kinds mix."""
@@ -76,6 +78,23 @@ def draw_all(rng: random.Random, *, entries_max: int) -> list[Threshold]:
         *_some(usual_groups, OTHER_CHANCE, rng),
         *_some(rare_groups, RARE_CHANCE, rng),
     ]
+
+
+def draw_for_classes(rng: random.Random) -> list[Threshold]:
+    """Draw how many former classes a group keeps, and how fast it makes room for another."""
+    return [
+        Threshold("FORMER_CLASSES_MAX", 2, (former_classes,)),  # as many as one class serves
+        Threshold("UPGRADES_AT_ONCE", rng.choice((1, 3, 200)), (class_requests,)),
+    ]
+
+
+def draw_for_owners(rng: random.Random) -> list[Threshold]:
+    """Draw how many owners a session collects, and how many one `Time` entry ends."""
+    groups = [
+        [Threshold("OWNERS_UNCHECKED_MAX", rng.choice((3, 5)), (lifetimes,))],  # one note joins up to three
+        [Threshold("DROPPED_AT_ONCE", rng.choice((1, 2)), (lifetimes,))],
+    ]
+    return _some(groups, OTHER_CHANCE, rng)
 
 
 @contextmanager

@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.scenarios.changed_limits import LimitsSimulation, plan_of
+from dthreading.wire.versions import RESIZE_SINCE
+from tests.faults.sim.scenarios.changed_limits import OLD_GROUP_SEEDS, LimitsSimulation, plan_of
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -27,3 +28,12 @@ def test_permit_is_released_through_an_attachment_that_two_proxies_share() -> No
     simulation = LimitsSimulation(plan_of(1987472400))
     simulation.run()
     assert simulation.kernel.seen["limits: another proxy kept the attachment"]
+
+
+@pytest.mark.deep
+def test_limit_is_taken_over_in_the_oldest_group_that_allows_it() -> None:
+    simulation = LimitsSimulation(plan_of(OLD_GROUP_SEEDS[0]))
+    simulation.run()
+    assert simulation.watch.reference.machine_version == RESIZE_SINCE
+    assert simulation.kernel.seen["limit taken over"]
+    assert simulation.kernel.seen["limits: a refused program was accepted"]

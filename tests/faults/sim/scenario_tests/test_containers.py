@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.runner import Options, run_group
+from tests.faults.sim.scenarios.containers import RENEWING_SEEDS
 from tests.scale import SCALE
 
 SEEDS = 12 * SCALE
@@ -19,3 +20,9 @@ def test_writes_are_atomic_and_happen_once(seed: int) -> None:
     assert seen["container: an entry has expired"]
     assert seen["containers: a wait has ended"]
     assert seen["containers: a wait has timed out"]
+
+
+def test_renewed_entry_does_not_expire_early() -> None:
+    seen = run_group(RENEWING_SEEDS[1], Options("containers")).kernel.seen
+    assert seen["containers: an entry was renewed"]
+    assert seen["container: an entry has expired"]

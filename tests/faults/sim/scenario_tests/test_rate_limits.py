@@ -7,7 +7,7 @@ import pytest
 
 from replicas.classes import program_modules
 from tests.faults.mutants.catalogue import Mutant
-from tests.faults.sim.scenarios.rate_limits import RateLimitsSimulation, plan_of
+from tests.faults.sim.scenarios.rate_limits import CHANGING_SEEDS, RateLimitsSimulation, plan_of
 from tests.scale import SCALE
 
 
@@ -47,3 +47,12 @@ def test_mutant_of_the_class_is_caught(method: str, fault: tuple[str, str], chec
 @pytest.mark.parametrize("seed", range(4, 8 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
     RateLimitsSimulation(plan_of(seed)).run()
+
+
+def test_changed_limit_is_in_force() -> None:
+    simulation = RateLimitsSimulation(plan_of(CHANGING_SEEDS[0]))
+    simulation.run()
+    seen = simulation.kernel.seen
+    for goal in "resized", "taken over in use", "taken over while unused", "a program with another limit was refused":
+        assert seen[f"limiter: {goal}"], goal
+    assert seen["object: it was reset"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.scenarios.retry_options import RetryOptionsSimulation, plan_of
+from tests.faults.sim.scenarios.retry_options import DELETING_SEEDS, RetryOptionsSimulation, plan_of
 from tests.scale import SCALE
 
 GOALS = (
@@ -27,3 +27,11 @@ def test_options_in_force_agree_with_reference_model() -> None:
 @pytest.mark.parametrize("seed", range(1, 8 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
     RetryOptionsSimulation(plan_of(seed)).run()
+
+
+@pytest.mark.deep
+def test_deletion_takes_the_failed_items_and_no_other_queue() -> None:
+    simulation = RetryOptionsSimulation(plan_of(DELETING_SEEDS[0]))
+    simulation.run()
+    assert simulation.kernel.seen["failed items deleted"]
+    assert simulation.kernel.seen["queue that is only named like failed items"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.scenarios.runs import RunsSimulation, plan_of
 
 
@@ -41,3 +42,19 @@ def test_process_that_gives_up_its_session_early_still_begins_a_new_run(seed: in
     simulation = RunsSimulation(plan_of(seed))
     simulation.run()
     assert simulation.kernel.seen["runs: a new one began"]
+
+
+@pytest.mark.deep
+def test_many_owners_are_left_and_ended_a_few_at_a_time() -> None:
+    simulation = RunsSimulation(plan_of(NEW_SEEDS[1003]))
+    simulation.run()
+    seen = simulation.kernel.seen
+    assert seen["runs: a session has left an empty one"]
+    assert seen["runs: an unused one was left for a later entry"]
+    assert seen["runs: an object was kept for a manager"]
+
+
+@pytest.mark.deep
+def test_two_notes_with_the_same_bytes_are_not_taken_for_a_reordering() -> None:
+    """A process exits in the millisecond in which its session is opened."""
+    RunsSimulation(plan_of(2000001034)).run()

@@ -59,3 +59,16 @@ def test_only_some_seeds_have_user_classes() -> None:
 @pytest.mark.deep
 def test_waiting_read_is_refused_when_its_class_is_replaced() -> None:
     run_group(2500000000, Options("deploys"))
+
+
+def test_idle_objects_are_upgraded_or_made_anew_in_a_deploy() -> None:
+    seen = run_group(deploys.SEVERAL_TILLS_SEEDS[3], Options("deploys")).kernel.seen
+    assert seen["object: it was upgraded without a call"]
+    assert seen["object: it was made anew when its class went back"]
+
+
+@pytest.mark.deep
+def test_object_is_reset_by_a_served_program_in_a_deploy() -> None:
+    assert run_group(deploys.SEVERAL_TILLS_SEEDS[4], Options("deploys")).kernel.seen[
+        "object: it was reset as a version"
+    ]

@@ -3,12 +3,13 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 from unittest import mock
 
 import dthreading
@@ -17,6 +18,7 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.invariants.documented_errors import heard
 from tests.faults.sim.clients.programs import LOSSES, Program
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
 
@@ -27,11 +29,14 @@ if TYPE_CHECKING:
 
 __all__ = ["ContainersSimulation", "plan_of"]
 
+RENEWING_SEEDS: Final = NEW_SEEDS[1::8]
+"""The seeds that run only `Renewing`. The others run all other programs."""
+
 
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: that of user programs, with the programs below."""
     plan = user_programs.plan_of(seed)
-    uses = tuple(ContainersSimulation.kinds)
+    uses = tuple(use for use in ContainersSimulation.kinds if (use == "renewing") == (seed in RENEWING_SEEDS))
     return plan._replace(clients=tuple(part._replace(uses=uses) for part in plan.clients))
 
 
@@ -182,6 +187,23 @@ class Leasing(Program):
                 self._taken_until_us[key] = max(self._taken_until_us.get(key, 0), began_us + ttl * 985_000 - 2000)
 
 
+class Renewing(Leasing):
+    """`touch` replaces an entry's time to live, and the entry then does not expire before the new one is over."""
+
+    def _turn(self, process: Process, rng: random.Random, leases: dthreading.Dict[int, None]) -> None:
+        key = 2 * process.node + rng.randrange(2)  # no other thread changes it
+        ttl = rng.choice((0.1, 2.0, 8.0, None))
+        began_us = self._now_us()
+        until_us = self._taken_until_us.pop(key, 0)  # nothing is known after a call that fails
+        with writing(process):
+            if leases.touch(key, ttl):
+                process.saw("containers: an entry was renewed")
+            else:
+                assert until_us <= self._now_us(), f"{key} has expired {until_us - self._now_us()} us early"
+                leases.add(key, None, ttl)
+            self._taken_until_us[key] = began_us + (math.inf if ttl is None else ttl * 985_000 - 2000)
+
+
 class Visiting(Program):
     """`Set.add` tells one caller that an element is new, even while others remove different ones."""
 
@@ -213,6 +235,7 @@ class ContainersSimulation(ProgramsSimulation):
         "depositing": Depositing,
         "leasing": Leasing,
         "visiting": Visiting,
+        "renewing": Renewing,
     }
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 

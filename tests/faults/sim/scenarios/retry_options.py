@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which deploys change the retry options of queues, and failed items return to queues that were dropped.
+In some seeds, operators also delete queues with their failed items.
 
 The reference model checks every answer, and the options in force after each entry. This file also checks by the
 simulation's true time that an old process changes no option back, however often it loses its session. The group
@@ -10,21 +11,25 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from dthreading import queue
-from dthreading.errors import ObjectMismatch
+from dthreading._client.calls import runtime
+from dthreading._client.calls.deletion import _call as call_deletion
+from dthreading.errors import ObjectGone, ObjectMismatch
+from dthreading.wire.kinds.deletions import Deletion
 from dthreading.wire.messages import Attach, Call
-from dthreading.wire.notes import Note, note_in
+from dthreading.wire.notes import note_in
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers import LogMonitor
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, all_arguments
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.scenarios import user_programs
 
 if TYPE_CHECKING:
@@ -58,12 +63,13 @@ NAME_US: Final = 3_000_000
 """How long `Retrying` uses the same names. The group never drops a queue whose options have changed while in use."""
 SLACK_US: Final = 500_000
 """For the clocks' rates, and the way from a proposal to its entry."""
+DELETING_SEEDS: Final = NEW_SEEDS[1::2]
 
 
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: that of user programs, with the programs below."""
     plan = user_programs.plan_of(seed)
-    uses = tuple(RetryOptionsSimulation.kinds)
+    uses = ("serving", "deleting" if seed in DELETING_SEEDS else "retrying")
     clients = tuple(part._replace(uses=uses, think_s=0.5) for part in plan.clients)
     return plan._replace(clients=clients)
 
@@ -105,7 +111,7 @@ class Retrying(Program):
         return partial(self._turn, process, rng)
 
     def _turn(self, process: Process, rng: random.Random) -> None:
-        name = f"retried {self.scene.kernel.now_us // NAME_US} {rng.randrange(3)}"
+        name = self._name(rng)
         with suppress(ObjectMismatch, *LOSSES):
             with self._opened(process, name, redeliver=rng.random() < 0.5, **rng.choice(LIMITED)) as jobs:
                 jobs.put(1)
@@ -118,6 +124,9 @@ class Retrying(Program):
                 jobs.retry_failed(1)
                 for _ in range(2):
                     _work(process, rng, jobs, failure_rate=0.7)
+
+    def _name(self, rng: random.Random) -> str:
+        return f"retried {self.scene.kernel.now_us // NAME_US} {rng.randrange(3)}"
 
     def _remove_limit(self, process: Process, name: str) -> None:
         """Set a limit and remove it, with a job that keeps the queue from being dropped."""
@@ -135,6 +144,28 @@ class Retrying(Program):
             yield jobs
         finally:
             process.forget(jobs._proxy_target)
+
+
+class Deleting(Retrying):
+    """Also deletes those queues, and fills others that are only named like the queues of their failed items."""
+
+    def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        yield from super().threads(process, rng, think_s)
+        yield partial(self._delete, process, random.Random(rng.random()), think_s)
+
+    def _turn(self, process: Process, rng: random.Random) -> None:
+        with suppress(ObjectGone):
+            super()._turn(process, rng)
+
+    def _delete(self, process: Process, rng: random.Random, think_s: float) -> None:
+        while self.scene.busy():
+            process.sleep(self.scene.thinks(rng, think_s).seconds)
+            name = self._name(rng)
+            with suppress(ObjectGone, *LOSSES):
+                if rng.random() < 0.2:
+                    with self._opened(process, f"{name}.failed") as other:
+                        other.put(1)
+                call_deletion(runtime.client(), Deletion("simulated", name, only_unused=rng.random() < 0.3))
 
 
 class Change(NamedTuple):
@@ -191,7 +222,7 @@ class OptionsMonitor(LogMonitor):
 class RetryOptionsSimulation(user_programs.ProgramsSimulation):
     """A simulation whose processes are replaced one by one, and send notes."""
 
-    kinds: ClassVar[Mapping[str, type[Program]]] = {"serving": Serving, "retrying": Retrying}
+    kinds: ClassVar[Mapping[str, type[Program]]] = {"serving": Serving, "retrying": Retrying, "deleting": Deleting}
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()
     watch: OptionsMonitor
 
@@ -212,11 +243,5 @@ class RetryOptionsSimulation(user_programs.ProgramsSimulation):
         super()._play(part)
         process = self.clients[-1]
         assert isinstance(process, Process)
-        began = process.now()
         self.watch.began_us[process.name] = self.kernel.now_us
-
-        def note() -> Note:
-            return Note(process.name, age_ms=int(1000 * (process.now() - began)))
-
-        process.send_notes(note)
-        process._service.note = note
+        process.describe_itself()

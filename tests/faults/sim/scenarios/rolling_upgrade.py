@@ -7,7 +7,7 @@ All replicas run this code. Until its restart, a replica only does not report th
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
 
 __all__ = ["RollingUpgradeSimulation"]
-
-RESTART_EVERY_US: Final = 1_500_000
 
 
 class _UpgradableReplica(MonitoredProgram):
@@ -37,13 +35,14 @@ class RollingUpgradeSimulation(ProgramsSimulation):
     """Restarts the replicas one by one, during the faults, and checks that the group ends at the newest version."""
 
     settings = Limits(machine_version=MACHINE_VERSION - 1).to_settings()
+    restart_every_us = 1_500_000
 
     def _make_program(self, number: int, rng: random.Random) -> _UpgradableReplica:
         return _UpgradableReplica(self.watch, number, self.configuration, rng, **self._replica_settings())
 
     def run(self) -> None:
         for number, host in self.hosts.items():
-            self.kernel.at(number * RESTART_EVERY_US, self._upgrade, host)
+            self.kernel.at(number * self.restart_every_us, self._upgrade, host)
         super().run()
 
     def _upgrade(self, host: Host) -> None:

@@ -18,7 +18,7 @@ from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.notes import Note
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.machine.core import Effects
+from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Finish
 from replicas.objects import owners
 from replicas.objects.machine_limits import Limits
@@ -27,8 +27,9 @@ from tests.faults.sim import injectors
 from tests.faults.sim.checkers import LogMonitor
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.core.kernel import Kernel
+from tests.faults.sim.group import thresholds
 from tests.faults.sim.group.plan import Menu, Plan, drawn
-from tests.faults.sim.group.simulation import Simulation
+from tests.faults.sim.group.simulation import NEW_SEEDS, Simulation
 from tests.faults.sim.workloads.base import Scene, Workload
 
 __all__ = ["RunsSimulation", "plan_of"]
@@ -75,6 +76,13 @@ class RunsMonitor(LogMonitor):
             self.kernel.seen["runs: a new one began" if has_reset else "runs: an old process found its data"] += 1
         self._used_us.update({key: now_us for keys in lifetimes.joined.values() for key in keys})
 
+    def _probe(self, machine: Machine) -> None:
+        """Also compare which owners have finished, since the end of one may show in no answer for a long time."""
+        lifetimes, finished = self.reference.lifetimes, list(machine.registry.owners.finished)
+        expected = list(filter(lifetimes.is_idle, lifetimes.finished))
+        assert finished == expected, f"slot {machine.applied}: {finished} have finished, not {expected}"
+        super()._probe(machine)
+
 
 class Runs(Workload):
     """Each process fills a private queue, and the unnamed queue of one of two modules."""
@@ -96,6 +104,25 @@ class Runs(Workload):
         yield self._fill(private, rng, 0.0, think_s)
         if self._has_short_days:
             yield self._work(calls.Target("simulated", "tasks", "Queue", (0, False), int(Lifetime.AUTOMATIC)), rng)
+        if self.scene.kernel.seed in NEW_SEEDS:
+            yield self._use_briefly(client, rng)
+
+    def _use_briefly(self, client: SimulatedClient, rng: random.Random) -> Thread:
+        """Collect owners: each temporary queue has a run of its own, and a manager's queue has that process."""
+        while self.scene.busy():
+            yield Sleep(rng.uniform(0, 3))
+            if rng.random() < 0.85:
+                items = calls.Target("simulated", f"brief{rng.randrange(12)}", "SimpleQueue", (), Lifetime.AUTOMATIC)
+                items.flags = TEMPORARY
+            else:
+                manager = rng.choice(self.scene.clients).name
+                items = calls.Target("simulated", f"managed~{manager}", "SimpleQueue", (), Lifetime.PRIVATE)
+                items.owner = manager
+            if rng.random() < 0.25:
+                yield Ask(items, "put", (False, b"item"), calls.PUT_NOWAIT)
+            else:
+                yield Ask(items, "get", (False, 0), calls.GET_NOWAIT)
+            client.session.detach(items)
 
     def _work(self, tasks: calls.Target, rng: random.Random) -> Thread:
         """Take tasks slowly, so that some are lost before another process joins."""
@@ -166,6 +193,10 @@ class RunsSimulation(Simulation):
 
     def _make_watch(self) -> LogMonitor:
         return RunsMonitor(self.kernel)
+
+    def _draw_thresholds(self, rng: random.Random) -> list[thresholds.Threshold]:
+        neutral = super()._draw_thresholds(rng)
+        return neutral + thresholds.draw_for_owners(rng) if self.plan.seed in NEW_SEEDS else neutral
 
     def run(self) -> None:
         has_short_days = self.plan.seed % 4 in {0, 3}

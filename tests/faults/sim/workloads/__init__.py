@@ -14,7 +14,7 @@ from tests.faults.sim.workloads.events import EventUse
 from tests.faults.sim.workloads.lifetimes import Automatic, MismatchedNames, PrivateLocks, ShortLivedThreads
 from tests.faults.sim.workloads.locks import LockUse, NestedUse
 from tests.faults.sim.workloads.mixed import Philosophers, Pipeline
-from tests.faults.sim.workloads.objects import CrewUse, DepotUse, TillUse
+from tests.faults.sim.workloads.objects import CrewUse, DepotUse, SeveralTills, TillUse
 from tests.faults.sim.workloads.queue_blocks import Jobs
 from tests.faults.sim.workloads.queue_delays import DelayedJobs
 from tests.faults.sim.workloads.queue_endings import EndingJobs
@@ -55,6 +55,7 @@ KINDS: dict[str, type[Workload]] = {
     "depot": DepotUse,
     "crew": CrewUse,
     "till": TillUse,
+    "tills": SeveralTills,
 }
 
 OBJECTS = {

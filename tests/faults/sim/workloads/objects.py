@@ -80,11 +80,49 @@ class TillUse(Shared):
     restarts = 0.15
 
     def _use(self, shared: calls.Target, rng: random.Random) -> Generator[Ask, Outcome, Outcome]:
-        (version,) = (version for version in TILLS if made_of(version) == shared.arguments)
+        version = _till_of(shared)
         if rng.random() < 0.4:
             return (yield Ask(shared, "call", (f"{version.prefix}refund", DATA.dumps([])), calls.CALL_GUARDED, 1.0))
         values = [rng.randrange(1, 1000), *(version.cls.sell.__defaults__ or ())]
         return (yield Ask(shared, "call", (f"{version.prefix}sell", DATA.dumps(values)), calls.CALL))
+
+
+class SeveralTills(TillUse):
+    """Also resets that till. Other tills keep the state of the first version, or are only waited at."""
+
+    def __init__(self, name: str, scene: Scene) -> None:
+        super().__init__(name, scene)
+        self._resets = scene.kernel.rng("resets").choice((0.003, 0.03))
+        """The chance of a reset. One under a failed upgrade usually prevents the return to the earlier version."""
+
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield from super().threads(client, rng, think_s)
+        yield self._visitor(client, rng, think_s)
+
+    def _use(self, shared: calls.Target, rng: random.Random) -> Generator[Ask, Outcome, Outcome]:
+        if rng.random() >= self._resets:
+            return (yield from super()._use(shared, rng))
+        version = _till_of(shared)
+        operation, arguments = ("reset_as", (version.number,)) if version.serves else ("reset", ())
+        return (yield Ask(shared, operation, arguments, calls.CALL))
+
+    def _visitor(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
+        while self.scene.busy():
+            yield self.scene.thinks(rng, think_s)
+            version = rng.choice(TILLS)
+            till = target("Object", f"till {self.scene.thread_number()}", *made_of(version))
+            if version is TILLS[0]:
+                outcome = yield Ask(till, "call", ("sell", DATA.dumps([1])), calls.CALL)
+                self.scene.saw("tills: one was left with the first version", outcome.how == "ok")
+            else:
+                yield Ask(till, "call", (f"{version.prefix}refund", DATA.dumps([])), calls.CALL_GUARDED, 1.0)
+            client.session.detach(till)
+
+
+def _till_of(shared: calls.Target) -> Version:
+    """Return the version with which a program has attached."""
+    (version,) = (version for version in TILLS if made_of(version) == shared.arguments)
+    return version
 
 
 class CrewUse(Shared):

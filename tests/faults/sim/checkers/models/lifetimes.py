@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from dthreading.wire.handles import TEMPORARY, flags_of
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import Note, note_in
+from replicas.machine import lifetimes
 from replicas.objects import owners
 from tests.faults.sim.checkers.models.base import Model, Raises
 from tests.faults.sim.checkers.models.queues import SimpleQueue
@@ -21,8 +22,8 @@ class Lifetimes:
 
     def __init__(self, reference: Reference) -> None:
         self._reference = reference
-        self.joined: dict[int, set[str]] = {}
-        """By session, its runs and processes."""
+        self.joined: dict[int, list[str]] = {}
+        """By session, its runs and processes, the oldest first."""
         self.process: dict[int, str] = {}
         self.began_us: dict[int, int] = {}
         """By session, when its process began, according to its latest note about a queue whose options have changed."""
@@ -62,10 +63,19 @@ class Lifetimes:
     def _join(self, session: int, key: str) -> None:
         if not self._exists(key):
             self.programs.pop(key, None)
-        if key not in self.joined.setdefault(session, set()):
-            self.joined[session].add(key)
+        if key not in self.joined.setdefault(session, []):
+            if len(self.joined[session]) > lifetimes.OWNERS_UNCHECKED_MAX:
+                self._leave_empty(session)
+            self.joined[session].append(key)
             self._reference.members[key] = self._reference.slot
             self.finished.pop(key, None)
+
+    def _leave_empty(self, session: int) -> None:
+        """Have a session leave its two oldest owners, unless they have objects or are its own process."""
+        first, second, *others = self.joined[session]
+        kept = [key for key in (first, second) if self._objects(key) or key == self.process.get(session)]
+        self.joined[session] = others + kept
+        self._reference.seen += ["runs: a session has left an empty one"] * (2 - len(kept))
 
     def _enter(self, session: int, attach: Attach, note: Note) -> None:
         found = self._reference.objects.get((attach.namespace, attach.name))
@@ -111,6 +121,7 @@ class Lifetimes:
         elif note.owner and (found := objects.get((attach.namespace, attach.name))) is not None:
             self._join(session, f"\0\0{note.owner}")
             self.kept.setdefault(found, set()).add(f"\0\0{note.owner}")
+            self._reference.seen.append("runs: an object was kept for a manager")
 
     def attaches(self, session: int, attach: Attach) -> None:
         """Prepare for an attachment, or refuse it."""
@@ -173,9 +184,16 @@ class Lifetimes:
 
     def time_passed(self) -> None:
         """Apply a leader's time."""
-        for key, since_us in list(self.finished.items()):
-            if self._reference.now_us - since_us >= owners.UNUSED_US_MAX:
-                self.end(key)
+        for _ in range(lifetimes.DROPPED_AT_ONCE):
+            if not (overdue := self.overdue()):
+                return
+            self.end(overdue[0])
+        self._reference.seen += ["runs: an unused one was left for a later entry"] * bool(self.overdue())
+
+    def overdue(self) -> list[str]:
+        """Return the owners that have been unused for too long."""
+        finished_by_us = self._reference.now_us - owners.UNUSED_US_MAX
+        return [key for key, since_us in self.finished.items() if since_us <= finished_by_us and self._exists(key)]
 
     def end(self, key: str, *, is_loss: bool = True) -> None:
         """Drop a run's objects, or take a process's from it."""

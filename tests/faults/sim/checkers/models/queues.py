@@ -289,7 +289,7 @@ class SimpleQueue(Transactional):
             self._restore_options(failed.failed_under)
         count = len(failed.items) if most < 0 else min(most, len(failed.items))
         for _, number, body in failed._next_items(count):
-            self._store(failed.priorities[number], body)
+            self._store(failed.priorities.get(number), body)  # a program may have put it there itself
         self._serve()
         failed._fewer(count)
         return count
@@ -685,3 +685,8 @@ class PriorityQueue(Queue):
         smallest = min(self.items, key=lambda item: item[:2])
         self.items.remove(smallest)
         return smallest
+
+    def place_back(self, items: list[Any]) -> None:
+        super().place_back(items)
+        if items and self.reference.machine_version < 4:
+            self.reference.seen.append("priorities: an item has returned in an old group")

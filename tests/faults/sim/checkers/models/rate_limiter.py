@@ -2,7 +2,8 @@
 """The model of a `RateLimiter`, which shares no code with that class.
 
 It checks each grant: the limit holds by the group's clock, and no caller has waited longer. It cannot check a refusal,
-since the worker may not have heard yet that an earlier waiter has left.
+since the worker may not have heard yet that an earlier waiter has left. But it knows the limit in force exactly, and so
+which amounts are too large, and which programs may attach.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
 
-from dthreading.wire.classes.program import RATE_LIMITER, Program
+from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER, Program
 from dthreading.wire.messages import Status
 from dthreading.wire.versions import SPENDING_SINCE
 from replicas.classes.class_loader import LoadedProgram
@@ -38,17 +39,35 @@ class _Grant:
 
 
 class Limiter(Object):
-    """A limiter of `LIMIT` in `PERIOD_S`."""
+    """A limiter whose period is `PERIOD_S`."""
 
     def made(self) -> None:
         super().made()
         self.grants: list[_Grant] = []
         """Those that count at `now_ms`."""
+        self.limit = _limit_in(self.arguments)
 
     def _check(self, arguments: tuple[Any, ...]) -> None:
         assert arguments[0] == RATE_LIMITER
 
+    def admits(self, arguments: tuple[Any, ...]) -> bool:
+        limit = _limit_in(arguments)
+        if limit in {_limit_in(self.arguments), *self.given}:
+            return True
+        if self.attached and arguments[-1] != TAKES_OVER:
+            return False
+        self.reference.seen.append(f"limiter: taken over {'in use' if self.attached else 'while unused'}")
+        self.reference.touched.add(self.key)
+        self.arguments, self.limit, self.given, self.state = arguments, limit, [], (self.reference.slot,)
+        return True
+
+    def limit_changed(self, limit: int) -> None:
+        self.limit = limit
+        self.reference.seen.append("limiter: resized")
+
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if caller.operation == "reset":
+            self.grants, self.limit, self.given = [], _limit_in(self.arguments), []
         if caller.operation != "can_spend":
             return super().call(caller, arguments)
         if self.reference.machine_version < SPENDING_SINCE:
@@ -65,16 +84,28 @@ class Limiter(Object):
         if entry.change:
             self.fresh = Change(*unpack(entry.change)).is_as_made
             assert not (self.fresh and self.grants), "it may be dropped while amounts count"
+            assert not self.fresh or self.limit == _limit_in(self.arguments), "it may be dropped with its new limit"
 
     def _step(self, waiting: Waiting, step: int, value: Any) -> None:
         name, values, *_ = waiting.data
+        if name.endswith("spend") and values[0] > self.limit:
+            assert step == CallOutcome.ANSWERED, f"{values[0]} may wait, although the limit is {self.limit}"
+            assert value[0] == "ValueError", f"the limit is exceeded by an amount of {values[0]}"
+            self.reference.seen += ["limiter: a waiter's amount became too large"] * self.starts_timeout(waiting)
+            waiting.leave()
+            self.told(waiting, value)
+            return
         if step == CallOutcome.WAITS:
             self._wait(waiting)
             return
         assert step == CallOutcome.ANSWERED, value
+        assert type(value) is bytes, f"{name}{values} has raised {value}, although the limit is {self.limit}"
         result = DATA.loads(value)
         if name == "settle":
             assert result == self._settle(*values)
+        elif name == "resize":
+            assert result == (values[0], PERIOD_S)
+            self.do_resize(waiting.caller, values[0])
         elif name == "take":
             self._grant(waiting, 1, receipt=None)
         elif result is not None:
@@ -93,8 +124,8 @@ class Limiter(Object):
         first = next(filter(self.starts_timeout, self.waiting), waiting)
         assert first is waiting, f"{waiting.caller} has overtaken {first.caller}"
         self.grants.append(_Grant(self.now_ms / 1000 + PERIOD_S, amount, receipt))
-        assert sum(grant.amount for grant in self.grants) <= LIMIT, "the limit is exceeded"
-        if amount == LIMIT and self.starts_timeout(waiting):
+        assert sum(grant.amount for grant in self.grants) <= self.limit, "the limit is exceeded"
+        if amount == self.limit and self.starts_timeout(waiting):
             self.reference.seen.append("limiter: a waiter got the whole limit")
 
     def _settle(self, receipt: float, amount: int) -> bool:
@@ -119,6 +150,11 @@ class Limiter(Object):
         if self.reference.machine_version >= SPENDING_SINCE:
             stored += [(receipt + PERIOD_S, amount) for receipt, amount in (limiter._amounts or {}).items()]
         return tuple([amount for ends, amount in stored if ends > self.now_ms / 1000])
+
+
+def _limit_in(arguments: tuple[Any, ...]) -> int:
+    (limit, _period_s), _keywords = DATA.loads(arguments[1])
+    return int(limit)
 
 
 @cache

@@ -84,9 +84,12 @@ class Object(Model):
         return arguments[:2] == self.arguments[:2]
 
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
-        if caller.operation == "reset":
-            self.me, self.fresh, self.state = None, True, (self.reference.slot,)
-            self.reference.seen.append("object: it was reset")
+        if caller.operation == "reset_as" and arguments[0] not in {self.present.number, *self.present.serves}:
+            self.reference.seen.append("object: a reset's version was not served")
+            raise Raises("class_mismatch")
+        if caller.operation in {"reset", "reset_as"}:
+            self.discard()
+            self.reference.seen += ["object: it was reset"] + ["object: it was reset as a version"] * bool(arguments)
             return None
         if caller.operation == "follow":
             name, data, seen = arguments
@@ -95,6 +98,10 @@ class Object(Model):
         name, data, *waits = arguments
         self.park(caller, self.waiting, data=[name, DATA.loads(data), waits != [False], False])
         return WAITS
+
+    def discard(self) -> None:
+        """Forget the instance, so that the next call makes a new one."""
+        self.me, self.fresh, self.has_failed_upgrade, self.state = None, True, False, (self.reference.slot,)
 
     def starts_timeout(self, waiting: Waiting) -> bool:
         *_, was_guard_false = waiting.data
@@ -130,8 +137,10 @@ class Object(Model):
         self.state, self.now_ms = entry.name, entry.now_ms
         is_run = any(step != CallOutcome.REFUSED for step, _, _ in entry.steps) or bool(entry.change)
         with mock.patch.object(time, "time", return_value=entry.now_ms / 1000):
+            former_version = self.version
             if is_run or self.present.serves:
                 self._bring()
+            is_upgraded = 0 < former_version < self.version
             for step, key, value in entry.steps:
                 self.passed.append(self.view())
                 if key[0] and (waiting := self._find(key)) is not None:
@@ -151,6 +160,7 @@ class Object(Model):
                 assert entry.due_ms == min(due, default=None), f"{self.key} is due at {due}, not {entry.due_ms}"
         was_fresh, self.fresh = self.fresh, self.me is None or (self._is_as_made() if entry.change else self.fresh)
         reference.seen += ["object: it is back in its initial state"] * (self.fresh and not was_fresh)
+        reference.seen += ["object: it was upgraded without a call"] * (is_upgraded and not entry.steps)
         reference.seen += ["object: several calls in one entry"] * (len(entry.calls) > 1)
 
     def _is_as_made(self) -> bool:
@@ -329,8 +339,14 @@ def ran(reference: Reference, entry: log_commands.Ran) -> None:
 
 
 def _may_go_back(known: Version, earlier: Version, models: list[Object]) -> bool:
-    """The class whose upgrade fails has one object."""
-    return earlier != known and any(model.has_failed_upgrade and model.version == earlier.number for model in models)
+    """An upgrade must have failed, and no data of a later version may be lost."""
+    if earlier == known or not all(model.fresh for model in _newer(earlier, models)):
+        return False
+    return any(model.has_failed_upgrade and model.version == earlier.number for model in models)
+
+
+def _newer(version: Version, models: list[Object]) -> list[Object]:
+    return [model for model in models if model.me is not None and model.version > version.number]
 
 
 def defined(reference: Reference, coming: log_commands.Define) -> None:
@@ -346,6 +362,9 @@ def defined(reference: Reference, coming: log_commands.Define) -> None:
         if not _may_go_back(known, version, concerned):
             return
         reference.seen.append("object: its class went back")
+        for model in _newer(version, concerned):
+            model.discard()
+            reference.seen.append("object: it was made anew when its class went back")
     reference.classes[coming.namespace, version.name] = version
     for model in concerned:
         reference.touched.add(model.key)
