@@ -47,6 +47,7 @@ SIMULATIONS: Final = {
     "transactions": ("transactions",),
     "deadlocks": ("deadlocks",),
     "database": ("database",),
+    "lost_commits": ("lost-commits",),
     "changed_limits": ("limits",),
     "retry_options": ("retry-options",),
     "priorities": ("priorities",),

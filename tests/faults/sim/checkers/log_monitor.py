@@ -102,17 +102,7 @@ class LogMonitor:
 
     def machine(self, replica: int, machine: Machine) -> None:
         """Start monitoring the product's state machine that this replica now runs."""
-        apply = machine.apply
-
-        def watched(entry: Entry, call: Call | None = None) -> Effects:
-            assert call is None or log_commands.codec.decode(entry.value) == call, (
-                "the decoded call differs from the entry's bytes"
-            )
-            effects = apply(entry, call)
-            self.applied(replica, machine, entry, effects)
-            return effects
-
-        machine.apply = watched  # type: ignore[method-assign]
+        self._report_entries(replica, machine)
         self.early.watch(machine)
         self.ballots_in_force.begins()
         assert machine.applied <= self.top, f"replica {replica} begins above all that was ever applied"
@@ -125,6 +115,20 @@ class LogMonitor:
             assert mark.state == self._state(machine, mark.key), f"replica {replica} begins in another state"
             whole = self.snapshots.get(machine.applied)
             assert whole is None or whole == machine.dump(), f"replica {replica} begins in a state that never was"
+
+    def _report_entries(self, replica: int, machine: Machine) -> None:
+        """Have `applied` called after each entry that the machine applies."""
+        apply = machine.apply
+
+        def watched(entry: Entry, call: Call | None = None) -> Effects:
+            assert call is None or log_commands.codec.decode(entry.value) == call, (
+                "the decoded call differs from the entry's bytes"
+            )
+            effects = apply(entry, call)
+            self.applied(replica, machine, entry, effects)
+            return effects
+
+        machine.apply = watched  # type: ignore[method-assign]
 
     def begins_snapshot(self, machine: Machine) -> None:
         """Save the current state, which the snapshot of this slot must contain whatever is applied meanwhile."""

@@ -2,7 +2,7 @@
 """Scenario in which a database stores the log, with the usual clients, workloads and checkers.
 
 The database replies late, drops connections, restarts, and loses the tail of its log while the leader is alive.
-Nothing acknowledged may be lost here. tests/database/test_log.py covers the failovers in which it may.
+Nothing acknowledged may be lost here. lost_commits.py has the failovers in which it may.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any, Final
 from replicas.database.database_log import DatabaseLog
 from replicas.database.requests import ConnectionLost, DatabaseRequest, Doubt, Save, SnapshotTask
 from replicas.machine.core import Machine
+from replicas.objects.clock import HostClocks
 from replicas.objects.fence_floors import fence_floor
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT
@@ -24,13 +25,14 @@ from replicas.storage import MemoryStorage, SnapshotHeader
 from tests.faults.sim import injectors, workloads
 from tests.faults.sim.classes import VERSIONS
 from tests.faults.sim.core.fake_database import Database, Rows
+from tests.faults.sim.core.host import Host
 from tests.faults.sim.group.plan import Menu, Plan, drawn
 from tests.faults.sim.group.replica import GroupProgram
 from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.injectors.common import leads
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 
-__all__ = ["DatabaseSimulation", "plan_of"]
+__all__ = ["DatabaseSimulation", "Server", "plan_of"]
 
 FAULTS_US: Final = 25_000_000
 
@@ -53,6 +55,8 @@ def plan_of(seed: int) -> Plan:
 
 class Server(GroupProgram):
     """A simulated `DatabaseDaemon` with its `Link`. Each start is a new replica."""
+
+    _clocks: Callable[[], HostClocks] | None = None
 
     def __init__(
         self, simulation: DatabaseSimulation, number: int, rng: random.Random, **replica_settings: Any
@@ -81,7 +85,8 @@ class Server(GroupProgram):
             rng=self._rng.random,
             now_ms=now_ms,
         )
-        return Replica(paxos=log, machine=self._load(), namespace_term_ms=5_000, now_ms=now_ms, life=0)
+        machine = self._load()
+        return Replica(paxos=log, machine=machine, namespace_term_ms=5_000, now_ms=now_ms, life=0, clocks=self._clocks)
 
     def _raise_fence_floor(self, settings: bytes) -> bytes:
         """Return the settings with which fences leap after a failover. Earlier seeds were found without that."""
@@ -165,11 +170,7 @@ class Server(GroupProgram):
             if simulation.kernel.now_us < simulation.away_until_us:
                 pass
             elif isinstance(task, Save):
-                assert task.doubt < Doubt.LOSS, "all sessions are ended although no data was lost"
-                if simulation.database.save(
-                    task.term, self.id, self._storage.snapshot, *self._storage.whole_snapshot()
-                ):
-                    self._seen[f"database: a snapshot is {'saved' if core.paxos.ready else 'given back'}"] += 1
+                self._save(task)
             elif header.slot:
                 core.snapshot_installed(header.slot, header.configuration, header.chain, header.promised, self._load())
                 self._seen["database: a snapshot is loaded"] += 1
@@ -177,6 +178,11 @@ class Server(GroupProgram):
 
         if core is self.core:
             simulation.hosts[self.replica].do(done)
+
+    def _save(self, task: Save) -> None:
+        assert task.doubt < Doubt.LOSS, "all sessions are ended although no data was lost"
+        if self._simulation.database.save(task.term, self.id, self._storage.snapshot, *self._storage.whole_snapshot()):
+            self._seen[f"database: a snapshot is {'saved' if self.core.paxos.ready else 'given back'}"] += 1
 
 
 class DatabaseSimulation(ClassesSimulation):
@@ -230,18 +236,25 @@ class DatabaseSimulation(ClassesSimulation):
                 self._lose_the_end(rng)
 
     def _lose_the_end(self, rng: random.Random) -> None:
+        rows, leader = self.database.rows, self._settled_leader()
+        if leader is not None:
+            self._awaited = leader.core.paxos, rows.term
+            self._fail_over(rng.choice([rows, *(past for past in self.past if past.term == rows.term)]))
+
+    def _settled_leader(self) -> Host | None:
+        """Return the leader of the database's term, if it is healthy and has no change of leader under way."""
         rows = self.database.rows
         for host in self.hosts.values():
             is_well = host.well_since_us is not None and host.well_since_us < self.kernel.now_us
             if is_well and leads(host) and host.core.paxos.ballot == (rows.term, rows.leader):
-                if host.core.paxos.hands_over or host._inbox:
-                    return
-                self._with_faults(0)
-                self._awaited = host.core.paxos, rows.term
-                self.database.fail_over(rng.choice([rows, *(past for past in self.past if past.term == rows.term)]))
-                self.past.clear()
-                self._replace_primary()
-                return
+                return None if host.core.paxos.hands_over or host._inbox else host
+        return None
+
+    def _fail_over(self, rows: Rows) -> None:
+        self._with_faults(0)
+        self.database.fail_over(rows)
+        self.past.clear()
+        self._replace_primary()
 
     def _replace_primary(self) -> None:
         self.born = self.kernel.fresh()

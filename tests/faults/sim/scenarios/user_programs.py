@@ -13,7 +13,7 @@ from tests.faults.sim import injectors
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import PROGRAMS, Program
 from tests.faults.sim.group.plan import Fault, Part, Plan
-from tests.faults.sim.group.simulation import RATES, TTL_MS, Simulation
+from tests.faults.sim.group.simulation import RATES, Simulation
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -84,7 +84,7 @@ class ProgramsSimulation(Simulation):
             self.network,
             1000 + len(self.everyone),
             [*self.hosts],
-            ttl_ms=TTL_MS,
+            ttl_ms=self.ttl_us // 1000,
             name=f"{part.name}.{life}",
             rate=RATES[0] if self._at_the_edge else None,
             keep_locks=self.keep_locks,
