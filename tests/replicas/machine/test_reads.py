@@ -83,3 +83,10 @@ def test_only_a_usable_object_can_say_that_a_call_would_park(bench: Bench, ann: 
     assert [bench.machine.would_park(call) for call in calls] == [True, False, False]
     ann.close()
     assert not bench.machine.would_park(calls[0])
+
+
+def test_unlogged_call_is_given_up_once_its_call_slot_has_answered_a_later_one(bench: Bench, ann: Client) -> None:
+    lock = ann.attach("Lock", "lock")
+    for _ in range(2):
+        lock.locked(call_slot=0)
+    assert is_given_up(bench.machine, call_of(lock, "locked", number=1))

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import zlib
 
+import pytest
+
 from dthreading.wire.messages import Open
 from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine.core import Machine
@@ -53,3 +55,21 @@ def test_restored_machine_does_not_know_which_states_were_discarded(bench: Bench
     assert not Machine.restore([bench.machine.dump()]).discarded.may_include("n", "election")
     ann.attach("Event", "e")
     assert Machine.restore([bench.machine.dump()]).discarded.may_include("n", "election")
+
+
+def test_snapshot_in_progress_keeps_the_sessions_and_objects_that_an_adoption_replaces() -> None:
+    """The adopted ones have the same numbers, and change afterwards."""
+    bench = bench_of(CLASSES_SINCE)
+    event = bench.open().attach("Event", "e")
+    before, writer = bench.machine.dump(), bench.machine.snapshot()
+    assert bench.do(Adopt(bench.machine.applied, zlib.compress(before))).is_adopted
+    event.set()
+    assert b"".join(iter(lambda: writer.step(1000), b"")) == before
+
+
+@pytest.mark.parametrize(("version", "entries_since"), [(CLASSES_SINCE, 1), (CLASSES_SINCE + 1, 0)])
+def test_outdated_adoption_is_ignored(version: int, entries_since: int) -> None:
+    bench = bench_of(version)
+    bench.open().attach("Event", "e").set()
+    bench.do(Adopt(bench.machine.applied - entries_since, zlib.compress(bench_of(version).machine.dump())))
+    assert bench.object("e") is not None

@@ -332,3 +332,15 @@ def test_pre_vote_for_an_earlier_ballot_does_not_count() -> None:
     paxos.step(3, Refuse(Ballot(6, 3), 0))
     paxos.step(2, PreVoteGranted(earlier, 0))
     assert not only(drain(paxos), Prepare)
+
+
+def test_promise_of_another_ballot_does_not_count() -> None:
+    paxos, prepare = candidate(Durable(promised=Ballot(4, 1)))
+    paxos.step(2, Promise(Ballot(4, 1), prepare.from_slot, (), 0, (), 0))
+    assert paxos.role is Role.CANDIDATE
+
+
+def test_later_page_of_a_promise_does_not_count_without_the_earlier_one() -> None:
+    paxos, prepare = candidate(Durable())
+    paxos.step(2, Promise(prepare.ballot, 2, (), 0, (), 0))
+    assert paxos.role is Role.CANDIDATE

@@ -238,3 +238,34 @@ def test_leaders_own_pause_does_not_end_the_wait_for_its_successor() -> None:
     assert paxos.role is Role.LEADER
     bench.pump()
     assert (bench.leader(), bench.nodes[2].values) == (2, [b"a"])
+
+
+def test_hand_over_ends_at_its_deadline_without_any_message() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.cut = {(1, 2)}
+    bench.propose(1, b"a")
+    bench.pump()
+    paxos.hand_over(2)
+    deadline_ms = bench.now_ms + TIMING.election_ms
+    bench.run(TIMING.election_ms - 20)
+    assert paxos.wake_ms <= deadline_ms
+    paxos.tick(deadline_ms)
+    assert only(paxos.take().send_now, TakeOver)
+
+
+def test_leader_that_has_handed_over_proposes_again_in_its_next_leadership() -> None:
+    bench = Bench(3)
+    bench.elect(1)
+    for leader, successor in (1, 2), (2, 1):
+        bench[leader].hand_over(successor)
+        bench.pump()
+    assert bench[1].propose(b"a") is not None
+
+
+def test_learner_asks_once_in_each_heartbeat_interval() -> None:
+    paxos = core(9)
+    for now_ms in range(1, 2 * TIMING.heartbeat_ms):
+        paxos.tick(now_ms)
+    assert len(only(drain(paxos), Fetch)) == 2
+    assert paxos.wake_ms == 2 * TIMING.heartbeat_ms + 1

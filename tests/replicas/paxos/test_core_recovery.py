@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.consensus import Role
-from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Prepare, Promise
+from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Prepare, Promise, Truncated
 from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind
 from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, drain, entry, only
 from tests.replicas.paxos.test_candidate import candidate
@@ -247,3 +247,40 @@ def test_snapshot_install_leaves_only_later_slots_doubtful() -> None:
     paxos.installed(2, configuration((1, 2, 3)), 77, Ballot(3, 2))
     paxos.step(3, Prepare(Ballot(9, 3), 1, False))
     assert only(drain(paxos), Promise)[0].unknown == (4,)
+
+
+def test_late_copy_of_a_fetched_page_asks_for_nothing() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 4, base=4))
+    pages = [Chosen(slot, bytes([COMMAND]), (b"a",), 3, Ballot(1, 2)) for slot in (1, 2)]
+    for page in pages:
+        paxos.step(2, page)
+    drain(paxos)
+    paxos.step(2, pages[0])
+    assert not only(drain(paxos), Fetch)
+
+
+def test_follower_that_needs_a_snapshot_does_not_repeat_its_fetch() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9))
+    paxos.step(2, Truncated(5))
+    drain(paxos)
+    paxos.tick(300)
+    assert not only(drain(paxos), Fetch)
+
+
+def test_restarted_replica_has_the_members_of_its_snapshot() -> None:
+    stored = configuration((1, 4, 5), epoch=3)
+    assert core(durable=Durable(snapshot_slot=7, chosen=7, configuration=stored)).configuration == stored
+
+
+def test_follower_that_needs_earlier_slots_answers_heartbeats_and_needs_each_tick() -> None:
+    """Its leader would step down without the answers, and a shell would not repeat a lost fetch."""
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9))
+    drain(paxos)
+    paxos.tick(1)
+    assert (paxos.due, paxos.idle_until_ms) == (False, 0)
+    paxos.step(2, accept((1, 2), 9, base=9, beat=1))
+    assert paxos.due
+    assert only(drain(paxos), Accepted) == [Accepted(Ballot(1, 2), 0, 0, 1)]

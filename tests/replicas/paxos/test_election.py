@@ -19,7 +19,7 @@ from replicas.paxos.messages import (
     TakeOver,
 )
 from replicas.paxos.values import Ballot, Durable
-from tests.replicas.paxos.harness import TIMING, Bench, accept, core, drain, entry, only
+from tests.replicas.paxos.harness import COMMAND, TIMING, Bench, accept, core, drain, entry, only
 
 
 def test_group_of_any_size_elects_one_leader() -> None:
@@ -465,3 +465,87 @@ def test_voter_allows_its_candidate_time_by_the_sync_of_its_promise_and_not_of_a
     paxos.tick(600)
     paxos.step(3, PreVote(Ballot(9, 3)))
     assert not only(drain(paxos), PreVoteGranted)
+
+
+def test_leader_follows_the_sender_of_a_higher_accept() -> None:
+    paxos = Bench(3).elect(1)
+    paxos.step(2, accept((9, 2), 2, base=2, commit=1, chain=paxos.chain, beat=1))
+    assert (paxos.role, paxos.leader, paxos.propose(b"a")) == (Role.FOLLOWER, 2, None)
+
+
+def test_leaders_own_pause_does_not_make_its_disk_seem_hung() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.nodes[1].holds_disk = True
+    bench.propose(1, b"a")
+    bench.pump()
+    bench.tick(10_000, 1)
+    assert paxos.propose(b"b") is not None
+
+
+def test_leader_with_hung_disk_hands_over_soon_although_it_was_paused_before() -> None:
+    """The pause must not count as a delay of its followers, which would excuse a slow disk."""
+    bench = Bench(3)
+    bench.elect(1)
+    bench.propose(1, b"a")
+    for span_ms in 1, 10_000:
+        bench.tick(span_ms)
+    bench.pump()
+    bench.nodes[1].holds_disk = True
+    bench.propose(1, b"b")
+    bench.run(2400)
+    assert bench.leader() in {2, 3}
+
+
+def test_candidacy_outlasts_the_candidates_own_pause() -> None:
+    paxos = core()
+    paxos.tick(260)
+    ballot = only(drain(paxos), PreVote)[0].ballot
+    paxos.step(2, PreVoteGranted(ballot, 0))
+    drain(paxos)
+    paxos.step(2, Promise(ballot, 1, (), 1, (), 0))
+    paxos.tick(10_000)
+    paxos.step(2, Chosen(1, bytes([COMMAND]), (b"a",), 1, ballot))
+    drain(paxos)
+    assert (paxos.role, paxos.ballot) == (Role.LEADER, ballot)
+
+
+def test_candidate_whose_disk_hangs_gives_up() -> None:
+    paxos = core(durable=Durable(promised=Ballot(1, 2)))
+    paxos.step(2, accept((1, 2), 1, b"a"))
+    paxos.take()
+    roles = []
+    for now_ms in range(100, 3000, 100):
+        paxos.tick(now_ms)
+        roles.append(paxos.role)
+    assert (Role.CANDIDATE in roles, roles[-1]) == (True, Role.FOLLOWER)
+
+
+def test_candidate_that_is_catching_up_keeps_its_ballot() -> None:
+    paxos = core()
+    paxos.tick(260)
+    ballot = only(drain(paxos), PreVote)[0].ballot
+    paxos.step(2, PreVoteGranted(ballot, 0))
+    drain(paxos)
+    paxos.step(2, Promise(ballot, 1, (), 10, (), 0))
+    for slot in range(1, 11):
+        paxos.tick(260 + 200 * slot)
+        paxos.step(2, Chosen(slot, bytes([COMMAND]), (b"a",), 10, ballot))
+        drain(paxos)
+    assert (paxos.role, paxos.ballot) == (Role.LEADER, ballot)
+
+
+def test_follower_that_has_promised_a_candidate_no_longer_follows_its_leader() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 1, b"a", beat=1))
+    paxos.step(3, Prepare(Ballot(2, 3), 1, True))
+    assert (paxos.follows, paxos.leader, only(drain(paxos), Accepted)) == (False, None, [])
+
+
+def test_follower_that_is_fetching_keeps_its_leader_after_its_own_pause() -> None:
+    """The leader's messages are still unread, and a rival must not get its vote."""
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9))
+    drain(paxos)
+    paxos.tick(10_000)
+    assert paxos.leader == 2

@@ -536,3 +536,13 @@ def test_replica_names_a_leader_only_once_it_knows_one() -> None:
     leader = group.leader()
     for number, replica in group.replicas.items():
         assert (replica.leader_address, replica.is_ready_leader) == (f"r{leader}", number == leader)
+
+
+def test_follower_of_a_new_leader_tells_its_clients() -> None:
+    group = Group()
+    first = group.leader()
+    follower = other_than(first)
+    group.open(follower, 7)
+    group.replicas[first].paxos.hand_over(other_than(first, follower))
+    group.pass_ms(100)
+    assert group.received[7][-1] == wire.Leader(f"r{other_than(first, follower)}")

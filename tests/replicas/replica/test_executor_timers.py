@@ -257,3 +257,8 @@ def test_object_stays_loaded_while_its_call_runs(boxes: Boxes, monkeypatch: pyte
     before = loaded(boxes)
     boxes.pass_ms(500)
     assert loaded(boxes) == before
+
+
+def test_objects_of_one_environment_share_a_worker(boxes: Boxes) -> None:
+    worker, _ = with_two_objects(boxes)
+    assert loaded(boxes)["y"][0] == worker

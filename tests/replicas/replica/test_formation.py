@@ -348,3 +348,29 @@ def test_copies_of_one_data_directory_are_reported() -> None:
     simulation.run()
     assert not simulation.formed
     assert any("copies of one data directory" in notice for notice in simulation.notices[1])
+
+
+def test_refused_replica_stays_silent() -> None:
+    simulation = Simulation()
+    simulation.start()
+    empty = simulation.replicas[3]._status()
+    simulation.run()
+    simulation.wipe(2)
+    simulation.start(2)
+    refused = simulation.replicas[2]
+    refused.tick(simulation.now_ms + STATUS_MS)
+    refused.step(1, simulation.replicas[1]._status())
+    output = refused.take()
+    assert (bool(output.refused), output.send) == (True, [])
+    refused.step(3, empty)
+    refused.tick(simulation.now_ms + 3 * STATUS_MS)
+    output = refused.take()
+    assert (output.refused, output.send) == (None, [])
+
+
+def test_formed_replica_sends_no_status_unasked() -> None:
+    simulation = Simulation()
+    simulation.start()
+    simulation.run()
+    simulation.replicas[1].tick(simulation.now_ms + 2 * STATUS_MS)
+    assert simulation.replicas[1].take().send == []

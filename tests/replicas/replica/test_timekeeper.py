@@ -16,7 +16,7 @@ from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Caller, Replicated, Services
 from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
 from replicas.objects.operations import operation
-from replicas.paxos.messages import Accepted
+from replicas.paxos.messages import Accepted, TakeOver
 from replicas.replica.timekeeper import DRIFT_MAX, RENEW_US, Timekeeper
 from tests.replicas.machine.harness import Bench, bench_of
 from tests.replicas.replica.harness import Group, other_than
@@ -339,3 +339,23 @@ def test_followers_reading_rings_no_alarm(served_version: int) -> None:
     waiting = delayed(bench, "x", 0, 1)
     bench.apply(codec.encode(Time(SECOND, 2, 0, -2, 0, 1, 1, is_leaders=False)))
     assert (waiting.left, bench.machine.clock.now_us) == (1, 0)
+
+
+@pytest.mark.parametrize("event", ["hand-over", "new link"])
+def test_leader_logs_the_time_for_a_successor_or_a_restarted_peer(event: str) -> None:
+    """A replica that restarts would otherwise go on from an older entry, and the delay would end late."""
+    group = Delayed(delay_ms=60_000)
+    leader = group.replicas[group.at]
+    group.pass_ms(1000)
+    group.held = {TakeOver}
+    leader.hand_over() if event == "hand-over" else leader.peer_linked(other_than(group.at))
+    group.deliver_all()
+    assert leader.machine.clock.now_us >= SECOND
+
+
+def test_follower_does_not_wake_up_for_an_alarm() -> None:
+    group = Delayed(delay_ms=200)
+    follower = group.replicas[other_than(group.at)]
+    group.pass_ms(180)
+    assert follower.machine.clock.alarms.due
+    assert follower.wake_ms == follower.paxos.wake_ms

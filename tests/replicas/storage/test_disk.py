@@ -368,3 +368,40 @@ def test_refused_attempt_to_lock_leaves_no_file_open(tmp_path: Path) -> None:
         open_directory(tmp_path)
     assert len([*Path("/dev/fd").iterdir()]) <= before
     storage.close()
+
+
+@pytest.mark.parametrize("name", ["snapshot", "log-0000000001"])
+@pytest.mark.parametrize("is_at_start", [False, True])
+def test_damaged_storage_leaks_no_files(tmp_path: Path, name: str, is_at_start: bool) -> None:
+    """On Windows, an open file could not be moved aside."""
+    storage = open_directory(tmp_path)
+    storage.format(INCARNATION)
+    storage.sync([accepted(1), accepted(2, b"contents" * 10)])
+    take_snapshot(storage, 1)
+    storage.close()
+    data = bytearray((tmp_path / name).read_bytes())
+    data[0 if is_at_start else data.index(b"contents")] ^= 1
+    (tmp_path / name).write_bytes(data[: -1 if is_at_start else None])
+    gc.collect()  # close what earlier tests have left open
+    before = len([*Path("/dev/fd").iterdir()])
+    open_directory(tmp_path).close()
+    assert len([*Path("/dev/fd").iterdir()]) <= before
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can be told to drop the cache of a file")
+def test_start_reads_the_log_and_the_snapshot_from_the_disk_and_not_from_the_cache(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a failed sync, the cache may have data that the disk lacks."""
+    storage = open_directory(tmp_path)
+    storage.format(INCARNATION)
+    storage.sync([accepted(1), accepted(2)])
+    forgotten = []
+    monkeypatch.setattr(os, "posix_fadvise", lambda fd, *_: forgotten.append(os.fstat(fd).st_ino))
+    take_snapshot(storage, 1)
+    storage.close()
+    snapshot, log = ((tmp_path / name).stat().st_ino for name in ("snapshot", "log-0000000001"))
+    assert snapshot in forgotten, "a new snapshot is read back"
+    forgotten.clear()
+    open_directory(tmp_path).close()
+    assert {snapshot, log} <= set(forgotten)

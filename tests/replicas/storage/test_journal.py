@@ -155,3 +155,22 @@ def test_failure_of_the_disk_while_the_journal_is_closed_is_not_tolerated() -> N
     disk.fail_at = len(disk.ops)
     with pytest.raises(StorageFailed, match="Closing the journal"):
         storage.close_journal()
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_journal_is_not_touched_after_the_log_has_failed(monkeypatch: pytest.MonkeyPatch, closes: bool) -> None:
+    """It may have the only copy of acknowledged entries."""
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, "bad sector")
+
+    disk = RecordingDisk()
+    storage = formatted(disk)
+    assert storage.write_journal([accepted(1)], MARK)
+    with monkeypatch.context() as patch:
+        patch.setattr(type(storage._log._file), "write_durable", fail)
+        with pytest.raises(StorageFailed):
+            storage.sync([accepted(1)])
+    with pytest.raises(StorageFailed):
+        storage.close_journal() if closes else storage.write_journal([accepted(2)], MARK)
+    assert reopen(disk).recovered.durable.entries == (accepted(1),)

@@ -88,3 +88,15 @@ def test_early_release_is_unconfirmed_until_its_final_answer() -> None:
     script = opened()
     script.session.finish(released(script))
     assert [call.operation for call in script.session.unconfirmed] == ["release"]
+
+
+def test_early_releases_are_resent_ahead_of_a_later_call_on_a_lower_call_slot() -> None:
+    """An acquire that came first would wait for its own thread's release."""
+    script, orders = opened(), target()
+    first = script.call(orders)
+    script.call(orders, "release", 1, policy=RELEASE)
+    script.receive(Reply(1, 1, Status.PARKED, (None,)))
+    script.receive(Reply(0, 1, Status.OK, 1))
+    script.session.finish(first)
+    script.call(orders)
+    assert [message.operation for message in script.reconnect() if isinstance(message, Call)] == ["release", "acquire"]

@@ -13,6 +13,7 @@ from dthreading._client.session.calls import CHANGE, GET, PUT, READ, RELEASE, Co
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.endings import RESTORED
 from dthreading._client.session.lease import State
+from dthreading._client.session.retry_policy import Deadline
 from dthreading._system.nonces import marked
 from dthreading.errors import LimitExceeded, ProtocolError, WrongGroup
 from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, SIGNAL
@@ -549,3 +550,94 @@ def test_confirmed_signal_is_released_with_its_session_unless_the_caller_has_it(
     call.is_received = is_received
     call.mark_lost()
     assert script.session.unreceived_signals() == ([] if is_received else [call])
+
+
+def test_session_that_has_ended_early_is_no_longer_relied_on() -> None:
+    script = opened()
+    script.receive(Ended(7))
+    assert (script.session.runs(script.now), script.session.settle_lease(script.now)) == (False, False)
+
+
+def test_lease_is_not_in_doubt_while_it_runs_or_once_it_was_given_up() -> None:
+    script = running()
+    assert not script.session.in_doubt(script.now)
+    script.now += 2 * TTL_S
+    script.session.settle_lease(script.now)
+    assert not script.session.in_doubt(script.now)
+
+
+def test_session_needs_no_tick_before_it_opens() -> None:
+    script = Script()
+    assert script.session.next_at(script.now) == float("inf")
+
+
+def test_starvation_that_began_before_the_session_opened_extends_its_doubt() -> None:
+    script, nonce = Script(), marked(bytes(16), 1, 16)
+    script.session = ClientSession(namespace="test", label="a test", ttl_ms=10_000, doubt_s=1.0)
+    script.session.allow_for_stalls(1.0)
+    script.connect(nonce)
+    script.receive(Opened(nonce, 7, 10_000))
+    for _ in range(int(TTL_S) + 2):
+        script.now += 1
+        script.session.tick(script.now)
+    assert script.session.in_doubt(script.now)
+
+
+def test_answer_to_a_keepalive_is_expected() -> None:
+    script = opened()
+    assert script.session.expects_answers()
+    script.receive(Alive(7, 1))
+    assert not script.session.expects_answers()
+
+
+def test_call_that_is_kept_back_begins_offline() -> None:
+    script, call = paused(), PendingCall(target(), "put", (), PUT)
+    assert script.session.keep_back(call, script.now)
+    assert call.began_offline
+
+
+def test_withdrawn_call_keeps_an_error_of_its_object() -> None:
+    script = opened()
+    call = script.call(target(), "get", policy=GET)
+    script.session.withdraw(call)
+    script.receive(Reply(0, 1, Status.ERROR, ("shutdown", "", ())))
+    assert (call.expired, call.value[0]) == (False, "shutdown")
+
+
+def test_free_call_slot_does_not_keep_its_last_answer_in_memory() -> None:
+    script = opened()
+    call = completed_call(script, target(), 0, 1, GET)
+    script.session.finish(call)
+    assert call.value is None
+
+
+def test_call_that_times_out_during_an_outage_frees_its_call_slot() -> None:
+    script = opened()
+    script.session.disconnected()
+    script.session.withdraw(script.call(target()))
+    script.reconnect()
+    script.receive(Reply(0, 1, Status.ERROR, WITHDRAWN))
+    assert script.session.lent() == 0
+
+
+def test_reply_with_an_unknown_status_is_a_protocol_error_even_if_it_looks_like_an_error() -> None:
+    script = opened()
+    script.call(target())
+    with pytest.raises(ProtocolError):
+        script.receive(Reply(0, 1, 9, ("runtime", "no", ())))
+
+
+@pytest.mark.parametrize(
+    "end", [PendingCall.complete, lambda call: call.expire(""), lambda call: call.fail(ValueError())]
+)
+def test_call_that_has_ended_is_not_sent(end: Any) -> None:
+    script, call = opened(), PendingCall(target(), "put", (), PUT)
+    end(call)
+    script.session.submit(call)
+    assert script.sent() == []
+
+
+def test_timeout_of_a_call_can_be_started_without_the_group() -> None:
+    call, deadline = PendingCall(target(), "get", (), GET), Deadline(timeout=2.0, patience=60.0, now=0.0)
+    call.mark_parked(1.0)
+    assert deadline.update(call) == 3.0

@@ -188,3 +188,11 @@ def test_semaphore_counts_as_held_only_while_a_call_has_to_wait_for_a_holder(ann
     assert ann.bench.object("s").hold_id() is None
     wait(bobs, 4)
     assert ann.bench.object("s").hold_id() is not None
+
+
+def test_permits_that_a_counter_has_granted_as_a_hold_do_not_pass_on(bench: Bench, ann: Client, bob: Client) -> None:
+    anns, bobs = attach(0, ann, bob)
+    anns.release(1)
+    assert take(bobs, 1) == (1, HOLD)
+    bench.expire(bob)
+    assert anns.value() == 0

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from replicas.replica.clients.client_table import ClientTable
+from tests.replicas.replica.harness import Group
 
 
 def test_pending_commands_stay_ordered_until_applied() -> None:
@@ -72,3 +73,13 @@ def test_rebound_session_survives_old_disconnect() -> None:
     assert client_table.connection(7) is None
     assert client_table.link(2).session is None
     assert client_table.sessions == ()
+
+
+def test_connection_may_be_paused_only_while_it_is_open_and_its_process_runs() -> None:
+    """The last messages of a process that has exited must be read before its session ends."""
+    group = Group(1)
+    session = group.open(group.leader(), 7)
+    clients = group.replicas[1].clients
+    assert [(clients.session_at(one), clients.may_pause(one)) for one in (7, 8)] == [(session, True), (None, False)]
+    clients.note_exit(session)
+    assert not clients.may_pause(7)

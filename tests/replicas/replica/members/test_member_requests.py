@@ -344,3 +344,11 @@ def test_two_members_can_be_replaced_at_the_same_time() -> None:
 def test_digits_of_another_script_name_no_replica() -> None:
     made, leader = group(3)
     assert "there is no replica" in made.ask(leader, "remove", "\N{ARABIC-INDIC DIGIT TWO}")["say"]
+
+
+def test_new_leader_does_not_dismiss_a_learner_that_it_has_yet_to_hear() -> None:
+    made, first = group(3)
+    made.ask(first, "add", "fourth", b"fourth")
+    made.replicas[first].paxos.hand_over()
+    made.pass_ms(100)
+    assert "may still be running" in made.ask(made.leader(), "add", "fourth", b"another")["say"]
