@@ -11,7 +11,7 @@ import pytest
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import RATE_LIMITER
-from replicas.objects.rate_limits import ACCEPTED_MAX, rate_in_arguments
+from replicas.objects.rate_limits import ACCEPTED_MAX, rate_in_answer, rate_in_arguments
 from tests.replicas.classes.harness import Led
 from tests.replicas.machine.harness import Handle
 
@@ -68,3 +68,21 @@ def test_rate_is_fixed_below_machine_version_4() -> None:
 @pytest.mark.parametrize("given", [None, [[], {}], [["2"], {}], [[2], {1: 2}], [[float("nan")], {}], [[2, 1, 1], {}]])
 def test_invalid_arguments_are_no_rate(given: Any) -> None:
     assert rate_in_arguments(DataCodec({}).dumps(given)) is None
+
+
+def test_programs_with_the_first_rate_are_admitted_and_invalid_rates_are_not() -> None:
+    led = Led()
+    first = attached(led, 2)
+    same = led.open().attach("Object", "api", RATE_LIMITER, led.data.dumps([[2.0, 600.0], {}]), 1, "")
+    assert (admitted(led, first), admitted(led, same)) == (2, 0)
+    for handle in first, same:
+        handle.detach()
+    with pytest.raises(ObjectMismatch):
+        admitted(led, attached(led, -1))
+
+
+@pytest.mark.parametrize(
+    "answer", [False, ("ValueError", b"", "builtins", 1), DataCodec({}).dumps([2, 600])], ids=["guard", "error", "list"]
+)
+def test_answer_of_a_failed_resize_is_no_rate(answer: object) -> None:
+    assert rate_in_answer(answer) is None

@@ -10,6 +10,7 @@ import pytest
 from dthreading._system.modules.module_names import of_run
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.rate_limits import ACCEPTED_MAX
 from replicas.objects.resizable import is_unnamed
@@ -177,3 +178,22 @@ def test_empty_queue_is_dropped_after_a_program_has_given_it_a_new_maxsize(
         restart(bench)
     queue.detach()
     assert bench.object("q") is None
+
+
+@pytest.mark.parametrize("version", [4, MACHINE_VERSION])
+def test_operator_attaches_without_arguments_to_a_semaphore_in_use(bench: Bench, ann: Client, version: int) -> None:
+    bench.machine.limits = replace(bench.machine.limits, machine_version=version)
+    semaphore = ann.attach("Semaphore", "s", 2)
+    bench.open().attach("Semaphore", "s").resize(3)
+    assert acquire_all(semaphore) == 3
+
+
+@pytest.mark.parametrize(("first", "second", "returned"), [(0, 1, 1), (1, 0, 0)])
+def test_unused_semaphore_is_a_counter_by_its_new_value(bench: Bench, first: int, second: int, returned: int) -> None:
+    """Only the permits of one that is no counter return when their holder dies."""
+    old, new = (bench.open().attach("Semaphore", "s", value, lifetime=Lifetime.AUTOMATIC) for value in (first, second))
+    if not second:
+        new.release(1)
+    assert new.acquire(False)
+    bench.expire(new.client)
+    assert (old.value(), bench.object("s").is_counter) == (returned, not second)

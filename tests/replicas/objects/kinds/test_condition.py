@@ -284,3 +284,11 @@ def test_waiter_is_blocked_by_the_holder_of_the_lock(bench: Bench, ann: Client, 
     assert bench.object("c").blockers(waiter) == Blockers()
     b.acquire(thread=2)
     assert bench.object("c").blockers(waiter) == Blockers(threads=((bob.id, 2),))
+
+
+def test_condition_refuses_a_lock_of_its_name_but_of_another_kind(ann: Client) -> None:
+    lock = ann.attach("Lock", "l")
+    condition = ann.attach("Condition", "c", "n", "l", "RLock")
+    lock.acquire(True, 1)
+    with pytest.raises(ObjectMismatch):
+        condition.notify(lock.number, 1, 1, None)

@@ -13,6 +13,7 @@ from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import PART_BYTES
 from replicas.machine.core import Machine
+from replicas.objects.kinds import large_items
 from tests.replicas.machine.harness import Handle, bench_of
 from tests.replicas.machine.random_log import check
 
@@ -132,3 +133,31 @@ def test_random_transfers_deliver_each_item_once(seed: int) -> None:
         item for kept in left.contents.deliveries.kept() for _, _, item, _ in kept
     }, "those whose tasks count as done"
     assert left.contents.large_items or left.usage.bytes == 0
+
+
+def test_task_done_of_another_thread_ends_a_large_item_that_has_arrived() -> None:
+    bench = bench_of(3)
+    jobs = bench.open().attach("Queue", "q", 0, True)
+    jobs.put(True, send(jobs, 1))
+    jobs.arrived(jobs.get(False, 1))
+    jobs.task_done(2)
+    jobs.client.close()
+    assert bench.object("q") is None
+
+
+def test_item_has_at_most_the_largest_size_in_whole_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_items, "PART_BYTES", 4)
+    monkeypatch.setattr(large_items, "LARGE_ITEM_BYTES_MAX", 8)
+    jobs, item_ref = bench_of(3).open().attach("Queue", "q", 0, False), item_ref_of(bytes(16))
+    for index in 0, 1:
+        jobs.add_part(item_ref, index, b"part")
+    with pytest.raises(LimitExceeded):
+        jobs.add_part(item_ref, 2, b"x")
+
+
+def test_queue_without_attachments_keeps_the_parts_that_a_session_is_sending() -> None:
+    client = bench_of(3).open()
+    jobs = client.attach("Queue", "q", 0, False)
+    item_ref = send(jobs, 1)
+    jobs.detach()
+    assert client.attach("Queue", "q", 0, False).put(True, item_ref) is None

@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.messages import Call
 from replicas.machine.core import Machine
 from replicas.objects.kinds.containers.turns import KEY_TURN_TICKS, TICK_MS
@@ -94,3 +95,15 @@ def test_leader_may_delay_only_a_request_for_a_turn_that_is_taken(served_version
     assert not would_park("store", b"key", b"value", None)
     assert not would_park("key_turn")
     assert not would_park("key_turn", 1, 2)
+
+
+def test_turn_for_the_whole_ends_with_its_session_although_that_has_dropped_a_large_value(served_version: int) -> None:
+    bench = bench_of(served_version)
+    shared, other = (bench.open().attach("Dict", "x") for _ in range(2))
+    shared.stage(item_ref_of(bytes(16)), 0, b"part")
+    shared.whole_turn(60_000, 1)
+    shared.unstage(item_ref_of(bytes(16)))
+    waiting = other.parked("store", b"key", b"value", 0)
+    shared.client.close()
+    tick(bench, 1)
+    assert not waiting.waits

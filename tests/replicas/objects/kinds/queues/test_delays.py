@@ -196,3 +196,14 @@ def test_due_item_that_cannot_be_compared_with_an_earlier_one_goes_to_the_tail(s
     advance(bench)
     advance(bench, SECOND)
     assert [jobs.get(False) for _ in range(3)] == [b"1", b"2", b"a"]
+
+
+@pytest.mark.parametrize("most", [1, 3, 9])
+def test_peek_shows_the_first_delayed_items_to_fall_due(served_version: int, most: int) -> None:
+    bench = bench_of(served_version)
+    jobs = bench.open().attach("Queue", "q", 0, False)
+    for letters, delay_us in ("cd", 20), ("ab", 10):
+        put(jobs, letters, delay_us)
+    advance(bench, SECOND)
+    timed = [(SECOND + 10, b"a"), (SECOND + 10, b"b"), (SECOND + 20, b"c"), (SECOND + 20, b"d")]
+    assert bench.object("q").contents.delayed.peek(most) == timed[:most]

@@ -9,12 +9,15 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.codec import pack_state
+from dthreading.wire.codec import pack, pack_state
 from dthreading.wire.limits import ELEMENTS_MAX
 from dthreading.wire.values import encode_item, priority_of
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.machine.core import Machine
 from replicas.objects.kinds.queues import packed_block, sorted_store
 from replicas.objects.kinds.queues.entries import PACKED_BYTES_MAX, ROW_BYTES_MAX, QueueEntry, RunRow
 from replicas.objects.kinds.queues.sorted_store import Sorted
+from tests.replicas.machine.harness import bench_of
 from tests.replicas.objects.kinds.queues.store_models import SortedModel, compare, from_runs
 
 
@@ -103,3 +106,14 @@ def test_put_back_unpacks_no_inner_block(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(packed_block, "unpack_stream", unpacked.append)
     store.put_back([QueueEntry((tenths / 10, "text"), -tenths, b"", 0) for tenths in range(1, 10)])
     assert (len(store), unpacked) == (10_009, [])
+
+
+def test_large_priorities_are_split_over_rows_of_limited_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.objects.kinds.queues.sorted_store.ROW_BYTES_MAX", 1000)
+    bench = bench_of(MACHINE_VERSION)
+    jobs = bench.open().attach("PriorityQueue", "q", 0, False)
+    for letter in "abcdef":
+        jobs.put(False, letter.encode(), letter * (1500 if letter == "c" else 400))
+    assert max(len(pack(tuple(row))) for row in bench.object("q").dump_rows()) < 1600
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert b"".join(jobs.get(False) for _ in range(6)) == b"abcdef"
