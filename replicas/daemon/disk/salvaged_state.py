@@ -25,9 +25,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.effects import Effects
 from replicas.machine.logged_objects import LoggedObjects, calls_of, commands_in
-from replicas.objects.kinds.containers.container import Container
-from replicas.objects.kinds.queues.simple_queue import SimpleQueue
-from replicas.objects.kinds.user_object import UserObject
+from replicas.machine.unfinished_uploads import drop_uploads
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -190,7 +188,7 @@ class _Replay:
         self.stale_objects: dict[int, str] = {}
         """By number, the names of users' objects whose later changes are patches of a state that is lost."""
         self._stale_states: dict[int, tuple[int, ...]] = {}
-        """The ids of the states that those objects were left in."""
+        """By number, the id of each object's state just before its latest `Ran`."""
         self._reopened: set[int] = set()
 
     def run(self) -> None:
@@ -231,7 +229,7 @@ class _Replay:
         """Supplies what `entry` needs of the lost entries, where that can be inferred. Returns the entry to apply."""
         machine = self.machine
         if self._is_lost(entry.slot - 1):
-            _drop_uploads(machine)
+            drop_uploads(machine)
         if entry.kind == EntryKind.CONFIGURATION:
             epoch = decode_configuration(entry.value).epoch
             machine.configuration_epoch = max(machine.configuration_epoch, epoch - 1)
@@ -252,12 +250,23 @@ class _Replay:
                     self.orphaned_calls += 1
             case log_commands.Ran() as ran:
                 self._close_sessions_that_left(ran, entry)
-                number = _prepare_object(ran, objects)
-                obj = machine.registry.numbers.get(number)
-                if isinstance(obj, UserObject) and number in self.stale_objects and obj.pickled.image:
-                    obj.state = self._stale_states[number]  # a new class gives a new id, which the next patch would fit
-                return _with_command(entry, ran._replace(object=number))
+                return _with_command(entry, ran._replace(object=self._prepare_object(ran, objects)))
         return entry
+
+    def _prepare_object(self, ran: log_commands.Ran, objects: LoggedObjects) -> int:
+        """Makes the entry's object ready for it, and returns the number that this object has in the replay."""
+        obj = objects.find(ran)
+        if obj is None:
+            return NO_OBJECT
+        if objects.begins_successor(ran, obj):
+            # The replay has missed the drop, so the old object takes the new one's place, and must start afresh.
+            obj.discard_state()
+            obj.state = ()
+        elif obj.number in self.stale_objects and obj.pickled.image:
+            obj.state = self._stale_states[obj.number]  # a new class gives it a new id, which the next patch would fit
+        self._stale_states[obj.number] = obj.state
+        objects.match(ran.object, obj)
+        return obj.number
 
     def _close_sessions_that_left(self, ran: log_commands.Ran, entry: Entry) -> None:
         """Closes the sessions for which a `@left` method has run. One that is still open was ended by a lost entry."""
@@ -276,13 +285,12 @@ class _Replay:
     def _note_results(self, ran: log_commands.Ran, *, took_effect: bool) -> None:
         """Records whether the results of a user's methods could be applied after a gap."""
         obj = self.machine.registry.numbers.get(ran.object)
-        if not isinstance(obj, UserObject):
+        if obj is None:
             self.orphaned_calls += len(ran.steps)
         elif took_effect:  # so any earlier mismatch was due to a change of leaders
             self.stale_objects.pop(ran.object, None)
         else:
             self.stale_objects[ran.object] = obj.name
-            self._stale_states[ran.object] = obj.state
 
     def _reopen(self, session: int, namespace: str, entry: Entry) -> None:
         """Opens the session if the entry that opened it is lost, which would otherwise cost all of its calls."""
@@ -296,27 +304,6 @@ class _Replay:
     def _is_lost(self, slot: int) -> bool:
         index = bisect_right(self.gaps, slot, key=lambda gap: gap.start) - 1
         return index >= 0 and slot in self.gaps[index]
-
-
-def _prepare_object(ran: log_commands.Ran, objects: LoggedObjects) -> int:
-    """Makes the entry's object ready for it, and returns the number that this object has in the replay."""
-    obj = objects.find(ran)
-    if obj is None:
-        return NO_OBJECT
-    if objects.begins_successor(ran, obj):
-        # The replay has missed the drop, so the old object takes the place of the new one, and must start afresh.
-        obj.discard_state()
-        obj.state = ()
-    objects.match(ran.object, obj)
-    return obj.number
-
-
-def _drop_uploads(machine: Machine) -> None:
-    """Drops the items and values that are being sent in parts. If a part is lost, they would be stored cut short."""
-    for obj in [obj for session in machine.sessions.values() for obj in session.holdings.values()]:
-        if isinstance(obj, Container | SimpleQueue):
-            uploads = obj.staged if isinstance(obj, Container) else obj.contents.large_items
-            uploads.drop(*[item_ref for item_ref, large in uploads.items() if not large.is_put])
 
 
 def _is_deletion_call(entry: Entry) -> bool:
