@@ -56,6 +56,8 @@ SIMULATIONS: Final = {
     "large_things": ("large",),
     "quarantine": ("quarantine",),
     "salvage": ("salvage",),
+    "journal": ("journal",),
+    "old_data": ("old-data",),
     "lifetimes": ("runs",),
     "signals": ("signals",),
     "pauses": ("pauses",),
@@ -72,9 +74,8 @@ SIMULATIONS: Final = {
     "request_log": (),  # no simulation reads the replicas' logs
     "page": (),  # no simulation has browsers
     "damaged_files": (),  # no simulation truncates a file, or copies a directory
-    "reused_reads": (),  # no simulation has an embedded group
-    "journal": (),  # no simulation has an embedded group
-    "long_queues": (),  # no simulation has priorities of several shapes, or an embedded group
+    "reused_reads": (),  # no simulation has an embedded daemon
+    "long_queues": (),  # no simulation has priorities of several shapes, or an embedded daemon
     "many_objects": (),  # no simulation has that many objects
 }
 """The simulations to search for each area's mutants, cheapest first. The default is "group"."""
