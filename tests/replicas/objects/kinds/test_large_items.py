@@ -135,16 +135,6 @@ def test_random_transfers_deliver_each_item_once(seed: int) -> None:
     assert left.contents.large_items or left.usage.bytes == 0
 
 
-def test_task_done_of_another_thread_ends_a_large_item_that_has_arrived() -> None:
-    bench = bench_of(3)
-    jobs = bench.open().attach("Queue", "q", 0, True)
-    jobs.put(True, send(jobs, 1))
-    jobs.arrived(jobs.get(False, 1))
-    jobs.task_done(2)
-    jobs.client.close()
-    assert bench.object("q") is None
-
-
 def test_item_has_at_most_the_largest_size_in_whole_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_items, "PART_BYTES", 4)
     monkeypatch.setattr(large_items, "LARGE_ITEM_BYTES_MAX", 8)
@@ -161,3 +151,14 @@ def test_queue_without_attachments_keeps_the_parts_that_a_session_is_sending() -
     item_ref = send(jobs, 1)
     jobs.detach()
     assert client.attach("Queue", "q", 0, False).put(True, item_ref) is None
+
+
+def test_task_done_of_another_thread_ends_a_large_item_that_has_arrived() -> None:
+    bench = bench_of(3)
+    jobs = bench.open().attach("Queue", "q", 0, True)
+    for item in send(jobs, 1), b"next":
+        jobs.put(True, item)
+    jobs.arrived(jobs.get(False, 1))
+    jobs.task_done(2)
+    bench.expire(jobs.client)
+    assert bench.open().attach("Queue", "q", 0, True).get(False) == b"next"

@@ -312,12 +312,6 @@ def test_request_that_was_lost_with_the_leadership_is_logged_when_it_is_repeated
     assert [learner.address for learner in made.replicas[first].machine.roster.learners.values()] == ["fourth"]
 
 
-def test_transfer_without_a_target_moves_the_leadership_to_any_member() -> None:
-    made, leader = group(3)
-    made.until_done(leader, "transfer", "", leader)
-    assert made.leader() != leader
-
-
 def test_second_removal_waits_for_the_first() -> None:
     made, leader = group(5)
     first, second, *_ = (number for number in made.replicas if number != leader)
@@ -352,3 +346,9 @@ def test_new_leader_does_not_dismiss_a_learner_that_it_has_yet_to_hear() -> None
     made.replicas[first].paxos.hand_over()
     made.pass_ms(100)
     assert "may still be running" in made.ask(made.leader(), "add", "fourth", b"another")["say"]
+
+
+def test_transfer_to_any_member_is_refused_if_none_can_take_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    made, leader = group(3)
+    monkeypatch.setattr(made.replicas[leader].paxos, "present", lambda: frozenset({leader}))
+    assert "any other member cannot be reached" in made.ask(leader, "transfer", "", 0)["say"]
