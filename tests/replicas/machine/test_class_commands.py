@@ -185,3 +185,11 @@ def test_refusal_of_an_earlier_version_says_whether_the_group_serves_it(version:
     bench.do(Define("n", 3, SERVING_1, replaces=False))
     why = bench.machine.classes.why_refused(Definition("n", version, program("pass")), replaces=False)
     assert ("which it serves" in why) == is_served
+
+
+def test_object_that_was_reset_has_no_former_writer() -> None:
+    bench, _ = with_cart()
+    define(bench, 2)
+    assert bench.object("cart").former_writer()
+    bench.open().attach("Object", "cart", CLASS, b"").reset()
+    assert bench.object("cart").former_writer() is None

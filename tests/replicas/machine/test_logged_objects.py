@@ -167,3 +167,12 @@ def test_result_that_continues_a_lost_state_is_given_to_no_new_object(log: Log) 
     log.run("lost", b"2")
     log.run("new", b"3")
     assert log.salvage() == {"new": b"3"}
+
+
+def test_late_copy_of_an_objects_first_result_does_not_discard_its_state(log: Log) -> None:
+    log.shift_numbers()
+    log.call("cart", log.attach("cart"), b"1")
+    first = log.bench.log[-1]
+    log.run("cart", b"2")
+    log.bench.apply(first.value)
+    assert log.salvage() == {"cart": b"12"}

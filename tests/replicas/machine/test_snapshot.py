@@ -7,11 +7,13 @@ import zlib
 
 import pytest
 
-from dthreading.wire.messages import Open
+from dthreading.wire.messages import Lifetime, Open
 from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Adopt, Inherit
 from replicas.machine.snapshot import without_secrets
+from replicas.machine.snapshot_images import image_of_object
+from replicas.machine.snapshot_records import ObjectRecord
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
@@ -73,3 +75,10 @@ def test_outdated_adoption_is_ignored(version: int, entries_since: int) -> None:
     bench.open().attach("Event", "e").set()
     bench.do(Adopt(bench.machine.applied - entries_since, zlib.compress(bench_of(version).machine.dump())))
     assert bench.object("e") is not None
+
+
+def test_object_that_its_namespace_owns_is_stored_in_the_form_that_older_releases_read() -> None:
+    bench = bench_of(1)
+    bench.open().attach("Event", "e", lifetime=Lifetime.AUTOMATIC)
+    (_, *fields), *_ = image_of_object(bench.object("e"))
+    assert len(fields) == len(ObjectRecord._fields)

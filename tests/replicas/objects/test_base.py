@@ -105,3 +105,16 @@ def test_offer_and_meet_are_unknown_before_version_3(arguments: tuple) -> None:
         ann.attach("Queue", "queue", 0, False).offer(*arguments)
     with pytest.raises(TypeError, match=r"^a Barrier has no operation 'meet'$"):
         ann.attach("Barrier", "barrier", 2).meet(*arguments[2:])
+
+
+def test_operation_checks_its_arguments_by_their_annotations() -> None:
+    class Sample(Replicated):
+        kind = "Sample"
+
+        @operation
+        def change(self, call: Caller, plain: bytes, union: int | None, anything: Any) -> None: ...
+
+    check = Sample.operations["change"].argument_error
+    assert [check((b"", union, "any")) for union in (1, None)] == [None, None]
+    assert check((b"", "text", 1))
+    assert check(("text", 1, 1))

@@ -546,3 +546,14 @@ def test_follower_of_a_new_leader_tells_its_clients() -> None:
     group.replicas[first].paxos.hand_over(other_than(first, follower))
     group.pass_ms(100)
     assert group.received[7][-1] == wire.Leader(f"r{other_than(first, follower)}")
+
+
+def test_only_replica_answers_in_the_same_output_as_it_writes_if_it_applies_before_the_sync() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica.applies_before_sync = True
+    opening = wire.Open(b"nonce", TTL_MS, "test", "a test")
+    replica.on_client_message(7, opening, codec.encode(opening))
+    output = replica.take()
+    assert output.persist
+    assert wire.Opened in [type(message) for _, message in output.to_clients]

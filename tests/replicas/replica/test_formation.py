@@ -374,3 +374,10 @@ def test_formed_replica_sends_no_status_unasked() -> None:
     simulation.run()
     simulation.replicas[1].tick(simulation.now_ms + 2 * STATUS_MS)
     assert simulation.replicas[1].take().send == []
+
+
+def test_healthy_formation_gives_the_operator_no_advice() -> None:
+    simulation = Simulation()
+    simulation.start()
+    simulation.run()
+    assert (len(simulation.formed), simulation.notices) == (3, {1: [], 2: [], 3: []})

@@ -274,3 +274,8 @@ def test_error_of_a_timer_is_no_failure_to_load(bench: Bench, cart: Handle) -> N
     ran(bench, last_error="its timer has raised")
     assert not bench.object("cart").has_failed_to_load
     assert not bench.object("cart").is_election
+
+
+def test_restored_tables_count_for_the_total_quota(bench: Bench, cart: Handle) -> None:
+    ran(bench, change=change((0, 0, b"state"), tables={1: {0: bytes(1000)}}))
+    assert Machine.restore([bench.machine.dump()]).registry.total.bytes == bench.machine.registry.total.bytes > 1000

@@ -10,8 +10,10 @@ from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.machine.log_commands import Admit
 from replicas.paxos.messages import Accept
+from replicas.replica.members.learner_progress import LearnerProgress
 from replicas.replica.members.member_requests import DIGITS_MAX
 from replicas.replica.members.reconfiguration import PARTNER_MS
+from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group
 
@@ -352,3 +354,7 @@ def test_transfer_to_any_member_is_refused_if_none_can_take_over(monkeypatch: py
     made, leader = group(3)
     monkeypatch.setattr(made.replicas[leader].paxos, "present", lambda: frozenset({leader}))
     assert "any other member cannot be reached" in made.ask(leader, "transfer", "", 0)["say"]
+
+
+def test_learner_without_any_entry_is_not_shown_as_caught_up() -> None:
+    assert LearnerProgress(Learning(0, 0), now_ms=0).describe(chosen=3).startswith("catches up: 0 of 3 entries")
