@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.group.simulation import NEW_SEEDS
-from tests.faults.sim.scenarios.runs import RunsSimulation, plan_of
+from tests.faults.sim.scenarios.runs import OLD_CLIENT_SEEDS, RunsSimulation, plan_of
 
 
 def test_data_lasts_as_long_as_its_run() -> None:
@@ -58,3 +58,10 @@ def test_many_owners_are_left_and_ended_a_few_at_a_time() -> None:
 def test_two_notes_with_the_same_bytes_are_not_taken_for_a_reordering() -> None:
     """A process exits in the millisecond in which its session is opened."""
     RunsSimulation(plan_of(2000001034)).run()
+
+
+@pytest.mark.deep
+def test_object_of_a_client_without_notes_passes_to_the_run_of_its_module() -> None:
+    simulation = RunsSimulation(plan_of(OLD_CLIENT_SEEDS[0]))
+    simulation.run()
+    assert simulation.kernel.seen["runs: an object passed from its namespace to one"]

@@ -118,6 +118,7 @@ class Lifetimes:
             found = objects.get((attach.namespace, attach.name))
             if found is not None and found not in self.run and not found.attached and not found.kept():
                 self.made(found)
+                self._reference.seen += ["runs: an object passed from its namespace to one"] * (found in self.run)
         elif note.owner and (found := objects.get((attach.namespace, attach.name))) is not None:
             self._join(session, f"\0\0{note.owner}")
             self.kept.setdefault(found, set()).add(f"\0\0{note.owner}")
