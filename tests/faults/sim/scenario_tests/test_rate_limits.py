@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Simulations of a rate limiter, while connections, leaders, workers and sessions fail."""
+"""Simulations of a rate limiter or a claim, while connections, leaders, workers and sessions fail."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 
 from replicas.classes import program_modules
 from tests.faults.mutants.catalogue import Mutant
-from tests.faults.sim.scenarios.rate_limits import CHANGING_SEEDS, RateLimitsSimulation, plan_of
+from tests.faults.sim.scenarios.rate_limits import CHANGING_SEEDS, CLAIMING_SEEDS, RateLimitsSimulation, plan_of
 from tests.scale import SCALE
 
 
@@ -56,3 +56,10 @@ def test_changed_limit_is_in_force() -> None:
     for goal in "resized", "taken over in use", "taken over while unused", "a program with another limit was refused":
         assert seen[f"limiter: {goal}"], goal
     assert seen["object: it was reset"]
+
+
+def test_summary_of_a_claim_shows_its_taker() -> None:
+    simulation = RateLimitsSimulation(plan_of(CLAIMING_SEEDS[0]))
+    simulation.run()
+    for goal in "taken", "refused to another process", "extended by another process", "expired":
+        assert simulation.kernel.seen[f"claim: {goal}"], goal
