@@ -113,6 +113,50 @@ supervisor.process_tree = process_tree
         assert process.stdout.read() == "3\n"
 
 
+# A prelude that prints the signals that the supervisor forwards. Of those, it delivers only SIGTERM.
+REPORTING = """
+import os, signal
+from dthreading.commands import supervisor
+def kill(pid, number, real=os.kill, forwarded=supervisor.FORWARDED):
+    if number in forwarded:
+        print(signal.Signals(number).name)
+    if number not in {signal.SIGHUP, signal.SIGUSR1}:
+        real(pid, number)
+os.kill = kill
+"""
+
+
+def test_signals_that_come_while_processes_are_listed_are_all_forwarded_in_order():
+    """A command may count them: many stop gracefully at the first, and at once at the second."""
+    series = """
+later = [signal.SIGHUP, signal.SIGUSR1, signal.SIGHUP, signal.SIGTERM]
+def process_tree(pids, real=supervisor.process_tree):
+    while later:
+        signal.raise_signal(later.pop(0))
+    return real(pids)
+supervisor.process_tree = process_tree
+def wait(*arguments, real=supervisor.Supervisor._wait):
+    signal.raise_signal(signal.SIGHUP)  # the command itself could send it before the supervisor knows its pid
+    real(*arguments)
+supervisor.Supervisor._wait = wait
+"""
+    with supervised("exec sleep 3600", 0, REPORTING + series) as process:
+        assert process.stdout.read().split() == ["SIGHUP", "SIGHUP", "SIGUSR1", "SIGHUP", "SIGTERM", "143"]
+
+
+def test_signal_that_follows_another_while_the_command_is_stopped_is_forwarded():
+    series = """
+def stop_tree(pids, _):
+    signal.raise_signal(signal.SIGHUP)
+    signal.raise_signal(signal.SIGUSR1)
+    os.kill(pids[0], signal.SIGTERM)
+supervisor.stop_tree = stop_tree
+"""
+    with supervised("exec sleep 3600", 0, REPORTING + series) as process:
+        process.stdin.close()
+        assert process.stdout.read().split() == ["SIGHUP", "SIGUSR1", "SIGTERM", "143"]
+
+
 def test_command_that_may_not_be_signalled_is_awaited():
     as_under_sudo = """
 import os, signal
