@@ -8,9 +8,21 @@ from typing import Any, Final, NamedTuple
 from dthreading.objects.bundling.bundler import pack
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.options import ClassOptions, version_prefix
-from tests.faults.sim.classes import office, tills, version1, version2
+from tests.faults.sim.classes import ledger, office, tills, version1, version2
 
-__all__ = ["ALL_VERSIONS", "CREWS", "DATA", "DEPOT", "OFFICE", "SIGHT", "TILLS", "VERSIONS", "Version", "made_of"]
+__all__ = [
+    "ALL_VERSIONS",
+    "CREWS",
+    "DATA",
+    "DEPOT",
+    "LEDGER",
+    "OFFICE",
+    "SIGHT",
+    "TILLS",
+    "VERSIONS",
+    "Version",
+    "made_of",
+]
 
 DATA: Final = DataCodec({})
 """The codec for their arguments and results, which are plain data only."""
@@ -55,6 +67,8 @@ def _till(cls: type[Any], number: int, *serves: int) -> Version:
 DEPOT: Final = _version(version1.Depot, 1)
 CREWS: Final = (_version(version1.Crew, 1), _version(version2.Crew, 2, of=version1.__name__))
 OFFICE: Final = _version(office.Office, 1)
+LEDGER: Final = _version(ledger.Ledger, 1)
+"""No model knows it, so it is not in `ALL_VERSIONS`."""
 VERSIONS: Final = (DEPOT, *CREWS)
 """Those that random plans install."""
 TILLS: Final = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
@@ -16,3 +17,9 @@ def test_programs_go_on_while_state_is_adopted_and_objects_move(seed: int) -> No
     seen = run_group(seed, OLD_DATA).kernel.seen
     assert seen["old data: a state was adopted"]
     assert seen["old data: calls wait at a moved object"]
+
+
+def test_first_worker_replays_the_calls_and_timers_of_a_users_class() -> None:
+    seen = run_group(NEW_SEEDS[0], OLD_DATA).kernel.seen
+    assert seen["old data: a recorded call was answered"]
+    assert seen["old data: a timer was replayed"]
