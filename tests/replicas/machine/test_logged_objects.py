@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from dthreading.wire import messages as wire
-from dthreading.wire.classes.program import Program
+from dthreading.wire.classes.program import Part, Program
 from dthreading.wire.versions import EMBEDDED_VERSION
 from replicas.classes.worker_messages import CallOutcome
 from replicas.daemon.disk import salvaged_state
+from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Delete, Ran, codec
 from replicas.paxos.values import NO_BALLOT
 from replicas.storage.salvage import Remains
@@ -45,23 +46,31 @@ class Log:
     def attach(self, name: str, client: Client | None = None) -> Handle:
         return (client or self.client).attach("Object", name, CLASS, b"")
 
-    def run(self, name: str, text: bytes, *steps: Any, calls: tuple[bytes, ...] = ()) -> None:
+    def run(
+        self, name: str, text: bytes, *steps: Any, calls: tuple[bytes, ...] = (), takes_effect: bool = True
+    ) -> None:
         """Appends the text to the object's state. Without steps, that is the work of a timer."""
         obj = self.bench.object(name)
         end, state = len(obj.pickled.image), (1, 1, self.bench.machine.applied)
         ran = Ran(obj.number, obj.state, state, calls, steps, change((end, end, text)), 0, True, 0, None, False, "")
-        assert self.bench.do(ran).ran[1]
+        assert self.bench.do(ran).ran[1] == takes_effect
 
     def call(self, name: str, handle: Handle, text: bytes) -> None:
         self.run(name, text, step(CallOutcome.ANSWERED, handle.parked("call", "add", b"")))
 
-    def salvage(self) -> dict[str, bytes]:
-        """Returns the state of each object after a replay of the remaining entries."""
+    def replace_class(self) -> None:
+        self.bench.do(Define("n", 2, Program(CLASS, (Part("shop", b"other"),)).encode(), replaces=True))
+
+    def replay(self) -> Machine:
+        """Returns the state after a replay of the remaining entries."""
         entries = {entry.slot: entry for entry in self.bench.log if entry.slot not in self._lost}
         remains = Remains(None, None, entries, self.bench.machine.applied, NO_BALLOT, None)
         self._monkeypatch.setattr(salvaged_state, "read_remains", lambda _: remains)
-        machine = salvaged_state.salvage_directory(self._folder, "127.0.0.1:1").contents.machine
-        return {obj.name: obj.pickled.image for obj in machine.registry.objects.values() if obj.kind == "Object"}
+        return salvaged_state.salvage_directory(self._folder, "127.0.0.1:1").contents.machine
+
+    def salvage(self) -> dict[str, bytes]:
+        """Returns the state of each user's object after that replay."""
+        return {obj.name: obj.pickled.image for obj in self.replay().registry.objects.values() if obj.kind == "Object"}
 
 
 @pytest.fixture
@@ -175,4 +184,27 @@ def test_late_copy_of_an_objects_first_result_does_not_discard_its_state(log: Lo
     first = log.bench.log[-1]
     log.run("cart", b"2")
     log.bench.apply(first.value)
+    assert log.salvage() == {"cart": b"12"}
+
+
+def test_object_that_has_missed_a_change_gets_none_after_its_class_is_replaced(log: Log) -> None:
+    cart = log.attach("cart")
+    log.call("cart", cart, b"1")
+    with log.lost():
+        log.call("cart", cart, b"2")
+    log.call("cart", cart, b"3")
+    log.replace_class()
+    log.call("cart", cart, b"4")
+    assert log.salvage() == {"cart": b"1"}
+
+
+def test_void_result_for_a_caller_that_has_ended_costs_no_change_after_the_class_is_replaced(log: Log) -> None:
+    log.shift_numbers()
+    cart, caller = log.attach("cart"), log.bench.open()
+    log.call("cart", cart, b"1")
+    answer = step(CallOutcome.ANSWERED, log.attach("cart", caller).parked("call", "add", b""))
+    log.bench.expire(caller)
+    log.run("cart", b"void", answer, takes_effect=False)
+    log.replace_class()
+    log.call("cart", cart, b"2")
     assert log.salvage() == {"cart": b"12"}
