@@ -1,21 +1,43 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Drops the items and values that are being sent in parts, for a log that is replayed across a gap.
+"""Drops the items and values of which a part may be lost, for a log that is replayed across a gap.
 
-The gap may have had one of their parts. Nothing would notice that, and they would be stored cut short.
+Nothing would notice that a part is missing, and they would be stored cut short. An upload has no part in the gap if its
+last one has arrived before, or its next one can be read.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import TypeAlias
+
+from dthreading.wire.messages import Call
+from replicas.machine.logged_objects import commands_in
 from replicas.machine.state import MachineState
 from replicas.objects.kinds.containers.container import Container
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
+from replicas.paxos.values import Entry, EntryKind
 
-__all__ = ["drop_uploads"]
+__all__ = ["drop_uploads", "parts_in"]
+
+_Parts: TypeAlias = set[tuple[bytes, int]]
+"""The item reference and the index of each part."""
 
 
-def drop_uploads(state: MachineState) -> None:
-    """Drops the parts that have arrived, so that the calls which complete those uploads are refused."""
+def parts_in(entries: Iterable[Entry]) -> _Parts:
+    """The parts that these entries send."""
+    parts = set()
+    for command in commands_in(entry.value for entry in entries if entry.kind == EntryKind.COMMAND):
+        match command:
+            case Call(operation="add_part" | "stage", arguments=(bytes(item_ref), int(index), _)):
+                parts.add((item_ref, index))
+    return parts
+
+
+def drop_uploads(state: MachineState, readable: _Parts) -> None:
+    """Drops the uploads whose next part may be in the gap, so that the calls which complete them are refused."""
     for obj in [obj for session in state.sessions.values() for obj in session.holdings.values()]:
         if isinstance(obj, Container | SimpleQueue):
             uploads = obj.staged if isinstance(obj, Container) else obj.contents.large_items
-            uploads.drop(*[item_ref for item_ref, large in uploads.items() if not large.is_put])
+            for item_ref, large in list(uploads.items()):
+                if not (large.is_put or large.has_last_part or (item_ref, len(large.parts)) in readable):
+                    uploads.drop(item_ref)

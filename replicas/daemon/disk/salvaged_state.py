@@ -25,7 +25,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.effects import Effects
 from replicas.machine.logged_objects import LoggedObjects, calls_of, commands_in
-from replicas.machine.unfinished_uploads import drop_uploads
+from replicas.machine.unfinished_uploads import drop_uploads, parts_in
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, Durable, Entry, EntryKind, Member, decode_configuration
 from replicas.replica.members.admission import Admission
@@ -190,6 +190,7 @@ class _Replay:
         self._stale_states: dict[int, tuple[int, ...]] = {}
         """By number, the id of each object's state just before its latest `Ran`."""
         self._reopened: set[int] = set()
+        self._readable_parts = parts_in(self.entries if self.gaps else ())
 
     def run(self) -> None:
         machine = self.machine
@@ -229,7 +230,7 @@ class _Replay:
         """Supplies what `entry` needs of the lost entries, where that can be inferred. Returns the entry to apply."""
         machine = self.machine
         if self._is_lost(entry.slot - 1):
-            drop_uploads(machine)
+            drop_uploads(machine, self._readable_parts)
         if entry.kind == EntryKind.CONFIGURATION:
             epoch = decode_configuration(entry.value).epoch
             machine.configuration_epoch = max(machine.configuration_epoch, epoch - 1)

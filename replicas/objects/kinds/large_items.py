@@ -39,6 +39,11 @@ class LargeItem:
         """The number of bytes in all parts."""
         return sum(map(len, self.parts))
 
+    @property
+    def has_last_part(self) -> bool:
+        """Whether the last part is known to have arrived: clients fill all the others."""
+        return len(self.parts[-1]) < PART_BYTES
+
 
 class LargeItems(dict[bytes, LargeItem]):
     """The large items by item reference.
