@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from dthreading.wire.kinds.deletions import deletion_in
 from dthreading.wire.messages import Attach, Call, Close, Open
 from dthreading.wire.versions import DELETE_ONCE_SINCE, EMBEDDED_VERSION
-from replicas.classes.worker_messages import leaver_of
+from replicas.classes.worker_messages import CallOutcome, leaver_of
 from replicas.daemon.disk.directory_contents import DirectoryContents, admission_and_mark, refusing_unreadable
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import log_commands
@@ -188,7 +188,7 @@ class _Replay:
         self.stale_objects: dict[int, str] = {}
         """By number, the names of users' objects whose later changes are patches of a state that is lost."""
         self._stale_states: dict[int, tuple[int, ...]] = {}
-        """By number, the id of each object's state just before its latest `Ran`."""
+        """By number, the id of an object's state before its latest `Ran`, if it may have missed that one's change."""
         self._reopened: set[int] = set()
         self._readable_parts = parts_in(self.entries if self.gaps else ())
 
@@ -263,7 +263,7 @@ class _Replay:
             # The replay has missed the drop, so the old object takes the new one's place, and must start afresh.
             obj.discard_state()
             obj.state = ()
-        elif obj.number in self.stale_objects and obj.pickled.image:
+        elif obj.number in self._stale_states and obj.pickled.image:
             obj.state = self._stale_states[obj.number]  # a new class gives it a new id, which the next patch would fit
         self._stale_states[obj.number] = obj.state
         objects.match(ran.object, obj)
@@ -290,8 +290,17 @@ class _Replay:
             self.orphaned_calls += len(ran.steps)
         elif took_effect:  # so any earlier mismatch was due to a change of leaders
             self.stale_objects.pop(ran.object, None)
+            self._stale_states.pop(ran.object, None)
         else:
             self.stale_objects[ran.object] = obj.name
+            if ran.after == self._stale_states[ran.object] and self._answers_ended_session(ran):
+                del self._stale_states[ran.object]
+
+    def _answers_ended_session(self, ran: log_commands.Ran) -> bool:
+        """Whether the results are for a session that a readable entry has ended, so that they never took effect."""
+        callers = {key[0] for outcome, key, _ in ran.steps if outcome == CallOutcome.ANSWERED}
+        absent = callers - self.machine.sessions.keys()
+        return any(session in self._reopened or not self._is_lost(session) for session in absent)
 
     def _reopen(self, session: int, namespace: str, entry: Entry) -> None:
         """Opens the session if the entry that opened it is lost, which would otherwise cost all of its calls."""
