@@ -17,7 +17,7 @@ def attach(*arguments: Any) -> Attach:
     return Attach(1, 2, "n", "x", "Queue", arguments, 0, True)
 
 
-@pytest.mark.parametrize("arguments", [(), (5, False), ("n", "lock", "RLock")])
+@pytest.mark.parametrize("arguments", [(), (5, False), ("n", "lock", "RLock"), (5, False, "n")])
 def test_mismatch_keeps_attach_for_retry(arguments: tuple[Any, ...]) -> None:
     stored = stored_refusal(Refused("mismatch", "it is a Lock"), attach(*arguments), RESIZE_SINCE)
     assert (stored.code, stored.message) == ("mismatch", "it is a Lock")

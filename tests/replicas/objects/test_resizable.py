@@ -197,3 +197,13 @@ def test_unused_semaphore_is_a_counter_by_its_new_value(bench: Bench, first: int
     assert new.acquire(False)
     bench.expire(new.client)
     assert (old.value(), bench.object("s").is_counter) == (returned, not second)
+
+
+def test_limit_that_was_taken_over_replaces_those_of_earlier_resizes(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("Semaphore", "s", 2).resize(5)
+    ann.close()
+    new = bob.attach("Semaphore", "s", 3)
+    restart(bench)
+    assert acquire_all(new) == 3
+    with pytest.raises(ObjectMismatch):
+        bob.attach("Semaphore", "s", 5).value()

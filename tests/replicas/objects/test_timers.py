@@ -47,3 +47,12 @@ def test_timers_match_dict_model() -> None:
         assert timers.take(now_ms) == [key for _, key in due]
         model = {key: at_ms for key, at_ms in model.items() if at_ms is not None and at_ms > now_ms}
         assert timers.earliest == min(model.values(), default=None)
+
+
+def test_heap_is_not_rebuilt_for_each_new_timer() -> None:
+    """That would take quadratic time."""
+    timers = Timers()
+    heap = timers._heap
+    for number in range(1000):
+        timers.set(number, number)
+    assert timers._heap is heap

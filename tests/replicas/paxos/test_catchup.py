@@ -6,8 +6,8 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.catchup import CatchUp
-from replicas.paxos.messages import Chosen, Fetch, Truncated
-from replicas.paxos.values import Ballot
+from replicas.paxos.messages import Accepted, Chosen, Fetch, Truncated
+from replicas.paxos.values import Ballot, HistoriesDiffer
 from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, drain, only
 
 
@@ -183,3 +183,18 @@ def test_log_that_continues_after_a_snapshot_can_be_compacted_again() -> None:
     paxos.compact(6, paxos.chain)
     paxos.step(3, Fetch(6))
     assert only(drain(paxos), Truncated) == [Truncated(7)]
+
+
+def test_follower_joins_its_leader_as_soon_as_the_snapshot_is_installed() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
+    drain(paxos)
+    paxos.installed(8, paxos.configuration, 1, Ballot(1, 2))
+    assert only(drain(paxos), Accepted) == [Accepted(Ballot(1, 2), 8, 8, 0)]
+
+
+def test_snapshot_of_another_history_than_the_leaders_is_noticed() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
+    with pytest.raises(HistoriesDiffer):
+        paxos.installed(8, paxos.configuration, 2, Ballot(1, 2))

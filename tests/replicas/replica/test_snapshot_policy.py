@@ -164,3 +164,15 @@ def _check_snapshot_every_third_call(
         for outputs in group.outputs.values():
             begun = [work for output in outputs for work in output.snapshot if isinstance(work, BeginSnapshot)]
             assert len(begun) == number // 3
+
+
+def test_replica_wants_iterations_until_its_snapshot_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise an idle replica would write only one slice for each tick."""
+    monkeypatch.setattr(snapshot_policy, "SLICE_BYTES", 10)
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica._snapshots.count_applied(LOG_BYTES + 1)
+    works = []
+    while replica.wants_iteration:
+        works += replica.take().snapshot
+    assert sum(isinstance(work, FinishSnapshot) for work in works) == 1

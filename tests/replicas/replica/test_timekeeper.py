@@ -359,3 +359,15 @@ def test_follower_does_not_wake_up_for_an_alarm() -> None:
     group.pass_ms(180)
     assert follower.machine.clock.alarms.due
     assert follower.wake_ms == follower.paxos.wake_ms
+
+
+def test_follower_queues_no_time_when_an_alarm_is_due() -> None:
+    """It would keep these entries until it comes to lead."""
+    group = Delayed(delay_ms=200)
+    number = other_than(group.at)
+    follower = group.replicas[number]
+    group.pass_ms(180)
+    group.isolate(number)
+    group.pass_ms(200)
+    assert follower.machine.clock.alarms.due
+    assert not follower._to_propose

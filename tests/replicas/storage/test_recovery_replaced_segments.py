@@ -59,3 +59,14 @@ NOT_REPLACED = {
 @pytest.mark.parametrize("case", NOT_REPLACED)
 def test_damage_of_a_segment_that_was_not_replaced_is_reported_for_it(case: str) -> None:
     assert read(*NOT_REPLACED[case]).rot == f"{segment_name(OLDEST)} is damaged at its beginning"
+
+
+def test_older_sector_counts_as_damage_unless_it_is_inside_the_next_batch_of_the_same_log() -> None:
+    first, older_sector = batch(OLDEST), batch(OLDEST, NUMBER - 1)[:SECTOR]
+
+    def rot_after(previous: bytes) -> str | None:
+        following = batch(OLDEST, NUMBER + 1, previous)
+        return read(first + following[:SECTOR] + older_sector + following[2 * SECTOR :], b"").rot
+
+    assert rot_after(batches.header_at(first, 0).chain) is None
+    assert rot_after(b"q" * batches.CHAIN_BYTES) == f"{segment_name(OLDEST)} is damaged at its beginning"

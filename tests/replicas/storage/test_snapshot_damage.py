@@ -113,3 +113,12 @@ def test_needed_files_are_those_that_a_start_reads(disk: SimulatedDisk, storage:
     assert storage.needed_files() == ["identity", SNAPSHOT_NAME, "log-0000000001"]
     storage.close()
     assert (storage.needed_files(), storage.log_bytes) == ([], 0)
+
+
+def test_snapshot_that_is_cut_short_anywhere_has_no_header(disk: SimulatedDisk) -> None:
+    take_snapshot(formatted(disk), 2, CONTENTS)
+    whole = bytes(disk.contents(SNAPSHOT_NAME))
+    for size in range(len(whole)):
+        file = disk.create(f"cut-{size}")
+        file.write(0, whole[:size])
+        assert read_header(file) is None, size

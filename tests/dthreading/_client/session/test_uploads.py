@@ -169,7 +169,9 @@ def test_many_small_calls_are_an_upload_if_they_are_changes(policy, is_upload: b
 
 def test_keepalive_is_in_flight_from_its_write_until_its_answer() -> None:
     script = opened()
+    script.receive(send_keepalive(script))  # this also answers the session's first keepalive
     alive = send_keepalive(script)
+    assert script.session.is_keepalive_in_flight
     script.session.renew_now(script.now)  # this keepalive stays in the outbox
     assert script.session.is_keepalive_in_flight
     script.receive(alive)

@@ -358,3 +358,23 @@ def test_diverged_replica_exits_only_after_its_clients_have_had_time_to_move() -
     assert not group.outcomes()
     group.pass_ms(300)
     assert set(group.outcomes()) == {victim}
+
+
+def test_peers_report_a_difference_in_no_object_if_the_audit_has_covered_all() -> None:
+    group = AuditedGroup()
+    victim = group.leader_id % 3 + 1
+    group.replicas[victim].machine._checksum ^= 1
+    group.later()
+    assert sum(f"replica {victim} differs" in notice for notice in group.notices(group.leader_id)) == 1
+
+
+@pytest.mark.parametrize("is_hunting", [False, True])
+def test_heavy_audit_delays_the_next_unless_an_object_is_hunted(is_hunting: bool) -> None:
+    group = Group()
+    leader = group.replicas[group.leader()]
+    audits = schedule.AuditSchedule(leader.paxos, AUDIT_MS, now_ms=0)
+    audits.note_weight(2 * AUDIT_MS * schedule.WEIGHT_PER_MS, now_ms=0)
+    if is_hunting:
+        audits.start_hunt(2, now_ms=0)
+    assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS - 1)) == is_hunting
+    assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS)) != is_hunting

@@ -195,3 +195,14 @@ def test_reads_add_no_log_entries() -> None:
         group.send(leader, 7, wire.Call(session, 1, number, 1, "is_set", (), False))
     assert len(group.replies(7)) == 19
     assert group.replicas[leader].machine.applied == applied
+
+
+def test_read_that_consensus_declines_to_confirm_goes_through_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group()
+    leader = group.leader()
+    session = clients(group)[leader]
+    replica = group.replicas[leader]
+    before = replica.machine.applied
+    monkeypatch.setattr(type(replica.paxos), "confirm", lambda *_: False)
+    group.send(leader, leader, wire.Call(session, 0, 1, 1, "is_set", (), False))
+    assert (answers(group, leader), replica.machine.applied) == ({0: False}, before + 1)

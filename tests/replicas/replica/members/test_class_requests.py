@@ -13,6 +13,7 @@ from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.class_catalogue import former_namespace
 from tests.replicas.classes.harness import module_of
+from tests.replicas.machine.test_class_commands import SERVING_1
 from tests.replicas.objects.test_class_catalogue import OLD, program
 from tests.replicas.replica.harness import Group
 from tests.replicas.replica.user_classes import TEXT, ask, until_done
@@ -74,3 +75,19 @@ def test_class_is_stored_with_its_origin_and_compared_by_its_constants() -> None
     until_done(group, leader, "add", "n", 1, stored, False, Origin({}, ("/usr/bin/python3",)).encode())
     assert group.replicas[1].machine.classes.find("n", "shop.Cart").environment == ("/usr/bin/python3",)
     assert ask(group, leader, "constants", "n", other)["names"] == ["LIMIT"]
+
+
+def test_class_of_exactly_the_largest_size_is_added(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in "replicas.machine.class_commands", "replicas.replica.members.class_requests":
+        monkeypatch.setattr(f"{module}.PROGRAM_BYTES_MAX", len(OLD))
+    group = Group(1, version=MACHINE_VERSION)
+    assert until_done(group, group.leader(), "add", "n", 1, OLD, False)["done"]
+    assert group.replicas[1].machine.classes.find("n", "shop.Cart").version == 1
+
+
+def test_list_shows_a_served_version_as_kept_although_it_has_no_objects() -> None:
+    group = Group(1, version=MACHINE_VERSION)
+    for version, data in (1, OLD), (2, SERVING_1):
+        assert until_done(group, group.leader(), "add", "n", version, data, False)["done"]
+    (row,) = ask(group, group.leader(), "list")["classes"]
+    assert (row["version"], row["serves"], row["kept"]) == (2, [1], [1])

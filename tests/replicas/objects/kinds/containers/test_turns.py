@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.messages import Call
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.kinds.containers.turns import KEY_TURN_TICKS, TICK_MS
 from tests.replicas.machine.harness import Bench, bench_of
@@ -107,3 +110,38 @@ def test_turn_for_the_whole_ends_with_its_session_although_that_has_dropped_a_la
     shared.client.close()
     tick(bench, 1)
     assert not waiting.waits
+
+
+@pytest.mark.parametrize(
+    ("kind", "call"),
+    [
+        ("List", ("splice", None, None, pack_strings([b"item"]))),
+        ("List", ("thin", None, None, 2)),
+        ("Dict", ("revise", pack_strings([b"key", b"value"]))),
+        ("Dict", ("discard", pack_strings([b"key", b""]))),
+    ],
+    ids=["splice", "thin", "revise", "discard"],
+)
+def test_turn_for_the_whole_defers_a_write_that_expects_no_version_or_another(kind: str, call: tuple[Any, ...]) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    rewriter, writer = (bench.open().attach(kind, "x") for _ in range(2))
+    rewriter.whole_turn(1000, 1)
+    unconditional, outdated = writer.parked(*call, None), writer.parked(*call, 99)
+    rewriter.end_turn(None)
+    tick(bench, 1)
+    assert (unconditional.outcome(), outdated.outcome()) == (True, False)
+
+
+def test_turn_for_a_key_times_out_after_a_deferred_call_has_removed_the_last_time_to_live(served_version: int) -> None:
+    bench = bench_of(served_version)
+    shared = bench.open().attach("Dict", "x")
+    shared.store_for(b"brief", 60_000_000, b"value", None)
+    shared.key_turn(b"key", 1)
+    rival = shared.parked("key_turn", b"key", 2)
+    shared.whole_turn(1000, 1)
+    touch = shared.parked("touch", b"brief", None)
+    shared.end_turn(None)
+    tick(bench, 1)
+    assert (touch.outcome(), rival.waits) == (True, True)
+    tick(bench, KEY_TURN_TICKS)
+    assert not rival.waits

@@ -316,3 +316,12 @@ def test_item_stays_in_its_queue_if_the_queue_of_failed_items_is_in_quarantine()
     jobs.client.acknowledge(jobs.client.last)
     bench.expire(jobs.client)
     assert bench.object("q").contents.occupied == 1
+
+
+@pytest.mark.parametrize(("shortage", "count"), [(0, 2), (1, 1)])
+def test_peek_leaves_room_for_the_texts_of_failures(monkeypatch: pytest.MonkeyPatch, shortage: int, count: int) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    fail_many(bench, 3)
+    item_bytes = len(b"0") + 4 * len("why" + "worker")  # a character has up to four bytes
+    monkeypatch.setattr("replicas.objects.kinds.queues.contents.BATCH_BYTES_MAX", 2 * item_bytes - shortage)
+    assert len(bench.object("q.failed").peek(None, 0, 9)) == count
