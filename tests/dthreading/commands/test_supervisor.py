@@ -146,7 +146,7 @@ supervisor.Supervisor._wait = wait
 
 def test_signal_that_follows_another_while_the_command_is_stopped_is_forwarded():
     series = """
-def stop_tree(pids, _):
+def stop_tree(pids, *_):
     signal.raise_signal(signal.SIGHUP)
     signal.raise_signal(signal.SIGUSR1)
     os.kill(pids[0], signal.SIGTERM)
@@ -155,6 +155,28 @@ supervisor.stop_tree = stop_tree
     with supervised("exec sleep 3600", 0, REPORTING + series) as process:
         process.stdin.close()
         assert process.stdout.read().split() == ["SIGHUP", "SIGUSR1", "SIGTERM", "143"]
+
+
+def test_signal_that_follows_a_flood_while_the_command_is_stopped_is_forwarded():
+    flood = """
+import signal
+from dthreading.commands import supervisor
+later = [signal.SIGUSR2] * 2 * supervisor.SERIES_MAX
+def process_tree(pids, real=supervisor.process_tree):
+    while later:
+        signal.raise_signal(later.pop())
+    return real(pids)
+supervisor.process_tree = process_tree
+def stop_tree(*arguments, real=supervisor.stop_tree):
+    signal.raise_signal(signal.SIGUSR2)
+    signal.raise_signal(signal.SIGUSR1)
+    real(*arguments)
+supervisor.stop_tree = stop_tree
+"""
+    with supervised("trap '' TERM USR2; echo; exec sleep 3600", 20, flood) as process:
+        process.stdout.readline()
+        process.stdin.close()
+        assert int(process.stdout.read()) == 128 + signal.SIGUSR1
 
 
 def test_command_that_may_not_be_signalled_is_awaited():
