@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 from typing import Final
 
 from dthreading._system import processes
@@ -20,8 +21,11 @@ POLL_S: Final = 0.05
 """How often to check whether processes have exited."""
 
 
-def stop_tree(pids: list[int], grace_s: float) -> None:
-    """Sends SIGTERM to these processes and their descendants, and SIGKILL to those that are left after `grace_s`."""
+def stop_tree(pids: list[int], grace_s: float, on_poll: Callable[[], None] = lambda: None) -> None:
+    """Sends SIGTERM to these processes and their descendants, and SIGKILL to those that are left after `grace_s`.
+
+    Calls `on_poll` at intervals while it waits.
+    """
     deadline = time.monotonic() + grace_s
     tree = process_tree(pids)
     signal_all(tree, signal.SIGTERM)  # parents first, or a shell would run its next command
@@ -30,6 +34,7 @@ def stop_tree(pids: list[int], grace_s: float) -> None:
         if time.monotonic() >= deadline:
             break
         time.sleep(POLL_S)
+        on_poll()
     signal_all(tree, signal.SIGKILL)
 
 
