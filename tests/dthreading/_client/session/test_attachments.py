@@ -121,6 +121,19 @@ def test_object_whose_loss_is_raised_is_attached_anew_and_the_group_is_told() ->
     assert script.session.handles[jobs] == 2
 
 
+def test_note_of_a_raised_loss_precedes_the_new_attachment_until_that_is_confirmed() -> None:
+    """If the group got the attachment first, it would report the loss again."""
+    script, jobs = with_notes(), named("Queue")
+    refuse(script, script.call(jobs, "qsize", policy=READ), "gone", 1)
+    told = script.sent()[-1]
+    call = script.call(jobs, "clear", policy=CHANGE)
+    (attach,) = [message for message in script.sent() if type(message) is Attach and message.handle]
+    resent = script.reconnect()
+    assert resent.index(told) < resent.index(attach)
+    answer(script, call, None)
+    assert told not in script.reconnect()
+
+
 @pytest.mark.parametrize("case", ["no notes", "other handle", "ignored", "unwaited", "other error"])
 def test_object_keeps_its_handle_unless_a_caller_learns_of_its_loss(case: str) -> None:
     script, jobs = opened() if case == "no notes" else with_notes(), named("Queue")

@@ -65,3 +65,10 @@ def test_object_of_a_client_without_notes_passes_to_the_run_of_its_module() -> N
     simulation = RunsSimulation(plan_of(OLD_CLIENT_SEEDS[0]))
     simulation.run()
     assert simulation.kernel.seen["runs: an object passed from its namespace to one"]
+
+
+@pytest.mark.deep
+def test_loss_is_raised_once_if_the_leader_changes_before_the_group_is_told() -> None:
+    simulation = RunsSimulation(plan_of(2493879440))
+    simulation.run()
+    assert simulation.kernel.seen["runs: a process was told of a reset"]
