@@ -29,6 +29,7 @@ from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.values import COMMAND, NO_BALLOT, Configuration, Entry, Member
 from replicas.storage import Storage
+from replicas.storage.salvage import read_remains
 from tests.faults.sim.group.replica import SEGMENT_BYTES
 from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.injectors.damaged_files import BAD_BYTES, DAMAGES, Files
@@ -138,6 +139,8 @@ def check_copy(simulation: Simulation, rng: random.Random) -> None:
     marks = simulation.watch.log[: durable.snapshot_slot]
     replaced = [Entry(slot, NO_BALLOT, mark.kind, mark.value) for slot, mark in enumerate(marks, 1)]
     whole = History(simulation.configuration, [*replaced, *durable.entries])
+    stored = read_remains(disk.clone(random.Random(0))).entries
+    has_unchosen = any(stored.get(entry.slot, entry).value != entry.value for entry in replaced)
     for trial in range(TRIALS + 1):
         files = {name: bytearray(disk.contents(name)) for name in disk.names()}
         damages = rng.choices(DAMAGES, k=rng.choice((1, 1, 2, 3)) if trial else 0)
@@ -150,7 +153,10 @@ def check_copy(simulation: Simulation, rng: random.Random) -> None:
             lost = [entry.slot for entry in whole.entries if losses.includes(entry.slot)]
             assert len(lost) <= len(damages), f"{len(damages)} bad bytes have cost the slots {lost}"
         history = whole.until(losses.last_slot)
-        if losses.gaps:
+        if has_unchosen and "from the snapshot" not in salvaged.report[0]:
+            # Only the leader's snapshot showed that they were void. Nothing in the log tells them from the others.
+            seen["salvage: an entry that was never chosen is applied"] += 1
+        elif losses.gaps:
             _check_records(machine, losses, history)
             seen["salvage: an upload has preceded a gap"] += _check_uploads(machine, losses, history)
             seen["salvage: an object has its changes after a gap"] += _check_user_objects(machine, losses, history)

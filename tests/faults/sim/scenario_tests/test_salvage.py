@@ -40,3 +40,8 @@ def test_object_that_has_missed_a_change_is_not_patched_after_an_upgrade_of_its_
 @pytest.mark.deep
 def test_value_whose_part_is_lost_is_not_stored() -> None:
     run_group(204, SALVAGE)
+
+
+@pytest.mark.deep
+def test_entry_that_was_never_chosen_returns_if_the_snapshot_that_replaced_it_is_lost() -> None:
+    assert run_group(2493879445, SALVAGE).kernel.seen["salvage: an entry that was never chosen is applied"]
