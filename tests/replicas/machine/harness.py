@@ -11,6 +11,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Reply, Status
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
+from replicas.objects.base import Refused
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot
 
@@ -68,6 +69,12 @@ class Bench:
 
     def object(self, name: str, namespace: str = "n") -> Any:
         return self.machine.registry.objects.get((namespace, name))
+
+    def mark_broken(self, name: str) -> None:
+        """Puts the object into quarantine, but leaves its waiters and handles as they are."""
+        broken = self.object(name)
+        broken.fault = Refused("internal", "it broke")
+        self.machine.registry.broken.add(broken.number)
 
 
 class Client:

@@ -14,7 +14,6 @@ from replicas.classes.worker_messages import Change, pack
 from replicas.machine import former_classes
 from replicas.machine.former_classes import ClassChange
 from replicas.machine.log_commands import Define, Delete, Forget
-from replicas.objects.base import Refused
 from replicas.objects.class_catalogue import Definition
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.objects.kinds.test_user_object import CLASS, ran
@@ -173,7 +172,7 @@ def test_object_is_upgraded_early_only_if_that_can_free_its_former_class(obstacl
     bench, _ = with_cart()
     define(bench, 2)
     if obstacle == "quarantine":
-        bench.object("cart").fault = Refused("internal", "it broke")
+        bench.mark_broken("cart")
     new = Definition("n", 3, SERVING_1 if obstacle == "served" else program("pass"))
     objects = ClassChange(bench.machine, new.key, new).objects_to_upgrade()
     assert [obj.name for obj in objects] == ([] if obstacle else ["cart"])

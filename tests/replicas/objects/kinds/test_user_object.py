@@ -16,7 +16,6 @@ from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Forget
-from replicas.objects.base import Refused
 from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
 from replicas.objects.kinds.user_object import Ran
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
@@ -262,7 +261,7 @@ def test_client_learns_what_the_group_supports(cart: Handle) -> None:
 
 def test_ran_has_no_effect_on_an_object_in_quarantine(bench: Bench, cart: Handle) -> None:
     """The leader would otherwise answer reads from a state that was never stored."""
-    bench.object("cart").fault = Refused("internal", "it broke")
+    bench.mark_broken("cart")
     assert not ran(bench, change=change((0, 0, b"state")))
 
 

@@ -11,7 +11,6 @@ from dthreading.errors import LimitExceeded, ObjectMismatch, ShutDown
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.base import Refused
 from replicas.objects.clock import WORK_AT_ONCE, Time
 from replicas.replica.admin.operator_commands import plan_delete
 from tests.replicas.machine.harness import Bench, Handle, bench_of
@@ -310,7 +309,7 @@ def test_large_item_keeps_its_parts_when_it_fails_and_is_retried() -> None:
 def test_item_stays_in_its_queue_if_the_queue_of_failed_items_is_in_quarantine() -> None:
     bench = bench_of(MACHINE_VERSION)
     jobs = fail_many(bench, 1)
-    bench.object("q.failed").fault = Refused("internal", "it broke")
+    bench.mark_broken("q.failed")
     jobs.put(False, b"item")
     jobs.get_many(False, 1, 1, 2)
     jobs.client.acknowledge(jobs.client.last)
