@@ -207,3 +207,16 @@ def test_limit_that_was_taken_over_replaces_those_of_earlier_resizes(bench: Benc
     assert acquire_all(new) == 3
     with pytest.raises(ObjectMismatch):
         bob.attach("Semaphore", "s", 5).value()
+
+
+def test_limit_of_another_type_is_a_mismatch(ann: Client) -> None:
+    ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
+    with pytest.raises(ObjectMismatch):
+        ann.attach("Semaphore", "s", "3", lifetime=Lifetime.AUTOMATIC).value()
+
+
+def test_object_in_quarantine_keeps_its_limit(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
+    bench.mark_broken("s")
+    bob.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)
+    assert bench.object("s").arguments == (2,)

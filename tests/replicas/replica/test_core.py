@@ -557,3 +557,23 @@ def test_only_replica_answers_in_the_same_output_as_it_writes_if_it_applies_befo
     output = replica.take()
     assert output.persist
     assert wire.Opened in [type(message) for _, message in output.to_clients]
+
+
+def test_tick_between_periodic_tasks_gives_consensus_the_time_and_runs_its_due_timer() -> None:
+    group = Group()
+    follower = group.replicas[other_than(group.leader())]
+    group.pass_ms(100)
+    follower.paxos.idle_until_ms = follower.paxos._election.deadline_ms = group.now_ms + 2
+    follower.tick(group.now_ms + 1)
+    assert follower.paxos._now_ms == group.now_ms + 1
+    follower.tick(group.now_ms + 2)
+    assert follower.paxos.role.name == "CANDIDATE"
+
+
+def test_leader_wants_an_iteration_while_commands_wait_to_be_proposed() -> None:
+    group = Group()
+    leader = group.replicas[group.leader()]
+    group.pass_ms(100)
+    assert not leader.wants_iteration
+    leader.submit_own(wire.Close(999))
+    assert leader.wants_iteration

@@ -131,8 +131,8 @@ def test_slow_call_is_shown_and_gets_its_worker_to_itself(
     replica = boxes.replicas[boxes.at]
     for _ in range(2):
         replica.on_slow_worker(worker, run, (boxes.session, 1, 1) if key == "call" else key, 3000)
-    assert [(obj.name, *rest) for obj, *rest in replica._executor.slow()] == [("x", title, 3.0)]
-    assert (loaded(boxes)["x"], loaded(boxes)["y"][0] != worker) == ((worker, run), is_moved)
+        assert [(obj.name, *rest) for obj, *rest in replica._executor.slow()] == [("x", title, 3.0)]
+        assert (loaded(boxes)["x"], loaded(boxes)["y"][0] != worker) == ((worker, run), is_moved)
 
 
 def test_late_messages_of_a_worker_are_ignored(boxes: Boxes) -> None:

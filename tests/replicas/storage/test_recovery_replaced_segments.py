@@ -70,3 +70,7 @@ def test_older_sector_counts_as_damage_unless_it_is_inside_the_next_batch_of_the
 
     assert rot_after(batches.header_at(first, 0).chain) is None
     assert rot_after(b"q" * batches.CHAIN_BYTES) == f"{segment_name(OLDEST)} is damaged at its beginning"
+
+
+def test_log_does_not_begin_at_a_misplaced_batch_of_another_segment() -> None:
+    assert read(batch(NEXT), batch(NEXT)).rot == f"{segment_name(OLDEST)} is damaged at its beginning"

@@ -3,11 +3,15 @@
 
 from __future__ import annotations
 
+import os
 import random
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from replicas.storage import SnapshotDamaged, Storage, StorageFailed, snapshot_file
+from replicas.storage.disk import DirectoryFile
 from replicas.storage.files import Unwritable
 from replicas.storage.snapshot_file import SNAPSHOT_ASIDE, SNAPSHOT_NAME, SNAPSHOT_RECEIVED, read_header
 from tests.faults.sim.core.disk import SimulatedDisk
@@ -115,10 +119,14 @@ def test_needed_files_are_those_that_a_start_reads(disk: SimulatedDisk, storage:
     assert (storage.needed_files(), storage.log_bytes) == ([], 0)
 
 
-def test_snapshot_that_is_cut_short_anywhere_has_no_header(disk: SimulatedDisk) -> None:
+@pytest.mark.parametrize("lost", ["beginning", "end"])
+def test_snapshot_that_has_lost_any_number_of_bytes_has_no_header(
+    disk: SimulatedDisk, tmp_path: Path, lost: str
+) -> None:
+    """The file is a real one, since that cannot be read at a negative offset."""
     take_snapshot(formatted(disk), 2, CONTENTS)
-    whole = bytes(disk.contents(SNAPSHOT_NAME))
+    whole, path = bytes(disk.contents(SNAPSHOT_NAME)), tmp_path / SNAPSHOT_NAME
     for size in range(len(whole)):
-        file = disk.create(f"cut-{size}")
-        file.write(0, whole[:size])
-        assert read_header(file) is None, size
+        path.write_bytes(whole[:size] if lost == "end" else whole[len(whole) - size :])
+        with closing(DirectoryFile(os.open(path, os.O_RDONLY))) as file:
+            assert read_header(file) is None, size

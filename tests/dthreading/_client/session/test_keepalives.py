@@ -80,3 +80,20 @@ def test_keepalive_comes_first_if_the_first_upload_is_written_meanwhile() -> Non
     outbox.other_thread = outbox.popleft
     assert next_upload in keepalives.send(KEEPALIVE)
     assert list(outbox) == [KEEPALIVE, next_upload]
+
+
+def test_keepalive_follows_a_backlog_that_has_only_acknowledgements() -> None:
+    backlog = [ACKNOWLEDGEMENT] * (BACKLOG_BYTES // len(ACKNOWLEDGEMENT) + 1)
+    keepalives, outbox = connection_with(*backlog)
+    assert not keepalives.send(KEEPALIVE)
+    assert list(outbox) == [*backlog, KEEPALIVE]
+
+
+def test_keepalive_behind_a_small_call_does_not_keep_the_next_from_overtaking_an_upload() -> None:
+    """Only the connection's first keepalive marks the end of the resent calls."""
+    small, third = frame(encode(Call(7, 3, 1, 1, "qsize", (), False))), frame(encode(Keepalive(7, 3)))
+    keepalives, outbox = connection_with(small)
+    keepalives.send(KEEPALIVE)
+    outbox.append(UPLOAD)
+    keepalives.send(third)
+    assert list(outbox) == [third, small, KEEPALIVE, UPLOAD]

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from dthreading.wire import codec
@@ -12,6 +14,9 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.paxos import messages as paxos
 from replicas.paxos.values import Ballot
+from replicas.replica.leases.leader_tasks import PendingKeepalive
+from replicas.replica.output import ReplicaOutput
+from replicas.replica.peer_messages import ConfirmKeepalive
 from tests.replicas.replica.harness import Group, other_than
 
 
@@ -206,3 +211,29 @@ def test_read_that_consensus_declines_to_confirm_goes_through_the_log(monkeypatc
     monkeypatch.setattr(type(replica.paxos), "confirm", lambda *_: False)
     group.send(leader, leader, wire.Call(session, 0, 1, 1, "is_set", (), False))
     assert (answers(group, leader), replica.machine.applied) == ({0: False}, before + 1)
+
+
+@pytest.mark.parametrize(
+    ("source", "leader", "leads", "is_passed_on"),
+    [(None, 2, False, True), (3, 2, False, False), (None, None, False, False), (None, 1, True, False)],
+    ids=["own client", "client of a peer", "no leader", "leader that does not serve yet"],
+)
+def test_keepalive_is_passed_on_only_by_its_clients_replica_to_another_leader(
+    source: int | None, leader: int | None, leads: bool, is_passed_on: bool
+) -> None:
+    reads, output = Group().replicas[1]._reads, ReplicaOutput()
+    reads._paxos = SimpleNamespace(leader=leader, leads=leads)
+    reads.keepalive(PendingKeepalive(source, session=7, beat=1, heard_ms=0), None, output)
+    assert output.send_now == [(2, ConfirmKeepalive(7, 1))] * is_passed_on
+
+
+def test_read_is_not_answered_on_a_connection_that_its_client_has_left() -> None:
+    group = Group()
+    leader = group.leader()
+    session = clients(group)[leader]
+    group.held = {paxos.Accepted}
+    group.send(leader, leader, wire.Call(session, 0, 1, 1, "is_set", (), False))
+    group.replicas[leader].client_gone(leader)
+    group.held = set()
+    group.deliver_all()
+    assert answers(group, leader) == {}

@@ -224,3 +224,34 @@ def test_simulated_calls_wait_only_for_earlier_ones() -> None:
         simulation.run()
         seen += simulation.seen
     assert seen.keys() == {"several were busy", "a change was held back", "a transaction was withdrawn"}
+
+
+def test_large_change_stays_behind_a_waiting_transaction_while_entries_expire() -> None:
+    bench, program, _ = behind_turn()
+    program.call("a", "store_for", b"brief", 1, b"x", None)
+    turn = program.call("a", "whole_turn", 1000, 0)
+    tick(bench, 3)
+    assert turn.waits
+
+
+def test_time_entry_runs_only_some_of_many_deferred_calls() -> None:
+    bench = bench_of(FAIR_TRANSACTIONS_SINCE)
+    program = Program(bench)
+    program.call("a", "whole_turn", 1000, 0)
+    writes = [program.call("a", "store", b"%d" % number, b"x", None) for number in range(4)]
+    program.call("a", "end_turn", None)
+    waiting = []
+    for _ in range(2):
+        tick(bench)
+        waiting.append(sum(write.waits for write in writes))
+    assert waiting == [2, 0]
+
+
+@pytest.mark.parametrize("version", [FAIR_TRANSACTIONS_SINCE - 1, FAIR_TRANSACTIONS_SINCE])
+def test_turn_overtakes_a_deferred_call_only_in_earlier_version(version: int) -> None:
+    """Logs of that version must replay to the same state."""
+    program = Program(bench_of(version))
+    program.call("a", "whole_turn", 1000, 0)
+    program.call("a", "store", b"key", b"x", None)
+    program.call("a", "end_turn", None)
+    assert program.call("a", "whole_turn", 1000, 0).waits == (version == FAIR_TRANSACTIONS_SINCE)

@@ -145,3 +145,10 @@ def test_turn_for_a_key_times_out_after_a_deferred_call_has_removed_the_last_tim
     assert (touch.outcome(), rival.waits) == (True, True)
     tick(bench, KEY_TURN_TICKS)
     assert not rival.waits
+
+
+def test_turn_for_the_whole_defers_a_write_whose_last_argument_only_equals_the_version(served_version: int) -> None:
+    bench = bench_of(served_version)
+    rewriter, writer = (bench.open().attach("Dict", "x") for _ in range(2))
+    rewriter.whole_turn(1000, 1)
+    assert writer.parked("store", b"key", b"value", bench.object("x").version).waits
