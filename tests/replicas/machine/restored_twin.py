@@ -39,7 +39,7 @@ SNAPSHOT_BYTES_MAX: Final = 20_000
 _LOCAL: Final = {
     # The work of one replica.
     "Machine._writer", "Machine.effects", "Machine.elements", "Machine.garbage", "Machine.observers",
-    "Machine.discarded", "Roster.changes", "UserObject._wanted_class", "UserObject.followers",
+    "Machine.adopted", "Machine.discarded", "Roster.changes", "UserObject._wanted_class", "UserObject.followers",
     # What only metrics and warnings show.
     "Event.setter", "Machine.returned_permits", "Owners.discards", "Semaphore._grants", "Waiter.since",
     "WaitQueue.removals",
