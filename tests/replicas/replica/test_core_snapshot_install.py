@@ -16,7 +16,7 @@ from replicas.replica.core import Replica
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.known_peers import LATER, REMOVED
 from replicas.replica.members.reconfiguration import PARTNER_MS, SILENT_MS
-from replicas.replica.peer_messages import ConfirmKeepalive, Forward
+from replicas.replica.peer_messages import ConfirmKeepalive, Forward, SnapshotPart
 from tests.replicas.replica.harness import TTL_MS, Group
 
 
@@ -221,3 +221,32 @@ def test_admission_lists_current_member_addresses() -> None:
     admission = Admission.decode(answer["admission"])
     assert admission is not None
     assert dict(admission.seeds) == {1: "r1", 2: "r2", 3: "r3"}
+
+
+def test_leader_answers_requests_from_the_snapshot_that_it_has_installed() -> None:
+    group = Group()
+    leader, behind = follower_of(group)
+    group.isolate(behind)
+    group.ask(leader, "add", "r4", b"4")
+    install_snapshot(group, behind, state_of(group, leader))
+    group.cut.clear()
+    group.pass_ms(200)
+    group.replicas[leader].paxos.hand_over(behind)
+    group.pass_ms(100)
+    assert group.leader() == behind
+    assert [row["address"] for row in group.ask(behind, "list")["members"]] == ["r1", "r2", "r3", "r4"]
+
+
+def test_install_ends_the_fetch() -> None:
+    """Otherwise a learner would go on reporting the snapshot, and never be promoted."""
+    group = Group()
+    leader, behind = follower_of(group)
+    group.isolate(behind)
+    group.open(leader, 5)
+    slot, dump, _ = state = state_of(group, leader)
+    fetch = group.replicas[behind]._snapshot_fetch
+    fetch.want(leader, group.now_ms)
+    group.replicas[behind].on_peer_message(leader, SnapshotPart(slot, b"", 0, dump, last=True, total=len(dump)))
+    assert fetch.received != (0, 0)
+    install_snapshot(group, behind, state)
+    assert fetch.received == (0, 0)

@@ -100,3 +100,15 @@ def test_member_that_needs_a_snapshot_is_behind_at_once() -> None:
     follower.on_peer_message(leader, Truncated(follower.machine.applied + 2))
     group.take(number)
     assert follower.why_behind()
+
+
+def test_follower_that_needs_a_snapshot_is_catching_up_until_it_has_that() -> None:
+    """An earlier target, which it reaches in time, says nothing."""
+    lag = Lag()
+    lag.update(applied=4, leader_commit=5, now_ms=100)
+    lag.need_snapshot(6, now_ms=200)
+    lag.update(applied=5, leader_commit=900, now_ms=300)
+    assert lag.is_catching_up
+    lag.need_snapshot(7, now_ms=400)
+    lag.update(applied=900, leader_commit=900, now_ms=500)
+    assert not lag.is_catching_up

@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire import messages as wire
+from replicas.machine import log_commands
 from replicas.machine.audit import FORM, HEAD
 from replicas.objects.base import Replicated
 from replicas.replica.audits import schedule
@@ -378,3 +379,14 @@ def test_heavy_audit_delays_the_next_unless_an_object_is_hunted(is_hunting: bool
         audits.start_hunt(2, now_ms=0)
     assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS - 1)) == is_hunting
     assert bool(audits.take_due(leader.machine, 2 * AUDIT_MS)) != is_hunting
+
+
+def test_audit_that_a_snapshot_interrupts_is_not_finished() -> None:
+    """Its digests would be of a state that the replica no longer has."""
+    group = AuditedGroup()
+    replica = group.replicas[group.leader_id]
+    (audit,) = replica._auditor.take_due(replica.machine, group.now_ms + AUDIT_MS)
+    replica._auditor.begin(replica.machine, log_commands.codec.decode(audit))
+    replica._auditor.restart()
+    group.deliver_all()
+    assert sent(group) == 0

@@ -6,6 +6,8 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire import messages as wire
+from replicas.machine import log_commands
+from replicas.paxos.messages import Accept
 from replicas.replica.clients.acknowledgements import HOLD_MS
 from tests.replicas.replica.harness import TTL_MS, Group
 
@@ -115,3 +117,14 @@ def test_acknowledgement_is_held_back_for_the_next_call(here: tuple[Group, int, 
     group.send(number, 7, wire.Acknowledge(session, ((0, 1),)))
     group.pass_ms(HOLD_MS - 40)
     assert applied(group) == before
+
+
+def test_withdrawal_cancels_the_acknowledgement(here: tuple[Group, int, int]) -> None:
+    """The caller was interrupted before it could use the item, so the replica must not confirm its receipt later."""
+    group, number, session = here
+    group.send(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.held = {Accept}
+    group.send(number, 7, wire.Withdraw(session, 0, 1, undo=True))
+    group.send(number, 7, wire.Keepalive(session, 1))
+    pending = [log_commands.codec.decode(body) for body in group.replicas[number].clients.pending]
+    assert pending == [wire.Withdraw(session, 0, 1, undo=True)]

@@ -319,3 +319,11 @@ def test_duplicate_inner_rlock_release_gets_no_early_reply() -> None:
     two.send(two.leader_id, ANN, inner)
     two.send(two.leader_id, ANN, inner)
     assert set(two.heard(ANN, inner.call_slot)) == {(Status.OK, 1)}
+
+
+def test_release_gets_no_early_reply_once_its_session_is_expiring() -> None:
+    """The lock is lost, and its holder must learn that."""
+    two = Two()
+    two.held = {Accept}
+    two.core._to_propose.append(two.core._leadership._expire(two.sessions[ANN]))
+    assert two.release() == []

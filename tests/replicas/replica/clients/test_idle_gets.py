@@ -298,3 +298,11 @@ def test_call_with_wrong_arguments_is_refused(operation: str) -> None:
     jobs.core.on_client_message(WORKER, call, codec.encode(call))
     jobs.pass_ms(HOLD_MS, step_ms=1)
     assert jobs.status(WORKER, call) == Status.ERROR
+
+
+@pytest.mark.parametrize("is_attached", [False, True])
+def test_get_on_a_handle_that_is_no_queue_is_refused_at_once(is_attached: bool) -> None:
+    jobs = Jobs()
+    if is_attached:
+        jobs.send(jobs.at, WORKER, wire.Attach(jobs.sessions[WORKER], 2, "test", "y", "Lock", (), 0, True))
+    assert jobs.status(WORKER, jobs.call(WORKER, GET, handle=2)) == Status.ERROR

@@ -181,3 +181,22 @@ def test_invalid_call_is_refused_without_an_entry_at_the_newest_version(operatio
     group.send(1, CONNECTION, wire.Call(session, 0, 1, NO_HANDLE, operation, arguments, False))
     assert [reply.status for reply in group.replies(CONNECTION)] == [wire.Status.ERROR]
     assert group.replicas[1].machine.applied == applied
+
+
+def test_refused_deletion_still_acknowledges_previous_item() -> None:
+    """Otherwise the item would be requeued when the session ends, and be delivered twice."""
+    group = Group(1, version=MACHINE_VERSION)
+    replica = group.replicas[group.leader()]
+    replica.set_client_rights(CONNECTION, ORDERS)
+    session = group.open(1, CONNECTION)
+    group.attach(1, CONNECTION, session, "SimpleQueue")
+    for message in (
+        wire.Call(session, 0, 1, 1, "put", (False, b"item"), False),
+        wire.Call(session, 0, 2, 1, "get", (False, 1), False),
+        wire.Call(session, 0, 3, NO_HANDLE, DELETE, tuple(Deletion("test", "y")), False),
+        wire.Close(session),
+    ):
+        group.send(1, CONNECTION, message)
+    _, got, refused = group.replies(CONNECTION)
+    assert (got.value, refused.value[0]) == (b"item", "not_allowed")
+    assert not any(queue.summary()["size"] for queue in replica.machine.registry.objects.values())

@@ -132,3 +132,11 @@ def test_reads_that_need_the_log_are_answered_although_they_were_put_off() -> No
     group.read(1, count=reads.BURST_CALLS + 3, handle=9)
     group.settle()
     assert len(group.replies(1)) == reads.BURST_CALLS + 3
+
+
+def test_reads_that_were_put_off_are_due_once_their_connection_has_room() -> None:
+    group = Readers()
+    group.core.set_client_full(1, is_full=True)
+    group.read(1, 1)
+    group.core.set_client_full(1, is_full=False)
+    assert group.core.due

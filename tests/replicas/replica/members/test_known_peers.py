@@ -9,9 +9,10 @@ from replicas.paxos import log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Chosen
 from replicas.replica.members import learner_progress
-from replicas.replica.members.known_peers import LATER, REMOVED
+from replicas.replica.members.known_peers import LATER, REMOVED, given_up
 from replicas.replica.members.reconfiguration import PARTNER_MS
-from tests.replicas.replica.harness import Group
+from replicas.replica.peer_messages import Learning
+from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group
 
 
@@ -110,3 +111,19 @@ def test_newly_accepted_peer_triggers_link_update() -> None:
     assert links is not None
     assert links[9] == "r9"
     assert not core.due
+
+
+@pytest.mark.parametrize(("former", "is_told"), [("shop", True), ("other", False)])
+def test_replica_is_told_that_its_group_was_given_up_only_by_a_successor_of_that(former: str, is_told: bool) -> None:
+    assert ("was given up" in given_up(2, former, "shop.1")) == is_told
+
+
+def test_learner_drops_the_link_to_a_seed_that_has_left() -> None:
+    made, leader = group(3)
+    out = other_than(leader)
+    learner = made.replicas[made.join("r9")]
+    made.held = {Learning}
+    made.until_done(leader, "remove", str(out))
+    made.pass_ms(300)
+    assert learner.paxos.role is Role.LEARNER
+    assert out not in learner.known_peers.links(learner.machine)

@@ -358,3 +358,32 @@ def test_transfer_to_any_member_is_refused_if_none_can_take_over(monkeypatch: py
 
 def test_learner_without_any_entry_is_not_shown_as_caught_up() -> None:
     assert LearnerProgress(Learning(0, 0), now_ms=0).describe(chosen=3).startswith("catches up: 0 of 3 entries")
+
+
+def test_list_shows_who_leads_and_who_is_not_reached() -> None:
+    made, leader = group(3)
+    away = other_than(leader)
+    made.isolate(away)
+    made.pass_ms(2_000, step_ms=100)
+    rows = {row["replica"]: (row["role"], row["state"] == "up") for row in made.ask(leader, "list")["members"]}
+    assert rows == {leader: ("leader", True), away: ("member", False), other_than(leader, away): ("member", True)}
+
+
+@pytest.mark.parametrize("target", ["0", "2"])
+def test_removal_of_an_id_that_was_never_assigned_is_refused(target: str) -> None:
+    made, leader = group(1)
+    assert made.ask(leader, "remove", target)["say"].startswith(f"there is no replica {target} ")
+
+
+def test_id_of_thousands_of_digits_names_no_replica() -> None:
+    made, leader = group(1)
+    assert made.ask(leader, "remove", "1" * 5000)["refused"]
+
+
+def test_same_request_is_logged_again_once_its_first_command_is_applied() -> None:
+    made, leader = group(1)
+    for _ in range(2):
+        made.ask(leader, "add", "r2", b"r2")
+        (learner,) = made.replicas[leader].machine.roster.learners
+        made.until_done(leader, "remove", str(learner))
+    assert learner == 3

@@ -6,10 +6,13 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire import messages as wire
+from replicas.paxos.values import Member
+from replicas.replica.core import Replica
 from replicas.replica.members import membership
+from replicas.replica.members.admission import Admission
 from replicas.replica.members.reconfiguration import PARTNER_MS
 from replicas.replica.peer_messages import MemberQuery
-from tests.replicas.replica.harness import other_than
+from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group
 
 
@@ -86,3 +89,26 @@ def test_relayed_query_that_reaches_a_follower_is_told_to_wait() -> None:
     follower.on_peer_message(leader, MemberQuery(5, "members.list", ()))
     ((_, reply),) = follower.take().send_now
     assert (reply.value["done"], reply.value["say"]) == (False, "the group is changing its leader")
+
+
+def test_leader_that_has_yet_to_apply_its_own_entry_sends_an_operator_elsewhere() -> None:
+    made, leader = group(1)
+    made.replicas[leader]._members.stop_leading()
+    assert made.replicas[leader].paxos.ready
+    assert made.ask(leader, "list")["elsewhere"]
+
+
+def test_admission_has_the_configuration_that_the_group_was_formed_with() -> None:
+    """A learner applies the log from its beginning, which another configuration would not fit."""
+    made = Group(1)
+    genesis = made.replicas[1].paxos.configuration._replace(members=(Member(9, "a founder", b"9"),))
+    made.replicas[1] = Replica(
+        paxos=made.replicas[1].paxos,
+        machine=made.replicas[1].machine,
+        namespace_term_ms=5_000,
+        now_ms=made.now_ms,
+        life=0,
+        genesis=genesis,
+    )
+    answer = made.ask(made.leader(), "join", "r1", b"1", "", 1)
+    assert Admission.decode(answer["admission"]).genesis == genesis

@@ -312,3 +312,20 @@ def test_requested_learner_that_falls_silent_is_awaited_from_its_last_report() -
     assert made.members(leader) == (1,)
     made.pass_ms(2 * SILENT_MS, step_ms=100)
     assert made.members(leader) == (1, 3)
+
+
+def test_lone_learner_that_an_operator_asks_for_waits_for_no_partner() -> None:
+    made, leader = group(1)
+    made.join("r2")
+    made.ask(leader, "add", "r2", b"r2")
+    made.pass_ms(PARTNER_MS // 4)
+    assert made.members(leader) == (1, 2)
+    assert sum("is a member of the group" in line for output in made.outputs[2] for line in output.notices) == 1
+
+
+def test_change_that_gives_two_members_one_address_is_refused() -> None:
+    made, leader = group(3)
+    reconfiguration = made.replicas[leader]._members._reconfiguration
+    new = reconfiguration.without(0)
+    new[3] = new[3]._replace(address="r2")
+    assert reconfiguration.refusal_reason(new, made.now_ms) == "two members would listen at r2"

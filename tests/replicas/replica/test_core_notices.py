@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a replica tells a client whose session or connection is of no further use."""
+
+from __future__ import annotations
+
+from dthreading.wire import messages as wire
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.replica.leader_view import LEADERLESS_MS
+from tests.replicas.replica.harness import Group, other_than
+
+
+def test_client_is_sent_on_once_for_each_long_wait_for_a_leader() -> None:
+    """An ordinary election must not scatter the clients."""
+    group = Group()
+    follower = other_than(group.leader())
+    group.open(follower, 7)
+    group.isolate(follower)
+    while group.replicas[follower].paxos.leader is not None:
+        group.pass_ms(100, step_ms=100)
+    counts = []
+    for span_ms in LEADERLESS_MS, 300, LEADERLESS_MS:
+        group.pass_ms(span_ms, step_ms=100)
+        counts.append(sum(isinstance(said, wire.MoveOn) for said in group.received[7]))
+    assert counts == [0, 1, 2]
+
+
+def test_client_that_resumes_an_ended_session_is_told_so() -> None:
+    group = Group(1, version=MACHINE_VERSION)
+    session = group.open(group.leader(), 7)
+    group.send(1, 7, wire.Close(session))
+    group.send(1, 8, wire.Resume(session, b"nonce 7"))
+    assert group.received[8] == [wire.Ended(session)]
+
+
+def test_client_is_not_sent_on_while_there_is_a_leader() -> None:
+    group = Group(1)
+    group.open(group.leader(), 7)
+    group.pass_ms(LEADERLESS_MS + 200, step_ms=100)
+    assert not any(isinstance(said, wire.MoveOn) for said in group.received[7])

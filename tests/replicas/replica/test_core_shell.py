@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a replica and its shell tell each other besides messages: losses, times, and work that is left."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire import messages as wire
+from dthreading.wire.limits import KEEPALIVES_PER_LEASE
+from replicas.machine import log_commands
+from replicas.objects.clock import HostClocks
+from replicas.replica.audits.schedule import AUDIT_MS
+from replicas.replica.core import Replica
+from replicas.replica.peer_messages import AuditDigests
+from tests.replicas.replica.harness import TTL_MS, Group
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+def test_expiry_counts_as_a_loss_unless_it_is_replayed_from_the_disk(is_replayed: bool) -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    session = group.open(1, 7)
+    replica.recovered_slot = replica.machine.applied + is_replayed
+    replica.expire(session)
+    group.deliver_all()
+    assert not replica.machine.sessions
+    assert replica.losses.expired == (not is_replayed)
+
+
+def test_replica_records_when_the_leader_has_changed() -> None:
+    group = Group()
+    replica = group.replicas[group.leader()]
+    group.pass_ms(100)
+    replica.hand_over()
+    group.deliver_all()
+    assert {one.clients.leader_changed_ms for one in group.replicas.values()} == {group.now_ms}
+
+
+@pytest.mark.parametrize("has_others", [False, True])
+def test_replica_records_when_a_client_resumes_among_others(has_others: bool) -> None:
+    group = Group(1)
+    session = group.open(group.leader(), 7)
+    if has_others:
+        group.open(1, 8)
+    group.send(1, 9, wire.Resume(session, b"nonce 7"))
+    assert group.replicas[1].clients.link(9).resumed_ms == (group.now_ms if has_others else None)
+
+
+def test_replica_records_when_the_next_keepalive_is_due() -> None:
+    group = Group(1)
+    session = group.open(group.leader(), 7)
+    group.send(1, 7, wire.Keepalive(session, 1))
+    assert group.replicas[1].clients.link(7).keepalive_due_ms == group.now_ms + TTL_MS // KEEPALIVES_PER_LEASE
+
+
+def test_replica_gives_users_classes_the_time_of_its_host() -> None:
+    group = Group(1)
+    replica = Replica(
+        paxos=group.replicas[1].paxos,
+        machine=group.replicas[1].machine,
+        namespace_term_ms=5_000,
+        now_ms=0,
+        life=0,
+        clocks=lambda: HostClocks(boot=1, steady_us=0, host=2, wall_us=7_000_000),
+    )
+    assert replica._timed_executor().now_ms == 7_000
+
+
+def test_replica_wants_iterations_until_its_audit_is_digested(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.replica.audits.auditor.SLICE_BYTES", 1)
+    group = Group()
+    leader = group.leader()
+    replica = group.replicas[leader]
+    group.attach(leader, 7, group.open(leader, 7))
+    (audit,) = replica._auditor.take_due(replica.machine, group.now_ms + AUDIT_MS)
+    replica._auditor.begin(replica.machine, log_commands.codec.decode(audit))
+    sent = []
+    while replica.wants_iteration:
+        sent += [type(message) for _, message in replica.take().send_now]
+    assert sent.count(AuditDigests) == 2

@@ -1,0 +1,245 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a leader does for an object that has left its worker: after a failure, a reset or a change of its class."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from dthreading.wire import messages as wire
+from dthreading.wire.classes.options import ClassOptions
+from dthreading.wire.classes.program import Program
+from replicas.classes.worker_messages import AT, LEFT, MAKING, Key, Stored, Tag, WorkerFailed
+from replicas.machine.log_commands import Define
+from replicas.objects.kinds.user_object import UserObject
+from replicas.paxos.messages import Accepted
+from replicas.replica.worker_requests import StartWorker, StopWorker
+from tests.replicas.replica.test_executor import DATA, SEATS, Boxes
+from tests.replicas.replica.test_executor_timers import TIMED, loaded, run_for
+
+
+def box_of(boxes: Boxes) -> UserObject:
+    return boxes.replicas[boxes.at].machine.find("test", "x")
+
+
+def kill_worker(boxes: Boxes, key: Key, code: str = "limit") -> None:
+    """Ends the worker of the object "x" while it runs `key`."""
+    worker, run = loaded(boxes)["x"]
+    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(run, key, code, "has run out of memory"))
+    boxes.deliver_all()
+
+
+def sent(boxes: Boxes, tag: Tag) -> list[tuple[int, tuple[object, ...]]]:
+    """The run and the fields of each such message that the leader has sent to a worker."""
+    requests = [request for output in boxes.outputs[boxes.at] for _, request in output.to_workers]
+    messages = [request for request in requests if not isinstance(request, StartWorker | StopWorker)]
+    return [(run, fields) for kind, run, _, fields in messages if kind == tag]
+
+
+def add_version(boxes: Boxes, version: int, *, serves: tuple[int, ...] = ()) -> None:
+    """Adds the same code as another version."""
+    program = Program.decode(box_of(boxes).require_definition().data)._replace(options=ClassOptions(serves=serves))
+    boxes.replicas[boxes.at].submit_own(Define("test", version, program.encode(), replaces=True))
+    boxes.deliver_all()
+
+
+def seat_another(boxes: Boxes) -> int:
+    """Opens a session on connection 2, which takes the seat."""
+    holder = boxes.open(boxes.at, 2)
+    boxes.attach(boxes.at, 2, holder, "Object", *boxes.made_of)
+    boxes.send(boxes.at, 2, wire.Call(holder, 0, 1, 1, "call", ("take", DATA.dumps([])), False))
+    boxes.run()
+    return holder
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_left_method_runs_without_a_call_if_its_object_is_not_loaded(tmp_path: Path, has_new_leader: bool) -> None:
+    boxes = Boxes(tmp_path, SEATS)
+    holder = seat_another(boxes)
+    boxes.send(boxes.at, 2, wire.Close(holder))
+    assert list(box_of(boxes).missed) == [holder]
+    if has_new_leader:
+        boxes.replicas[boxes.at].paxos.hand_over()
+        boxes.pass_ms(100)
+    else:
+        worker, _ = loaded(boxes)["x"]
+        boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(0, MAKING, "", "was killed while idle"))
+        boxes.deliver_all()
+    run_for(boxes, 200)
+    assert not box_of(boxes).missed
+    boxes.call(0, "call", "take")
+    run_for(boxes, 100)
+    assert boxes.answers() == {0: True}
+
+
+def test_left_method_that_ends_its_worker_is_not_run_again(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, SEATS)
+    holder = seat_another(boxes)
+    boxes.send(boxes.at, 2, wire.Close(holder))
+    kill_worker(boxes, (*LEFT, holder))
+    assert box_of(boxes).last_error == "a method of Box with @left has run out of memory"
+    boxes.call(0, "call", "take")
+    boxes.run()
+    assert boxes.answers() == {0: False}
+
+
+def test_object_that_ends_its_worker_while_loading_is_loaded_for_its_own_work_only_after_a_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the leader would start one worker after another."""
+    monkeypatch.setattr("replicas.replica.executor_records.BACKOFF_MS", 300)
+    boxes = Boxes(tmp_path, SEATS)
+    boxes.send(boxes.at, 2, wire.Close(seat_another(boxes)))
+    kill_worker(boxes, MAKING)
+    run_for(boxes, 200)
+    assert (loaded(boxes), box_of(boxes).last_error) == ({}, "Box() has run out of memory")
+    run_for(boxes, 200)
+    assert not box_of(boxes).missed
+
+
+def test_new_version_ends_the_pause_of_a_timer_that_has_ended_its_worker(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED)
+    boxes.call(0, "call", "ring_in", 0.05)
+    run_for(boxes, 0)
+    boxes.pass_ms(100)
+    kill_worker(boxes, AT)
+    add_version(boxes, 2)
+    boxes.run()
+    assert box_of(boxes).due_ms is None
+
+
+def test_timer_outlasts_a_version_that_cannot_load_its_object(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED)
+    boxes.call(0, "call", "ring_in", 60)
+    boxes.run()
+    due_ms = box_of(boxes).due_ms
+    boxes.call(1, "call", "now")
+    ((_, worker),) = boxes.hand()
+    failed = boxes.workers[boxes.at, worker].take()._replace(change=b"", due_ms=None, has_failed_to_load=True)
+    boxes.replicas[boxes.at].on_worker_message(worker, failed)
+    boxes.deliver_all()
+    assert 1 in boxes.answers()
+    assert box_of(boxes).due_ms == due_ms is not None
+
+
+class Upgraded(Boxes):
+    """An object with a state of version 1, and a call for it in the worker of version 2, which serves version 1."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.call(0, "call", "put", "a")
+        self.run()
+        add_version(self, 2, serves=(1,))
+        self.call(1, "look", "all")
+
+
+def test_served_version_takes_the_calls_if_the_upgrade_ends_its_worker(tmp_path: Path) -> None:
+    boxes = Upgraded(tmp_path)
+    kill_worker(boxes, MAKING)
+    boxes.run()
+    assert boxes.answers()[1] == ["a"]
+    assert "its upgrade has run out of memory" in box_of(boxes).last_error
+    assert box_of(boxes).written_by[0] == 1
+
+
+def test_next_version_is_tried_after_an_upgrade_has_ended_its_worker(tmp_path: Path) -> None:
+    boxes = Upgraded(tmp_path)
+    kill_worker(boxes, MAKING)
+    add_version(boxes, 3, serves=(1, 2))
+    boxes.run()
+    assert (boxes.answers()[1], box_of(boxes).written_by[0]) == (["a"], 3)
+
+
+@pytest.mark.parametrize("cause", ["the served version too", "the call", "no worker starts"])
+def test_call_fails_if_the_end_of_a_worker_is_not_due_to_the_upgrade(tmp_path: Path, cause: str) -> None:
+    boxes = Upgraded(tmp_path)
+    if cause == "the call":
+        kill_worker(boxes, (boxes.session, 1, 1))
+    elif cause == "no worker starts":
+        worker, _ = loaded(boxes)["x"]
+        boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(0, MAKING, "limit", "has no worker"))
+        boxes.deliver_all()
+    else:
+        kill_worker(boxes, MAKING)
+        kill_worker(boxes, MAKING)
+    error = boxes.replies(1)[-1]
+    assert (error.call_slot, error.value[0]) == (1, "limit")
+    assert error.value[1].startswith("Box.all() " if cause == "the call" else "Box() ")
+
+
+def test_call_that_has_ended_a_worker_and_is_withdrawn_holds_up_no_other(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED)
+    boxes.call(0, "call", "wait")
+    boxes.run()
+    boxes.held = {Accepted}
+    boxes.send(boxes.at, 1, wire.Withdraw(boxes.session, 0, 1, False))
+    kill_worker(boxes, (boxes.session, 0, 1))
+    boxes.held = set()
+    boxes.call(1, "call", "ring_in", 60)
+    boxes.run()
+    assert [(reply.call_slot, reply.status) for reply in boxes.replies(1)][-1] == (1, wire.Status.OK)
+
+
+def test_worker_is_told_to_forget_an_object_that_was_reset(tmp_path: Path) -> None:
+    """It would keep the state in memory, and go on running its calls."""
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    boxes.run()
+    _, run = loaded(boxes)["x"]
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 1, "reset", (), False))
+    assert sent(boxes, Tag.DROP) == [(run, ())]
+
+
+def test_object_is_loaded_with_a_floor_of_fences_once_it_has_lost_its_state(tmp_path: Path) -> None:
+    """An election would otherwise give out its former fences again."""
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    boxes.run()
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 1, "reset", (), False))
+    boxes.call(2, "call", "put", "b")
+    first, second = (Stored(*fields).fence_floor for _, fields in sent(boxes, Tag.LOAD))
+    assert first == 0 < second
+
+
+def test_call_of_a_method_on_a_lock_is_refused(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.send(boxes.at, 1, wire.Attach(boxes.session, 2, "test", "a lock", "Lock", (), 0, True))
+    for call_slot, handle in enumerate((2, 9)):
+        boxes.send(boxes.at, 1, wire.Call(boxes.session, call_slot, 1, handle, "call", ("all", DATA.dumps([])), False))
+    assert [reply.status for reply in boxes.replies(1)] == [wire.Status.ERROR] * 2
+    assert boxes.hand() == []
+
+
+def test_calls_fail_if_loading_ends_the_worker_and_no_version_is_served(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    kill_worker(boxes, MAKING)
+    assert (boxes.answers(), loaded(boxes)) == ({0: "limit"}, {})
+
+
+def test_state_that_an_upgrade_has_changed_is_logged_although_the_call_only_reads(tmp_path: Path) -> None:
+    boxes = Upgraded(tmp_path)
+    boxes.run()
+    assert (boxes.answers()[1], box_of(boxes).written_by[0]) == (["a"], 2)
+
+
+def test_reserved_worker_stops_with_its_object(tmp_path: Path) -> None:
+    """It takes no other object, so nothing else would ever stop it."""
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    boxes.replicas[boxes.at].on_slow_worker(*loaded(boxes)["x"], (boxes.session, 0, 1), 3000)
+    boxes.run()
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 1, "reset", (), False))
+    boxes.hand()
+    assert not boxes.workers
+
+
+def test_call_that_is_withdrawn_before_its_wait_is_logged_never_runs(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED + "    @when(lambda self: self.due)\n    def cancel(self): self.due = None\n")
+    boxes.call(0, "call", "cancel")
+    boxes.send(boxes.at, 1, wire.Withdraw(boxes.session, 0, 1, False))
+    boxes.run()
+    boxes.call(1, "call", "ring_in", 60)
+    boxes.run()
+    assert box_of(boxes).due_ms is not None
