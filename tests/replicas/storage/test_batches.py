@@ -101,3 +101,14 @@ def test_batch_encoding_round_trip_at_sector_boundaries(length: int) -> None:
             7, 6, 3, len(sectors) // SECTOR, len(body), (4, 5), 6, 1, 9, b"p" * 16, chain
         )
         assert all(batches.stamp_at(sectors, at) == 7 for at in range(0, len(sectors), SECTOR))
+
+
+def test_batch_that_is_cut_short_is_not_doubtful() -> None:
+    """The file has lost its end, so later batches may be gone too."""
+    assert batches.classify(bytes(encoded()[:-SECTOR]), 0, 7) == (Outcome.ROT, None)
+
+
+def test_trailer_in_the_wrong_sector_does_not_describe_the_batch() -> None:
+    """Otherwise the blank sector within the supposed extent would pass for a torn write."""
+    data = b"\xff" * SECTOR + encoded()[-SECTOR:] + bytes(SECTOR)
+    assert batches.classify(data, 0, 7) == (Outcome.ROT, None)

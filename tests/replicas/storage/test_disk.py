@@ -341,7 +341,8 @@ def test_new_files_belong_to_the_owner_of_the_directory(tmp_path: Path, monkeypa
     directory = real.Directory(tmp_path)
     directory.lock()
     directory.create("new").close()
-    directory.open("new").close()
+    for _ in range(2):  # an existing file keeps its owner
+        directory.open("new").close()
     directory.close()
     assert sorted(given) == sorted(path.stat().st_ino for path in tmp_path.iterdir())
 

@@ -315,3 +315,19 @@ def test_failed_storage_records_no_clean_stop() -> None:
     end = read_end_mark(disk, INCARNATION)
     assert end is not None
     assert (end.number, end.is_closed) == (2, False)
+
+
+def test_storage_that_is_closed_during_a_sync_records_no_clean_stop() -> None:
+    """The disk hangs, and so would the write of the mark."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    append(storage, range(1, 2))
+
+    def close_and_exit() -> None:
+        storage.close()
+        raise PowerCut
+
+    disk.observer = close_and_exit
+    with pytest.raises(PowerCut):
+        append(storage, range(2, 3))
+    assert not read_end_mark(disk, INCARNATION).is_closed

@@ -10,6 +10,8 @@ import pytest
 
 from replicas.storage import JournalMark, StorageFailed
 from replicas.storage.journal import JOURNAL_NAME, KEY_BYTES, Journal, read_journal
+from replicas.storage.segments import segment_name
+from tests.faults.sim.core.disk import SimulatedDisk
 from tests.replicas.storage.crashes import states
 from tests.replicas.storage.crashes.crash_model import Unsynced
 from tests.replicas.storage.crashes.recorder import RecordingDisk
@@ -174,3 +176,16 @@ def test_journal_is_not_touched_after_the_log_has_failed(monkeypatch: pytest.Mon
     with pytest.raises(StorageFailed):
         storage.close_journal() if closes else storage.write_journal([accepted(2)], MARK)
     assert reopen(disk).recovered.durable.entries == (accepted(1),)
+
+
+def test_journal_is_kept_and_not_appended_while_a_slot_is_doubtful() -> None:
+    """Appending its entries would mark the doubtful slot as chosen."""
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    storage.sync([accepted(1)])
+    storage.sync([accepted(1, b"damaged")])
+    storage.write_journal([accepted(2)], MARK)
+    disk.flip(segment_name(1), disk.contents(segment_name(1)).index(b"damaged"))
+    durable = reopen(disk).recovered.durable
+    assert (durable.doubtful, durable.chosen, durable.last_slot) == ({1}, 0, 1)
+    assert JOURNAL_NAME in disk.names()

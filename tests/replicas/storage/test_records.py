@@ -39,3 +39,9 @@ def test_search_of_a_damaged_body_finds_the_records_at_both_ends(value: bytes) -
     entries = [Entry(slot, Ballot(1, 2), 1, value) for slot in (1, 2, 3)]
     first, second, third = map(encode_entry, entries)
     assert list(decode_intact(first + bytes(len(second)) + third, range(1, 4))) == [entries[0], entries[2]]
+
+
+def test_search_of_a_damaged_body_skips_records_of_slots_that_it_has_not_written() -> None:
+    """A misplaced sector of an older batch may hold a value that was replaced since."""
+    entries = [Entry(slot, Ballot(1, 2), 1, b"value") for slot in (5, 1, 6)]
+    assert list(decode_intact(b"".join(map(encode_entry, entries)), range(5, 7))) == [entries[0], entries[2]]

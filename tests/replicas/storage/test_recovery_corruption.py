@@ -494,5 +494,26 @@ def test_damage_that_the_caller_finds_keeps_the_storage_from_being_written() -> 
     disk.kill()
     storage = Storage.open(disk, check=lambda _: "the state cannot be loaded")
     assert storage.recovered.rot == "the state cannot be loaded"
+    assert not storage.recovered.durable.entries
     with pytest.raises(StorageError):
         storage.sync([accepted(6)])
+
+
+def test_check_that_finds_nothing_does_not_hide_damage_of_the_snapshot() -> None:
+    disk, _ = small_log()
+    take_snapshot(reopen(disk), 3)
+    disk.flip("snapshot", 0)
+    disk.kill()
+    assert "snapshot of slot 3 is damaged" in (Storage.open(disk, check=lambda _: None).recovered.rot or "")
+
+
+def test_stray_sector_in_the_previous_segment_does_not_make_a_damaged_batch_look_torn() -> None:
+    disk = SimulatedDisk(random.Random(0))
+    storage = formatted(disk)
+    storage.sync([accepted(1)])
+    storage.sync([accepted(2, bytes(7_700))])
+    disk.remove(END_MARK_NAME)
+    disk.flip(segments(disk)[1], 3 * SECTOR + 100)
+    disk.flip(FIRST, 5 * SECTOR)
+    recovered = reopen(disk).recovered
+    assert recovered.rot is not None or recovered.durable.doubtful == {2}

@@ -125,3 +125,16 @@ def test_start_keeps_only_one_blank_segment_and_only_if_it_is_whole(size: int, k
     add_blank_segments(disk, 2, 3, size=size)
     assert reopen(disk).recovered.rot is None
     assert segments(disk) == kept
+
+
+@pytest.mark.parametrize("starts", [1, 2])
+def test_segment_with_only_a_replaced_batch_is_dropped_with_its_neighbours(starts: int) -> None:
+    """If it stayed, the next start would report the segment after it as missing."""
+    disk = SimulatedDisk(random.Random(0))
+    last = until(formatted(disk), disk, 2, 0, LARGE)
+    disk.flip(segment_name(2), 3 * SECTOR + 100)
+    for _ in range(starts):
+        storage = reopen(disk)
+    assert storage.recovered.durable.doubtful == {last}
+    take_snapshot(storage, until(storage, disk, 4, last - 1, LARGE))
+    assert segments(disk) == [4]

@@ -16,6 +16,7 @@ from replicas.storage import JournalMark, Storage, batches, disk
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME
 from replicas.storage.files import SECTOR, StorageLocked
+from replicas.storage.records import HEAD_BYTES, encode_entry
 from replicas.storage.salvage import DamagedDirectory, Remains, read_remains
 from tests.replicas.storage.harness import INCARNATION, SEGMENT_BYTES, accepted, header
 
@@ -172,3 +173,41 @@ def test_read_error_that_is_no_damage_is_not_taken_for_lost_data(
     monkeypatch.setattr(disk.system, "read_at", fail)
     with pytest.raises(OSError, match=os.strerror(errno.ENOMEM)):
         remains_of(tmp_path)
+
+
+@pytest.mark.parametrize("number", [1, 2], ids=["its own batch", "the next batch"])
+def test_value_that_imitates_a_batch_adds_no_entry(tmp_path: Path, number: int) -> None:
+    """As when a program stores a copy of a log. The imitation fills the second sector, apart from its stamp."""
+    fields = {"segment": 1, "promised": Ballot(9, 9), "chosen": 0, "first": 7, "last": 7}
+    imitation, _ = batches.encode(encode_entry(accepted(7)), 1, number=number, previous=batches.CHAIN_START, **fields)
+    entry = accepted(1, bytes(batches.ROOM - batches.HEADER_BYTES - HEAD_BYTES) + imitation[batches.STAMP_BYTES :])
+    write(tmp_path, [entry])
+    assert batches.header_at((tmp_path / FIRST).read_bytes(), SECTOR).last == 7
+    remains = remains_of(tmp_path)
+    assert (remains.entries, remains.last_slot, remains.promised) == ({1: entry}, 1, Ballot(1, 1))
+
+
+def test_damaged_stamp_costs_no_entry(tmp_path: Path) -> None:
+    write(tmp_path, numbered(1, 1), numbered(2, 2))
+    overwrite(tmp_path / FIRST, SECTOR, bytes(batches.STAMP_BYTES))
+    assert list(remains_of(tmp_path).entries.values()) == numbered(1, 2)
+
+
+def test_journal_without_its_first_frame_is_read_with_the_key_in_the_identity(tmp_path: Path) -> None:
+    write(tmp_path, numbered(1, 1), journal=numbered(2, 4))
+    overwrite(tmp_path / "journal", 0, bytes(50))
+    assert sorted(remains_of(tmp_path).entries) == [1, 3, 4]
+
+
+def test_unreadable_block_reads_as_zeros_and_shifts_no_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    read_at = disk.system.read_at
+
+    def read_with_bad_sector(descriptor: int, length: int, offset: int) -> bytes:
+        if offset <= 5000 < offset + length:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return read_at(descriptor, length, offset)
+
+    (tmp_path / FIRST).write_bytes(b"x" * 9000)
+    monkeypatch.setattr(disk.system, "read_at", read_with_bad_sector)
+    with closing(DamagedDirectory(tmp_path).open(FIRST)) as file:
+        assert file.read(4090, 9000) == b"x" * 6 + bytes(4096) + b"x" * 808

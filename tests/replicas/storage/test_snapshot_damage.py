@@ -130,3 +130,12 @@ def test_snapshot_that_has_lost_any_number_of_bytes_has_no_header(
         path.write_bytes(whole[:size] if lost == "end" else whole[len(whole) - size :])
         with closing(DirectoryFile(os.open(path, os.O_RDONLY))) as file:
             assert read_header(file) is None, size
+
+
+def test_backup_reads_each_part_only_when_it_is_needed(disk: SimulatedDisk, storage: Storage) -> None:
+    """A large snapshot may not fit into memory beside the state."""
+    parts = storage.whole_snapshot()
+    assert next(parts) == b"0123"
+    disk.flip(SNAPSHOT_NAME, 5)
+    with pytest.raises(SnapshotDamaged, match="offset 4"):
+        next(parts)

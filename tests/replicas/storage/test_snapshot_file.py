@@ -279,3 +279,41 @@ def test_header_with_a_bad_field_raises_snapshot_damaged(disk: SimulatedDisk, in
     fields[index] = "x" * len(fields[index]) if value is None else value
     with pytest.raises(SnapshotDamaged, match="wrong type"):
         SnapshotHeader.decode(msgpack.packb(fields))
+
+
+def test_snapshot_of_the_same_slot_does_not_replace_the_promise(storage: Storage | MemoryStorage) -> None:
+    """The promise that came with a peer's snapshot may be stored nowhere else."""
+    own = storage.begin_snapshot(header(5))
+    announced = take_snapshot(MemoryStorage(), 5)._replace(promised=Ballot(7, 2))
+    write_all(storage.receive_snapshot(announced), b"contents")
+    assert write_all(own, b"contents") == announced
+
+
+def test_aborted_snapshot_is_not_installed_by_a_later_step(storage: Storage | MemoryStorage) -> None:
+    writer = storage.begin_snapshot(header(5))
+    writer.write(b"cont")
+    writer.abort()
+    assert not writer.advance()
+    assert storage.snapshot is None
+
+
+def test_transfer_that_is_too_long_leaves_no_file(disk: SimulatedDisk) -> None:
+    storage = formatted(disk)
+    before = disk.names()
+    with pytest.raises(SnapshotDamaged):
+        storage.receive_snapshot(take_snapshot(MemoryStorage(), 5, b"contents")).write(b"contents!")
+    assert disk.names() == before
+
+
+def test_closed_storage_begins_no_snapshot(disk: SimulatedDisk) -> None:
+    """The directory may belong to another process by then."""
+    storage = formatted(disk)
+    storage.close()
+    for begin in storage.begin_snapshot, storage.receive_snapshot:
+        with pytest.raises(StorageFailed, match="not open"):
+            begin(header(5))
+
+
+def test_file_of_a_snapshot_is_needed_only_once_there_is_one(disk: SimulatedDisk) -> None:
+    """A replica takes a needed file that is missing for a deleted one."""
+    assert formatted(disk).needed_files() == ["identity", "log-0000000001"]

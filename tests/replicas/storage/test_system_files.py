@@ -107,3 +107,14 @@ def test_windows_waits_a_while_for_a_file_that_a_scanner_has_open(monkeypatch: p
     assert windows_files._with_retries(mock.Mock(side_effect=[*denials, "opened"])) == "opened"
     with pytest.raises(PermissionError):
         windows_files._with_retries(mock.Mock(side_effect=PermissionError))
+
+
+def test_short_write_is_continued_where_it_ended(directory: Directory, monkeypatch: pytest.MonkeyPatch) -> None:
+    write, pwrite = os.write, os.pwrite
+    file = directory.create("file")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:3]))
+        patch.setattr(os, "pwrite", lambda descriptor, data, offset: pwrite(descriptor, data[:3], offset))
+        file.write(0, b"0123456789")
+    assert file.read(0, 20) == b"0123456789"
+    file.close()
