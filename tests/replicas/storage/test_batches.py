@@ -112,3 +112,8 @@ def test_trailer_in_the_wrong_sector_does_not_describe_the_batch() -> None:
     """Otherwise the blank sector within the supposed extent would pass for a torn write."""
     data = b"\xff" * SECTOR + encoded()[-SECTOR:] + bytes(SECTOR)
     assert batches.classify(data, 0, 7) == (Outcome.ROT, None)
+
+
+def test_headers_of_another_batch_do_not_describe_the_batch() -> None:
+    """They would give it the promise and the slots of that batch."""
+    assert batches.classify(bytes(encoded(number=6)), 0, 7) == (Outcome.ROT, None)

@@ -406,3 +406,13 @@ def test_start_reads_the_log_and_the_snapshot_from_the_disk_and_not_from_the_cac
     forgotten.clear()
     open_directory(tmp_path).close()
     assert {snapshot, log} <= set(forgotten)
+
+
+def test_closing_frees_the_file_of_a_prepared_segment(tmp_path: Path) -> None:
+    """On Windows, an open file could not be moved aside."""
+    before = len([*Path("/dev/fd").iterdir()])
+    storage = open_directory(tmp_path)
+    storage.format(INCARNATION)
+    storage.prepare()
+    storage.close()
+    assert len([*Path("/dev/fd").iterdir()]) <= before

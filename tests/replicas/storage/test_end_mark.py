@@ -331,3 +331,11 @@ def test_storage_that_is_closed_during_a_sync_records_no_clean_stop() -> None:
     with pytest.raises(PowerCut):
         append(storage, range(2, 3))
     assert not read_end_mark(disk, INCARNATION).is_closed
+
+
+@pytest.mark.parametrize("has_peers", [False, True])
+def test_only_a_lone_replica_is_advised_to_delete_its_mark(tmp_path: Path, has_peers: bool) -> None:
+    """A member would then start without entries that it has acknowledged."""
+    write(tmp_path, 5, has_peers=has_peers)
+    zero_from(tmp_path / FIRST, 4)
+    assert ("delete it" in recovered(tmp_path).rot) != has_peers

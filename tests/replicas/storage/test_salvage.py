@@ -211,3 +211,11 @@ def test_unreadable_block_reads_as_zeros_and_shifts_no_other(tmp_path: Path, mon
     monkeypatch.setattr(disk.system, "read_at", read_with_bad_sector)
     with closing(DamagedDirectory(tmp_path).open(FIRST)) as file:
         assert file.read(4090, 9000) == b"x" * 6 + bytes(4096) + b"x" * 808
+
+
+@pytest.mark.parametrize("left", [b"\1" * 8, bytes(100)], ids=["cut short", "zeroed"])
+def test_journal_whose_key_is_lost_does_not_keep_the_log_from_being_read(tmp_path: Path, left: bytes) -> None:
+    write(tmp_path, numbered(1, 1), journal=numbered(2, 2))
+    (tmp_path / "identity").unlink()
+    (tmp_path / "journal").write_bytes(left)
+    assert list(remains_of(tmp_path).entries.values()) == numbered(1, 1)
