@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica tells a client whose session or connection is of no further use."""
+"""What a replica says while there is no leader, and to a client whose session has ended."""
 
 from __future__ import annotations
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import MACHINE_VERSION, WORKERS_SINCE
 from replicas.replica.leader_view import LEADERLESS_MS
+from replicas.replica.peer_messages import Forward, MemberQuery
 from tests.replicas.replica.harness import Group, other_than
 
 
@@ -37,3 +38,12 @@ def test_client_is_not_sent_on_while_there_is_a_leader() -> None:
     group.open(group.leader(), 7)
     group.pass_ms(LEADERLESS_MS + 200, step_ms=100)
     assert not any(isinstance(said, wire.MoveOn) for said in group.received[7])
+
+
+def test_replica_without_a_leader_keeps_its_commands_and_reports() -> None:
+    group = Group(version=WORKERS_SINCE)
+    replica = group.replicas[1]
+    replica.submit_own(wire.Close(999))
+    replica.tick(group.now_ms + 20)
+    assert replica.paxos.leader is None
+    assert not [message for _, message in replica.take().send_now if isinstance(message, Forward | MemberQuery)]

@@ -9,6 +9,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.limits import KEEPALIVES_PER_LEASE
 from replicas.machine import log_commands
 from replicas.objects.clock import HostClocks
+from replicas.replica.admin.ages import SAMPLE_MS
 from replicas.replica.audits.schedule import AUDIT_MS
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import AuditDigests
@@ -76,5 +77,22 @@ def test_replica_wants_iterations_until_its_audit_is_digested(monkeypatch: pytes
     replica._auditor.begin(replica.machine, log_commands.codec.decode(audit))
     sent = []
     while replica.wants_iteration:
+        assert replica.due
         sent += [type(message) for _, message in replica.take().send_now]
     assert sent.count(AuditDigests) == 2
+
+
+def test_learner_counts_no_loss_of_the_entries_that_it_catches_up_with() -> None:
+    group = Group(1)
+    group.replicas[1].expire(group.open(group.leader(), 7))
+    learner = group.replicas[group.join("r2")]
+    group.pass_ms(200)
+    assert learner.machine.applied == group.replicas[1].machine.applied
+    assert (group.replicas[1].losses.expired, learner.losses.expired) == (1, 0)
+
+
+def test_replica_samples_the_ages_of_its_entries() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    group.pass_ms(2 * SAMPLE_MS, step_ms=100)
+    assert group.now_ms < replica._ages.due_ms

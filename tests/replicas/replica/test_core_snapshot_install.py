@@ -250,3 +250,21 @@ def test_install_ends_the_fetch() -> None:
     assert fetch.received != (0, 0)
     install_snapshot(group, behind, state)
     assert fetch.received == (0, 0)
+
+
+def test_leader_that_has_installed_a_snapshot_logs_a_session_before_it_renews_its_lease() -> None:
+    """Otherwise its successor would take the session for silent, and end it too early."""
+    group = Group()
+    leader, behind = follower_of(group)
+    session = group.open(behind, 5)
+    group.isolate(behind)
+    group.open(leader, 6)
+    install_snapshot(group, behind, state_of(group, leader))
+    group.cut.clear()
+    group.pass_ms(200)
+    group.replicas[leader].paxos.hand_over(behind)
+    group.pass_ms(100)
+    machine = group.replicas[behind].machine
+    before = machine.applied
+    group.send(behind, 5, wire.Keepalive(session, 1))
+    assert (group.received[5][-1], machine.applied) == (wire.Alive(session, 1), before + 1)

@@ -239,3 +239,15 @@ def test_follower_ends_grace_period_of_silent_member(tmp_path: Path) -> None:
     assert len(box.core.machine.sessions[member].holdings) == 2
     box.pass_ms(TTL_MS // 2)
     assert member not in box.core.machine.sessions
+
+
+def test_waiting_followers_do_not_hold_up_those_that_were_put_off(
+    box: Followed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.replica.leases.reads.STARTED_MAX", 2)
+    box.core.set_client_full(FOLLOWER, is_full=True)
+    for call_slot in range(1, 5):
+        box.follow(call_slot)
+    box.core.set_client_full(FOLLOWER, is_full=False)
+    box.deliver_all()
+    assert box.waiting() == 5

@@ -1,13 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Users' classes around a change of leader, and at a follower."""
+"""Users' classes under different leaders: a new one, a former one, and one with another clock or version."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from dthreading.wire import messages as wire
+from dthreading.wire.versions import CLASSES_SINCE
+from replicas.machine import log_commands
+from replicas.objects.clock import HostClocks
 from replicas.paxos.messages import Accepted
-from tests.replicas.replica.harness import other_than
+from replicas.replica.core import PERIODIC_TASKS_MS
+from tests.replicas.objects.test_class_catalogue import OLD
+from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.test_executor import DATA, Boxes
 from tests.replicas.replica.test_executor_timers import TIMED, run_for
 
@@ -58,3 +63,40 @@ def test_leader_that_leads_again_has_forgotten_its_former_timers(tmp_path: Path)
     boxes.call(1, "call", "wait")
     run_for(boxes, 100)
     assert boxes.answers()[1] == 1
+
+
+def test_leader_wakes_up_for_a_timer_whatever_its_wall_clock_shows(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED)
+    leader = boxes.replicas[boxes.at]
+    leader._clocks = lambda: HostClocks(1, 0, 2, (boxes.now_ms + 5_000_000) * 1000)
+    boxes.call(0, "call", "ring_in", 0.001)
+    boxes.run()
+    assert leader.wake_ms <= boxes.now_ms + PERIODIC_TASKS_MS < leader.paxos.wake_ms
+
+
+def test_read_that_the_old_leader_has_put_off_is_answered_through_the_new_one(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    former = boxes.replicas[boxes.at]
+    former.set_client_full(1, is_full=True)
+    boxes.call(0, "look", "all")
+    former.paxos.hand_over()
+    boxes.pass_ms(100)
+    former.set_client_full(1, is_full=False)
+    boxes.deliver_all()
+    run_for(boxes, 300)
+    assert boxes.answers() == {0: []}
+
+
+def test_leader_of_version_2_logs_a_call_after_its_time_and_starts_no_worker() -> None:
+    """Members of that release run the method themselves."""
+    group = Group(1, version=CLASSES_SINCE)
+    leader = group.replicas[1]
+    leader.upgrading.wanted = 0
+    session = group.open(group.leader(), 1)
+    leader.submit_own(log_commands.Define("test", 1, OLD, replaces=False))
+    group.attach(1, 1, session, "Object", "shop.Cart", DATA.dumps([[], {}]))
+    before = leader.machine.applied
+    group.send(1, 1, wire.Call(session, 0, 1, 1, "call", ("put", DATA.dumps([])), False))
+    logged = [log_commands.codec.decode(entry.value) for entry in leader.paxos.entries_after(before)]
+    assert [type(command) for command in logged] == [log_commands.Tick, wire.Call]
+    assert not any(output.to_workers for output in group.outputs[1])

@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from dthreading.wire import messages as wire
+from dthreading.wire.classes.following import FOLLOW, digest_of
 from dthreading.wire.classes.options import ClassOptions
 from dthreading.wire.classes.program import Program
 from replicas.classes.worker_messages import AT, LEFT, MAKING, Key, Stored, Tag, WorkerFailed
-from replicas.machine.log_commands import Define
+from replicas.machine.log_commands import Define, Forget
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.messages import Accepted
 from replicas.replica.worker_requests import StartWorker, StopWorker
@@ -235,11 +236,57 @@ def test_reserved_worker_stops_with_its_object(tmp_path: Path) -> None:
     assert not boxes.workers
 
 
-def test_call_that_is_withdrawn_before_its_wait_is_logged_never_runs(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_logged", [False, True])
+def test_call_that_is_withdrawn_at_its_guard_never_runs(tmp_path: Path, is_logged: bool) -> None:
     boxes = Boxes(tmp_path, TIMED + "    @when(lambda self: self.due)\n    def cancel(self): self.due = None\n")
     boxes.call(0, "call", "cancel")
+    if is_logged:
+        boxes.run()
+    before = loaded(boxes)
     boxes.send(boxes.at, 1, wire.Withdraw(boxes.session, 0, 1, False))
     boxes.run()
     boxes.call(1, "call", "ring_in", 60)
     boxes.run()
     assert box_of(boxes).due_ms is not None
+    assert loaded(boxes) == before, "the worker has not run it either, which would have cost it its state"
+
+
+def test_timer_runs_in_the_next_worker_if_its_own_ends_for_another_reason(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED)
+    boxes.call(0, "call", "ring_in", 0.05)
+    boxes.run()
+    boxes.pass_ms(100)
+    worker, _ = loaded(boxes)["x"]
+    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(0, MAKING, "", "was killed while idle"))
+    run_for(boxes, 100)
+    assert box_of(boxes).due_ms is None
+
+
+def test_change_in_several_entries_is_there_after_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.replica.executor_entries.PART_BYTES", 100)
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a" * 250)
+    boxes.run()
+    add_version(boxes, 2, serves=(1,))
+    boxes.call(1, "look", "all")
+    boxes.run()
+    assert boxes.answers()[1] == ["a" * 250]
+
+
+def test_slow_call_is_no_longer_shown_once_it_has_ended(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    leader = boxes.replicas[boxes.at]
+    leader.on_slow_worker(*loaded(boxes)["x"], (boxes.session, 0, 1), 3000)
+    boxes.run()
+    assert not list(leader._executor.slow())
+
+
+@pytest.mark.parametrize("operation", ["call", FOLLOW])
+def test_call_is_refused_if_the_class_of_its_object_was_removed(tmp_path: Path, operation: str) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.replicas[boxes.at].submit_own(Forget("test", boxes.made_of[0]))
+    boxes.deliver_all()
+    arguments = ("all", DATA.dumps([]), digest_of(b"")) if operation == FOLLOW else ("all", DATA.dumps([]))
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 0, 1, 1, operation, arguments, False))
+    assert boxes.answers() == {0: "class_mismatch"}

@@ -176,3 +176,14 @@ def test_replica_wants_iterations_until_its_snapshot_is_written(monkeypatch: pyt
     while replica.wants_iteration:
         works += replica.take().snapshot
     assert sum(isinstance(work, FinishSnapshot) for work in works) == 1
+
+
+def test_next_snapshot_is_due_by_the_size_of_the_last_one_alone() -> None:
+    """Otherwise the log would stay long after the state has shrunk."""
+    replica = Group(1).replicas[1]
+    taker = SnapshotTaker(0, size=10 * LOG_BYTES)
+    taker.want()
+    while taker.busy:
+        taker.work(replica.machine, replica.paxos)
+    taker.count_applied(LOG_BYTES)
+    assert taker.busy

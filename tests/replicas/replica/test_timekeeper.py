@@ -371,3 +371,8 @@ def test_follower_queues_no_time_when_an_alarm_is_due() -> None:
     group.pass_ms(200)
     assert follower.machine.clock.alarms.due
     assert not follower._to_propose
+
+
+def test_leader_wakes_up_for_an_alarm_before_its_next_heartbeat() -> None:
+    group = Delayed(7)
+    assert group.due_ms <= group.replicas[group.at].wake_ms <= group.due_ms + 1

@@ -11,10 +11,11 @@ from replicas.machine.audit import FORM, HEAD
 from replicas.objects.base import Replicated
 from replicas.replica.audits import schedule
 from replicas.replica.audits.auditor import ACCOUNT_TIMEOUT_MS, AUDITS_KEPT, compare
-from replicas.replica.audits.divergence import LEAVE_MS
+from replicas.replica.audits.divergence import LEAVE_MS, Divergence
 from replicas.replica.audits.schedule import AUDIT_ENTRIES, AUDIT_MS
 from replicas.replica.peer_messages import AuditDigests
 from tests.replicas.replica.harness import Group
+from tests.replicas.replica.test_core_snapshot_install import install_snapshot, state_of
 
 
 class AuditedGroup(Group):
@@ -384,9 +385,29 @@ def test_heavy_audit_delays_the_next_unless_an_object_is_hunted(is_hunting: bool
 def test_audit_that_a_snapshot_interrupts_is_not_finished() -> None:
     """Its digests would be of a state that the replica no longer has."""
     group = AuditedGroup()
-    replica = group.replicas[group.leader_id]
+    behind = group.leader_id % 3 + 1
+    group.isolate(behind)
+    group.use()
+    replica = group.replicas[behind]
     (audit,) = replica._auditor.take_due(replica.machine, group.now_ms + AUDIT_MS)
     replica._auditor.begin(replica.machine, log_commands.codec.decode(audit))
-    replica._auditor.restart()
-    group.deliver_all()
+    install_snapshot(group, behind, state_of(group, group.leader_id))
     assert sent(group) == 0
+
+
+def test_diverged_replica_logs_nothing_for_a_new_client() -> None:
+    group = AuditedGroup()
+    victim = group.leader_id % 3 + 1
+    auditor = group.replicas[victim]._auditor
+    auditor.divergence, auditor.busy = Divergence("it differs", group.now_ms), True
+    group.deliver_all()
+    group.send(victim, 11, wire.Open(b"late", 10_000, "test", "late"))
+    assert [type(message) for message in group.received[11]] == [wire.MoveOn]
+    assert list(group.replicas[group.leader_id].machine.sessions) == [group.session]
+
+
+def test_accounts_are_kept_only_for_the_newest_audits() -> None:
+    auditor = Group().replicas[1]._auditor
+    for slot in range(1, AUDITS_KEPT + 3):
+        auditor.on_account(2, AuditDigests(slot, FORM, b""))
+    assert list(auditor._comparisons) == list(range(3, AUDITS_KEPT + 3))

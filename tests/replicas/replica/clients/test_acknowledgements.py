@@ -8,7 +8,7 @@ import pytest
 from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.paxos.messages import Accept
-from replicas.replica.clients.acknowledgements import HOLD_MS
+from replicas.replica.clients.acknowledgements import HOLD_MS, Acknowledgements
 from tests.replicas.replica.harness import TTL_MS, Group
 
 
@@ -128,3 +128,14 @@ def test_withdrawal_cancels_the_acknowledgement(here: tuple[Group, int, int]) ->
     group.send(number, 7, wire.Keepalive(session, 1))
     pending = [log_commands.codec.decode(body) for body in group.replicas[number].clients.pending]
     assert pending == [wire.Withdraw(session, 0, 1, undo=True)]
+
+
+@pytest.mark.parametrize(("call_slots", "is_kept"), [(2, True), (3, False)])
+def test_acknowledgements_are_held_for_no_more_call_slots_than_a_session_has(
+    here: tuple[Group, int, int], monkeypatch: pytest.MonkeyPatch, call_slots: int, is_kept: bool
+) -> None:
+    monkeypatch.setattr("replicas.replica.clients.acknowledgements.LANES_PER_SESSION_MAX", 2)
+    group, number, session = here
+    held = Acknowledgements(now_ms=0)
+    held.add(wire.Acknowledge(session, tuple((call_slot, 1) for call_slot in range(call_slots))))
+    assert bool(held.take(session, group.replicas[number].machine)) == is_kept

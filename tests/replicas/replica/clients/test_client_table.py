@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from dthreading.wire.messages import Attach
 from replicas.replica.clients.client_table import ClientTable
 from tests.replicas.replica.harness import Group
 
@@ -83,3 +84,11 @@ def test_connection_may_be_paused_only_while_it_is_open_and_its_process_runs() -
     assert [(clients.session_at(one), clients.may_pause(one)) for one in (7, 8)] == [(session, True), (None, False)]
     clients.note_exit(session)
     assert not clients.may_pause(7)
+
+
+def test_connection_that_gets_another_session_forgets_its_first_and_the_handles_of_that() -> None:
+    table = ClientTable()
+    table.bind(7, 1)
+    table.link(7).new_handles.add(Attach(1, 1, "test", "x", "Lock", (), 0, True))
+    table.bind(7, 2)
+    assert (table.sessions, table.link(7).new_handles.attaches) == ((2,), {})

@@ -10,7 +10,7 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
-from replicas.paxos.messages import Accept
+from replicas.paxos.messages import Accept, Accepted
 from replicas.replica import core
 from replicas.replica.clients.early_releases import HOLD_MS, LATE_MS
 from tests.replicas.replica.harness import Group
@@ -327,3 +327,27 @@ def test_release_gets_no_early_reply_once_its_session_is_expiring() -> None:
     two.held = {Accept}
     two.core._to_propose.append(two.core._leadership._expire(two.sessions[ANN]))
     assert two.release() == []
+
+
+def test_keepalive_leaves_a_delayed_release_alone() -> None:
+    two = Two()
+    two.release()
+    two.send(two.leader_id, ANN, wire.Keepalive(two.sessions[ANN], 1))
+    assert wire.Alive(two.sessions[ANN], 1) in two.received[ANN]
+    assert two.heard(ANN, two.call_slots) == [EARLY]
+
+
+def test_release_gets_no_early_reply_from_a_leader_that_does_not_serve_yet() -> None:
+    """Its state may lack the last entries of its predecessor."""
+    two = Two(bob_follows=True)
+    two.call(ANN, "release", two.fence)
+    ((_, fence),) = two.call(BOB, "acquire", True, 1)
+    two.pass_ms(200)
+    two.held = {Accepted}
+    two.core.paxos.hand_over(two.at[BOB])
+    two.deliver_all()
+    assert two.replicas[two.at[BOB]].paxos.leads
+    assert two.call(BOB, "release", fence, tell=True) == []
+    two.held = set()
+    two.deliver_all()
+    assert two.heard(BOB, two.call_slots) == [DONE]

@@ -12,6 +12,7 @@ from dthreading.wire.limits import FRAME_BYTES_MAX
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.forwarding import FORWARD_BODIES_MAX, FORWARD_BYTES_MAX, RETRY_MS, Forwarding, Streams
 from replicas.replica.peer_messages import Forward, Missed, codec
+from tests.replicas.replica.harness import Group, other_than
 
 
 def passing(bodies: list[bytes]) -> tuple[ClientTable, Forwarding]:
@@ -156,3 +157,12 @@ def test_cancelled_command_is_not_forwarded() -> None:
     client_table, forwarding = passing([b"kept", b"cancelled"])
     forwarding.cancel(b"cancelled")
     assert said(forwarding.take()) == list(client_table.pending) == [b"kept"]
+
+
+def test_follower_drops_a_command_that_was_forwarded_to_it() -> None:
+    """Its sender forwards it again to the leader, and a copy that waited here could overtake earlier commands."""
+    group = Group()
+    leader = group.leader()
+    follower = group.replicas[other_than(leader)]
+    follower.on_peer_message(leader, Forward(1, 0, (b"a command",)))
+    assert not follower.due

@@ -53,3 +53,9 @@ def test_processes_that_have_come_and_gone_are_forgotten_but_not_the_holder() ->
     clients.disconnects()
     clients.opens(30, stack=320)
     assert not clients.lives
+
+
+def test_process_opens_another_session_after_its_first_has_ended() -> None:
+    clients = Clients()
+    clients.group.send(clients.leader, 7, wire.Close(clients.holder))
+    assert clients.opens(8) in clients.core.machine.sessions

@@ -182,3 +182,11 @@ def test_namespace_that_is_used_again_is_not_reset() -> None:
     leadership = new_leader(bench)
     bench.open()
     assert leadership.expire_due(TTL_MS, 0) == []
+
+
+def test_session_whose_expiry_is_in_flight_has_no_time_left_to_show() -> None:
+    group = Group(1)
+    session = group.open(group.leader(), 7)
+    leadership = group.replicas[1]._leadership
+    assert leadership.expire_due(group.now_ms + TTL_MS, late_ms=0)
+    assert leadership.jeopardy_ms(session, group.now_ms + TTL_MS) is None

@@ -91,3 +91,13 @@ def test_list_shows_a_served_version_as_kept_although_it_has_no_objects() -> Non
         assert until_done(group, group.leader(), "add", "n", version, data, False)["done"]
     (row,) = ask(group, group.leader(), "list")["classes"]
     assert (row["version"], row["serves"], row["kept"]) == (2, [1], [1])
+
+
+def test_former_class_cannot_be_removed_from_its_reserved_namespace() -> None:
+    group = Group(1, version=MACHINE_VERSION)
+    for version, data in (1, OLD), (2, SERVING_1):
+        until_done(group, group.leader(), "add", "n", version, data, False)
+    definitions = group.replicas[1].machine.classes.definitions
+    (former,) = [key for key in definitions if key[0] != "n"]
+    until_done(group, 1, "remove", *former)
+    assert former in definitions

@@ -7,7 +7,7 @@ import pytest
 
 from replicas.paxos import log
 from replicas.paxos.consensus import Role
-from replicas.paxos.messages import Chosen
+from replicas.paxos.messages import Accepted, Chosen
 from replicas.replica.members import learner_progress
 from replicas.replica.members.known_peers import LATER, REMOVED, given_up
 from replicas.replica.members.reconfiguration import PARTNER_MS
@@ -127,3 +127,33 @@ def test_learner_drops_the_link_to_a_seed_that_has_left() -> None:
     made.pass_ms(300)
     assert learner.paxos.role is Role.LEARNER
     assert out not in learner.known_peers.links(learner.machine)
+
+
+def test_removed_replica_is_not_told_before_an_entry_follows_its_removal() -> None:
+    made, leader = group(3)
+    core, out = made.replicas[leader], other_than(leader)
+    made.held = {Accepted}
+    made.ask(leader, "remove", str(out))
+    while out in core.machine.roster.members:
+        source, _, accepted = made.queue.popleft()
+        core.on_peer_message(source, accepted)
+        made.take(leader)
+    assert core.known_peers.refusal_reason(out, b"%d" % out, core.machine).code == LATER
+
+
+def test_learner_keeps_the_address_of_a_seed_and_a_member_takes_that_of_the_log() -> None:
+    made, leader = group(1)
+    learner = made.replicas[made.join("r2")]
+    learner.known_peers._met[leader] = "newer"
+    assert learner.known_peers.refresh(learner.machine) == {leader: "newer"}
+    made.until_done(leader, "add", "r2", b"r2")
+    made.pass_ms(200)
+    assert learner.known_peers.refresh(learner.machine) == {leader: "r1"}
+
+
+def test_learner_is_let_in_only_with_the_directory_that_was_admitted() -> None:
+    made, leader = group(1)
+    made.ask(leader, "add", "r2", b"r2")
+    core = made.replicas[leader]
+    assert core.known_peers.refusal_reason(2, b"r2", core.machine) is None
+    assert core.known_peers.refusal_reason(2, b"other", core.machine).code == "wrong_group"

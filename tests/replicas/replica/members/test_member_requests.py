@@ -387,3 +387,19 @@ def test_same_request_is_logged_again_once_its_first_command_is_applied() -> Non
         (learner,) = made.replicas[leader].machine.roster.learners
         made.until_done(leader, "remove", str(learner))
     assert learner == 3
+
+
+def test_running_learner_does_not_hold_up_one_at_another_address() -> None:
+    made, leader = group(1)
+    made.join("r2")
+    made.pass_ms(200)
+    assert made.ask(leader, "add", "r3", b"r3")["say"] == "r3 is being admitted"
+
+
+def test_member_at_a_reused_address_can_be_replaced_by_that_address() -> None:
+    made, leader = group(3)
+    address = f"r{other_than(leader)}"
+    successor = made.join(address, replaces=address)
+    made.until_done(leader, "replace", address, address, address.encode())
+    made.ask(leader, "replace", address, "r9", b"r9")
+    assert [learner.replaces for learner in made.replicas[leader].machine.roster.learners.values()] == [successor]

@@ -329,3 +329,10 @@ def test_change_that_gives_two_members_one_address_is_refused() -> None:
     new = reconfiguration.without(0)
     new[3] = new[3]._replace(address="r2")
     assert reconfiguration.refusal_reason(new, made.now_ms) == "two members would listen at r2"
+
+
+@pytest.mark.parametrize(("lacking", "is_near"), [(NEAR_ENTRIES, True), (NEAR_ENTRIES + 1, False)])
+def test_learner_that_was_up_to_date_is_not_near_after_a_burst_of_entries(lacking: int, is_near: bool) -> None:
+    progress = LearnerProgress(Learning(10, 0), now_ms=0)
+    progress.compare(10)
+    assert progress.is_near(10 + lacking) == is_near
