@@ -118,3 +118,11 @@ def test_operation_checks_its_arguments_by_their_annotations() -> None:
     assert [check((b"", union, "any")) for union in (1, None)] == [None, None]
     assert check((b"", "text", 1))
     assert check(("text", 1, 1))
+
+
+def test_operation_is_followed_and_subject_to_quotas_only_if_it_says_so() -> None:
+    class Shelf(Counter):
+        @operation(follow=True)
+        def look(self, call: Caller) -> None: ...
+
+    assert (Shelf.operations["look"].followed, Shelf.operations["look"].takes) == (True, False)

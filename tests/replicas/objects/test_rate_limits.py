@@ -86,3 +86,11 @@ def test_programs_with_the_first_rate_are_admitted_and_invalid_rates_are_not() -
 )
 def test_answer_of_a_failed_resize_is_no_rate(answer: object) -> None:
     assert rate_in_answer(answer) is None
+
+
+def test_new_rate_is_in_force_at_once_in_a_worker_that_has_loaded_the_limiter() -> None:
+    led = Led()
+    old = attached(led, 2)
+    assert admitted(led, old) == 2
+    old.detach()
+    assert admitted(led, attached(led, 5)) == 3

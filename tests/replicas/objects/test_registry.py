@@ -11,10 +11,11 @@ from dthreading.errors import LimitExceeded, ObjectGone, ObjectMismatch, Protoco
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, prechecks
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
-from tests.replicas.machine.harness import PARKED, Bench, Client
+from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
 from tests.replicas.machine.random_log import check
 
 
@@ -420,3 +421,12 @@ def test_object_moves_only_to_an_unused_name(bench: Bench, ann: Client) -> None:
     bench.do(log_commands.Move("new", "s", "newer"))
     bench.do(log_commands.Move("newer", "s", "one"))  # a cycle
     assert bench.machine.find("one", "s") is bench.object("s", "newer") is before["one"]
+
+
+def test_unused_object_in_quarantine_is_kept_although_it_looks_initial() -> None:
+    """Its state cannot be trusted, and an operator has to learn of it."""
+    bench = bench_of(MACHINE_VERSION)
+    event = bench.open().attach("Event", "e")
+    bench.mark_broken("e")
+    event.detach()
+    assert bench.object("e") is not None

@@ -220,3 +220,12 @@ def test_object_in_quarantine_keeps_its_limit(bench: Bench, ann: Client, bob: Cl
     bench.mark_broken("s")
     bob.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)
     assert bench.object("s").arguments == (2,)
+
+
+def test_counter_with_produced_permits_stays_one_under_a_new_value(bench: Bench, ann: Client, bob: Client) -> None:
+    """What a consumer has taken must not come back when it ends."""
+    ann.attach("Semaphore", "s", 0).release(2)
+    ann.close()
+    assert acquire_all(bob.attach("Semaphore", "s", 1)) == 3
+    bob.close()
+    assert bench.open().attach("Semaphore", "s", 1).value() == 0

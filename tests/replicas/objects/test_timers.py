@@ -56,3 +56,11 @@ def test_heap_is_not_rebuilt_for_each_new_timer() -> None:
     for number in range(1000):
         timers.set(number, number)
     assert timers._heap is heap
+
+
+def test_first_returns_a_limited_number_of_due_timers_and_keeps_them() -> None:
+    timers = Timers()
+    for number, due_ms in ((1, 30), (2, 20), (3, 10)):
+        timers.set(number, due_ms)
+    assert [timers.first(30, 2), timers.first(10, 2)] == [[3, 2], [3]]
+    assert timers.take(30) == [3, 2, 1]

@@ -6,7 +6,8 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LockLost
-from dthreading.wire.messages import Call, Recall
+from dthreading.wire.kinds.permits import HOLD
+from dthreading.wire.messages import Call, Lifetime, Recall
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
@@ -235,3 +236,56 @@ def test_kept_semaphore_is_shown_without_a_count_and_blocks_nobody(ann: Client, 
     assert semaphore.summary()["kept"] is True
     assert [(holder["session"], "permits" in holder) for holder in semaphore.shown_holders()] == [(ann.id, False)]
     assert [semaphore.blockers(waiter) for waiter in semaphore.all_waiters()] == [Blockers()]
+
+
+def test_acquire_of_a_kept_semaphore_is_not_delayed(bench: Bench, ann: Client) -> None:
+    """Its waiters wait only for the recall, and all permits may turn out to be free."""
+    semaphore = ann.attach("Semaphore", "s", 3)
+    semaphore.keep(TOKEN)
+    for _ in range(2):
+        semaphore.parked("acquire", True)
+    assert not bench.machine.would_park(Call(ann.id, 0, 1, semaphore.number, "acquire", (True,), False))
+
+
+def test_undo_of_a_keep_spares_another_session_that_has_chosen_the_same_token(
+    bench: Bench, ann: Client, bob: Client
+) -> None:
+    first = ann.attach("Semaphore", "s", 2)
+    first.keep(TOKEN)
+    keeping = ann.last
+    first.give_back(TOKEN, 0)
+    second = bob.attach("Semaphore", "s", 2)
+    first.detach()
+    assert second.keep(TOKEN) == TOKEN
+    with pytest.raises(RuntimeError, match="withdrawn"):
+        ann.withdraw(keeping, undo=True)
+    assert bench.object("s").kept == TOKEN
+
+
+def test_deferred_calls_stay_deferred_when_another_leaves_after_the_limit_was_raised(
+    bench: Bench, ann: Client, bob: Client
+) -> None:
+    kept = ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
+    kept.keep(TOKEN)
+    other = bob.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)
+    reading, taking = other.parked("value"), other.parked("acquire_permits", True, 1, 3, HOLD)
+    leaving = bench.open().attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)
+    leaving.parked("acquire_permits", True, 1, 1, HOLD)
+    leaving.client.close()
+    kept.give_back(TOKEN, 0)
+    assert (reading.outcome(), taking.outcome()) == (3, (3, HOLD))
+
+
+def test_keep_that_had_to_wait_gives_way_to_a_thread_behind_it(ann: Client) -> None:
+    lock = ann.attach("Lock", "a")
+    fence = lock.acquire(True, 1)
+    keeping, acquiring = lock.parked("keep", TOKEN), lock.parked("acquire", True, 2)
+    lock.release(fence)
+    assert (keeping.outcome(), acquiring.waits) == (False, False)
+
+
+def test_give_back_without_a_token_does_not_free_a_lock_that_is_held(ann: Client) -> None:
+    lock = ann.attach("Lock", "a")
+    lock.acquire(True, 1)
+    lock.give_back(0, 0)
+    assert lock.locked()

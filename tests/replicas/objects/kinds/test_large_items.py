@@ -12,6 +12,7 @@ import pytest
 from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import PART_BYTES
+from dthreading.wire.versions import LARGE_ITEMS_SINCE
 from replicas.machine.core import Machine
 from replicas.objects.kinds import large_items
 from tests.replicas.machine.harness import Handle, bench_of
@@ -162,3 +163,30 @@ def test_task_done_of_another_thread_ends_a_large_item_that_has_arrived() -> Non
     jobs.task_done(2)
     bench.expire(jobs.client)
     assert bench.open().attach("Queue", "q", 0, True).get(False) == b"next"
+
+
+def test_large_item_is_answered_alone_between_small_ones() -> None:
+    queue = bench_of(4).open().attach("Queue", "q", 0, False)
+    item_ref = send(queue, 1)
+    for item in b"a", b"b", item_ref, b"c":
+        queue.put(True, item)
+    assert [queue.get_many(False, 1, 9, 0)[1] for _ in range(3)] == [b"ab", item_ref, b"c"]
+
+
+def test_item_that_its_getter_has_given_up_outlasts_that_session() -> None:
+    bench = bench_of(3)
+    ann, bob = (bench.open().attach("Queue", "q", 0, False) for _ in range(2))
+    ann.put(True, item_ref := send(ann, 1))
+    bob.get(False)
+    bob.give_up(item_ref)
+    with pytest.raises(LockLost):
+        bob.part(item_ref, 0)
+    check(bench.machine)
+    bob.client.close()
+    assert (ann.get(False), ann.part(item_ref, 0)) == (item_ref, b"0 of " + item_ref)
+
+
+def test_item_that_looks_like_a_reference_is_an_ordinary_one_in_older_logs() -> None:
+    queue = bench_of(LARGE_ITEMS_SINCE - 1).open().attach("Queue", "q", 0, False)
+    queue.put(True, item := item_ref_of(bytes(16)))
+    assert queue.get(False) == item

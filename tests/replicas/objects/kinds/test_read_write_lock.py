@@ -10,6 +10,7 @@ from dthreading.wire.messages import Close, Withdraw
 from replicas.machine.core import Machine
 from replicas.objects.kinds import read_write_lock
 from tests.replicas.machine.harness import Handle, client_of
+from tests.replicas.machine.random_log import check
 
 READS, WRITES = False, True
 
@@ -118,3 +119,13 @@ def test_operator_sees_each_hold_and_releases_only_those_that_were_shown() -> No
     other.parked("acquire", True, 2, WRITES)
     assert [known.title(waiter) for waiter in known.waiting] == ["ReadWriteLock.writer.acquire"]
     assert known.releases(fence) == [(ann.id, fence, "release", (fence,))]
+
+
+def test_session_that_has_released_its_holds_ends_without_effect() -> None:
+    ann = client_of()
+    lock, other = ann.attach("ReadWriteLock", "x"), ann.bench.open().attach("ReadWriteLock", "x")
+    lock.release(lock.acquire(True, 1, WRITES))
+    other.acquire(True, 1, READS)
+    check(ann.bench.machine)
+    ann.close()
+    assert other.state() == (1, 0)

@@ -196,3 +196,18 @@ def test_permits_that_a_counter_has_granted_as_a_hold_do_not_pass_on(bench: Benc
     assert take(bobs, 1) == (1, HOLD)
     bench.expire(bob)
     assert anns.value() == 0
+
+
+def test_acquire_is_not_answered_early_as_a_release(bench: Bench, ann: Client) -> None:
+    (semaphore,) = attach(4, ann)
+    take(semaphore, 2)
+    assert bench.object("s").predict_answer(ann.id, "acquire", (True, ann.id)) is None
+
+
+def test_permits_that_were_taken_before_it_became_a_counter_do_not_return(ann: Client, bob: Client) -> None:
+    anns, bobs = attach(2, ann, bob)
+    take(anns, 1)
+    bobs.release(1)
+    assert not ann.bench.object("s").holders()
+    ann.close()
+    assert bobs.value() == 2

@@ -5,11 +5,13 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading._client.containers.keys import encode_key
 from dthreading.errors import LimitExceeded, LockLost, ShutDown, is_too_old
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.kinds.transactions import APPEND, EXPECT, FINISH, INCREMENT, PUT, SET, pack_numbers
+from dthreading.wire.limits import KEY_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
 from dthreading.wire.versions import MACHINE_VERSION, TRANSACTIONS_SINCE
 from replicas.machine.core import Machine
@@ -289,4 +291,37 @@ def test_wait_for_room_answers_false_at_a_timeout_and_raises_at_a_shutdown(objec
     objects.out.shutdown(False)
     with pytest.raises(ShutDown):
         waiting.outcome()
+    assert objects.data.size() == 0
+
+
+def test_set_without_a_value_removes_the_key(objects):
+    objects.transact(WRITE)
+    assert objects.transact((DATA, SET, b"key", None, None), (DATA, SET, b"missing", None, None)) is True
+    assert objects.data.size() == 0
+
+
+@pytest.mark.parametrize(("first_value", "kept"), [(b"value", 1), (None, 1.0)])
+def test_equal_keys_are_stored_as_by_a_dict(objects, first_value, kept):
+    one, equal = encode_key(1), encode_key(1.0)
+    objects.transact((DATA, SET, one, first_value, None), (DATA, SET, equal, b"new", None))
+    assert objects.data.entry(one, True)[:2] == (encode_key(kept), b"new")
+
+
+def test_largest_transaction_has_room_for_the_end_of_its_block(objects, monkeypatch):
+    monkeypatch.setattr("replicas.objects.kinds.transactions.STEPS_MAX", 2)
+    assert objects.transact(*[WRITE] * 3) is True
+    with pytest.raises(LimitExceeded, match="STEPS_MAX"):
+        objects.transact(*[WRITE] * 4)
+
+
+def test_finish_ends_the_task_of_its_block(objects):
+    objects.out.put(True, b"job")
+    objects.out.get_many(True, 1, 1, 77)
+    assert objects.transact(WRITE, (OUT, FINISH, 77)) is True
+    assert objects.out.join() is True
+
+
+def test_key_that_is_too_long_is_refused(objects):
+    with pytest.raises(LimitExceeded, match="KEY_BYTES_MAX"):
+        objects.transact(WRITE, (DATA, SET, b"k" * (KEY_BYTES_MAX + 1), b"value", None))
     assert objects.data.size() == 0

@@ -3,19 +3,22 @@
 
 from __future__ import annotations
 
+import pickle
 from typing import Any
 
 import pytest
 
 from dthreading.errors import ClassMismatch, ObjectMismatch
+from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.following import DIGEST_BYTES, FOLLOW_PREFIX
 from dthreading.wire.classes.program import CLAIM, Program
 from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
-from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION
-from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
+from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION, REVISED_SINCE
+from replicas.classes.worker_messages import LEFT, CallOutcome, Change, Tag, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Forget
+from replicas.objects.kinds.elections import leader_in
 from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
 from replicas.objects.kinds.user_object import Ran
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
@@ -278,3 +281,54 @@ def test_error_of_a_timer_is_no_failure_to_load(bench: Bench, cart: Handle) -> N
 def test_restored_tables_count_for_the_total_quota(bench: Bench, cart: Handle) -> None:
     ran(bench, change=change((0, 0, b"state"), tables={1: {0: bytes(1000)}}))
     assert Machine.restore([bench.machine.dump()]).registry.total.bytes == bench.machine.registry.total.bytes > 1000
+
+
+@pytest.mark.parametrize(("who", "leader"), [("42", 42), ("", None)])
+def test_leader_of_an_election_is_found_in_its_image(who: str, leader: int | None) -> None:
+    assert leader_in(pickle.dumps({"_who": who, "_name": "ann"}, protocol=5)) == leader
+    assert leader_in(b"") is None
+
+
+def test_worker_is_told_of_a_withdrawn_call(bench: Bench, cart: Handle) -> None:
+    """Otherwise its next `Ran` could answer that call, and would be ignored."""
+    pending = call(cart)
+    pending.withdraw()
+    assert (bench.object("cart"), Tag.GONE, (cart.client.id, *pending.call)) in bench.last.news
+
+
+def test_new_class_clears_the_error_of_the_former(bench: Bench, cart: Handle) -> None:
+    call(cart)
+    ran(bench, change=change((0, 0, b"state")), last_error="its timer failed")
+    bench.do(Define("n", 3, Program(CLASS, ()).encode(), replaces=False))
+    assert not bench.object("cart").has_failed_to_load
+
+
+@pytest.mark.parametrize(("version", "is_dropped"), [(REVISED_SINCE - 1, False), (REVISED_SINCE, True)])
+def test_object_that_a_method_has_made_fresh_again_is_dropped_except_in_older_logs(
+    version: int, is_dropped: bool
+) -> None:
+    bench = bench_of(version)
+    bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
+    cart = bench.open().attach("Object", "cart", CLASS, b"")
+    ran(bench, change=change((0, 0, b"state")))
+    ran(bench, change=pack(Change((2, ""), True, (), {})))
+    cart.detach()
+    assert (bench.object("cart") is None) == is_dropped
+
+
+def test_ran_takes_effect_although_a_call_that_it_leaves_at_a_guard_has_gone(bench: Bench, cart: Handle) -> None:
+    """Otherwise callers that keep timing out could hold up all others."""
+    staying, leaving = call(cart), call(cart)
+    leaving.withdraw()
+    assert ran(bench, step(CallOutcome.ANSWERED, staying, b"result"), step(CallOutcome.WAITS, leaving))
+    assert staying.outcome() == b"result"
+
+
+def test_class_of_a_user_does_not_adopt_arguments_that_look_like_a_new_rate(bench: Bench) -> None:
+    digest = bench.machine.classes.find("n", CLASS).digest
+    old, new = (DataCodec({}).dumps([[calls, 600], {}]) for calls in (2, 5))
+    first = bench.open().attach("Object", "cart", CLASS, old, 2, digest)
+    ran(bench, change=change((0, 0, b"state")))
+    first.detach()
+    with pytest.raises(ObjectMismatch):
+        bench.open().attach("Object", "cart", CLASS, new, 2, digest).is_made()

@@ -170,3 +170,29 @@ def test_pages_of_a_long_slice_have_each_newer_entry_once(
         found += unpack_strings(strings, 100)[::2]
         after = (after, *unpack_numbers(numbers))[-1]
     assert found == [b"%d" % key for key in keys if key in range(40)[where]]
+
+
+def test_initial_content_is_ignored_while_the_first_large_change_has_not_begun(served_version: int) -> None:
+    bench = bench_of(served_version)
+    shared = bench.open().attach("Dict", "x")
+    shared.update(pairs(*range(20)), False)
+    bench.open().attach("Dict", "x", (pairs(b"initial"),))
+    finish(bench)
+    assert shared.size() == 20
+
+
+def test_version_4_wakes_waiters_in_the_order_of_their_entries_at_a_large_clear() -> None:
+    """So do the replicas of older releases, which may apply the same entry."""
+    shared = bench_of(4).open().attach("Dict", "x", (pairs(*range(9)),))
+    second, first = (shared.parked("changed", key, shared.entry(key, False)[3], 1) for key in (b"1", b"0"))
+    shared.cut(None, None)
+    assert [(reply.call_slot, reply.number) for reply in shared.client.heard[-3:-1]] == [first.call, second.call]
+
+
+def test_removals_bring_the_next_snapshot_closer() -> None:
+    """Their log entry is short, but slow to replay."""
+    bench = bench_of(4)
+    shared = bench.open().attach("Dict", "x", (pairs(*range(9)),))
+    before = bench.machine.elements
+    shared.cut(0, 7)
+    assert bench.machine.elements - before == 7

@@ -315,3 +315,32 @@ def test_waiters_are_shown_with_the_methods_that_programs_have_called(bench: Ben
 
 def test_wait_for_a_change_that_times_out_answers_false(mapping: Handle) -> None:
     assert mapping.parked("changed", b"d", MISSING, 1).withdraw() is False
+
+
+def test_key_of_the_greatest_length_is_accepted(mapping: Handle) -> None:
+    key = b"k" * KEY_BYTES_MAX
+    mapping.store(key, b"value", None)
+    assert mapping.entry(key, True)[1] == b"value"
+
+
+def test_empty_container_without_attachments_keeps_the_parts_that_a_session_is_sending(ann: Client) -> None:
+    first = ann.attach("Dict", "x")
+    first.stage(ITEM_REF, 0, b"large")
+    first.detach()
+    second = ann.attach("Dict", "x")
+    second.store(b"key", ITEM_REF, None)
+    assert second.entry(b"key", True)[1] == b"large"
+
+
+def test_full_mapping_accepts_the_removal_of_missing_keys_but_no_empty_value(
+    mapping: Handle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(batches, "ENTRIES_MAX", 3)
+    assert mapping.discard(pack_strings([b"missing", b""]), None)
+    with pytest.raises(LimitExceeded):
+        mapping.update(pack_strings([b"missing", b""]), False)
+
+
+def test_wait_that_has_ended_leaves_no_record_of_its_key(bench: Bench, mapping: Handle) -> None:
+    mapping.parked("changed", b"missing", MISSING, 1).withdraw()
+    assert not bench.object("x").waiting.by_key

@@ -110,3 +110,17 @@ def test_bad_arguments_are_refused(
     with pytest.raises(error):
         getattr(shared, call[0])(*call[1:])
     assert shared.size() == 0
+
+
+def test_store_replaces_an_expired_entry_that_is_not_removed_yet(
+    shared: Handle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench = shared.client.bench
+    for key in b"a", b"b":
+        shared.store_for(key, 10, b"old", None)
+    at(bench, 1)
+    monkeypatch.setattr(alarms, "WORK_AT_ONCE", ENTRY_WEIGHT)
+    at(bench, 20)
+    shared.store(b"b", b"new", None)
+    at(bench, 21)
+    assert (shared.size(), shared.entry(b"b", True)[1]) == (1, b"new")

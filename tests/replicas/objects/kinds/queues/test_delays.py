@@ -207,3 +207,28 @@ def test_peek_shows_the_first_delayed_items_to_fall_due(served_version: int, mos
     advance(bench, SECOND)
     timed = [(SECOND + 10, b"a"), (SECOND + 10, b"b"), (SECOND + 20, b"c"), (SECOND + 20, b"d")]
     assert bench.object("q").contents.delayed.peek(most) == timed[:most]
+
+
+def test_delayed_put_is_not_handed_to_a_waiting_getter(served_version: int) -> None:
+    bench = bench_of(served_version)
+    jobs = bench.open().attach("Queue", "q", 0, False)
+    getting = jobs.parked("get", True)
+    jobs.put_later(False, b"a", None, THREAD, 10)
+    advance(bench)
+    assert getting.waits
+    advance(bench, 10)
+    assert getting.outcome() == b"a"
+
+
+def test_batches_that_fall_due_together_share_the_work_of_one_entry(
+    served_version: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.machine.alarms.WORK_AT_ONCE", 4)
+    bench = bench_of(served_version)
+    jobs = bench.open().attach("Queue", "q", 0, False)
+    for letters in "abc", "def", "ghi":
+        put(jobs, letters, 10)
+    advance(bench)
+    for expected in "abcd", "efgh", "i":
+        advance(bench, 10)
+        assert take(jobs) == expected

@@ -10,6 +10,7 @@ import pytest
 from dthreading.errors import LimitExceeded, ObjectMismatch, ShutDown
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.clock import WORK_AT_ONCE, Time
 from replicas.replica.admin.operator_commands import plan_delete
@@ -324,3 +325,39 @@ def test_peek_leaves_room_for_the_texts_of_failures(monkeypatch: pytest.MonkeyPa
     item_bytes = len(b"0") + 4 * len("why" + "worker")  # a character has up to four bytes
     monkeypatch.setattr("replicas.objects.kinds.queues.contents.BATCH_BYTES_MAX", 2 * item_bytes - shortage)
     assert len(bench.object("q.failed").peek(None, 0, 9)) == count
+
+
+def test_retry_without_failed_items_moves_none() -> None:
+    assert bench_of(MACHINE_VERSION).open().attach("Queue", "q", 0, False, 1).retry_failed(-1) == 0
+
+
+def test_item_that_has_failed_in_a_plain_queue_is_retried_last_in_a_priority_queue() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    fail_many(bench, 1).client.close()
+    queue = bench.open().attach("PriorityQueue", "q", 0, False, 1)
+    assert queue.retry_failed(-1) == 1
+    queue.put(False, b"new", 5)
+    assert items_in(queue) == [b"new", b"0"]
+
+
+def test_get_of_a_failed_item_forgets_its_failure() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    fail_many(bench, 1)
+    assert bench.open().attach("Queue", "q.failed", 0, False).get(False) == b"0"
+    assert not bench.object("q.failed").contents.history.failures
+
+
+def test_name_of_failed_items_may_have_the_greatest_length() -> None:
+    name = "q" * (NAME_BYTES_MAX - len(".failed"))
+    assert bench_of(MACHINE_VERSION).open().attach("Queue", name, 0, False, 1).qsize() == 0
+
+
+def test_item_stays_in_its_queue_if_another_kind_has_the_name_of_failed_items() -> None:
+    """Machine version 4 does not reserve that name."""
+    bench = bench_of(4)
+    bench.open().attach("Lock", "q.failed")
+    queue = bench.open().attach("Queue", "q", 0, False, 1)
+    put(queue, "a")
+    queue.get_many(False, THREAD, 1, BLOCK)
+    queue.end_block(BLOCK, 0, False)
+    assert queue.get(False) == b"a"

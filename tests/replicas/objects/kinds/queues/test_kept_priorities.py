@@ -106,3 +106,14 @@ def test_snapshot_in_progress_does_not_get_the_alarm_of_a_later_upgrade() -> Non
     before, writer = bench.machine.dump(), bench.machine.snapshot()
     upgrade(bench)
     assert b"".join(iter(lambda: writer.step(1000), b"")) == before
+
+
+def test_promotion_keeps_the_items_that_stay_at_the_tail() -> None:
+    bench = bench_of(FORMER_VERSION)
+    jobs = queue_after_failures(bench, 1.0)
+    jobs.put_later(False, b"t", "text", THREAD, 1)  # it cannot be compared, and so goes to the tail
+    for _ in range(2):
+        advance(bench, 1)
+    upgrade(bench)
+    advance(bench)
+    assert order(jobs) == "uzt"

@@ -14,7 +14,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dthreading.errors import LimitExceeded, ShutDown
+from dthreading.wire.limits import NESTING_MAX
 from replicas.machine.core import Machine
+from replicas.objects.base import Refused
 from replicas.objects.kinds.queues.entries import QueueEntry
 from replicas.objects.kinds.queues.sorted_store import BLOCK_MAX, Sorted
 from tests.histories import histories
@@ -321,3 +323,22 @@ def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: i
         assert keeper.qsize() == len(items)
     getters.clear()
     assert [entry[2] for entry in bench.object("q").contents.ready.store.dump_rows()] == list(items)
+
+
+def test_withdrawn_join_answers_false(ann: Client) -> None:
+    queue = queue_of(ann)
+    put(queue, "a")
+    joining = queue.parked("join")
+    assert joining.withdraw() is False
+    assert not joining.waits
+
+
+def test_priority_that_is_nested_too_deeply_is_refused(bench: Bench, ann: Client) -> None:
+    """Snapshots could not hold it."""
+    queue_of(ann, kind="PriorityQueue")
+    contents, priority = bench.object("q").contents, 0
+    for _ in range(NESTING_MAX):
+        priority = (priority,)
+    assert contents.check_priority(priority) == priority
+    with pytest.raises(Refused):
+        contents.check_priority((priority,))

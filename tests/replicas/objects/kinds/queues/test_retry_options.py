@@ -9,7 +9,7 @@ from dthreading.errors import ObjectMismatch
 from dthreading.wire.handles import EDITS, left_out, next_handle
 from dthreading.wire.messages import Attach, Call, Detach, Lifetime
 from dthreading.wire.notes import Note
-from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION
+from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION, RETRY_OPTIONS_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.lifetimes import needs_time
 from replicas.objects.clock import SOON, Time
@@ -179,3 +179,42 @@ def test_older_client_does_not_change_them_for_a_named_queue() -> None:
     with pytest.raises(ObjectMismatch):
         deployment.open("old", 5, flags=0)
     assert deployment.in_force == (3,)
+
+
+def test_new_session_does_not_change_them_back_before_the_clock_has_moved() -> None:
+    """Until then, the replicas cannot tell whether its process is older than the change."""
+    bench = bench_of(MACHINE_VERSION)
+    for max_deliveries in 3, 5, 3:
+        bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, max_deliveries), 0, True))
+    assert bench.object("x").arguments == (0, False, 5)
+
+
+def test_later_session_whose_process_has_no_recorded_start_changes_them_back() -> None:
+    deployment = Deployment(RETRY_OPTIONS_SINCE)
+    deployment.open("old", 3)
+    deployment.open("new", 5)
+    bench = deployment.bench
+    bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, 3), 0, True))
+    assert deployment.in_force == (3,)
+
+
+def test_value_that_is_replaced_again_is_remembered_as_the_latest(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retry_options, "REPLACED_MAX", 2)
+    deployment = Deployment()
+    for process, max_deliveries in zip("abcdec", (3, 5, 3, 7, 9, 3), strict=True):
+        deployment.open(process, max_deliveries)
+    assert deployment.in_force == (9,)
+
+
+def test_option_changes_to_a_value_that_maxsize_once_had() -> None:
+    deployment = Deployment()
+    deployment.open("old", 3).resize(5)
+    deployment.open("new", 5)
+    assert deployment.in_force == (5,)
+
+
+def test_maxsize_does_not_change_along_with_them_while_it_is_in_use() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    for arguments in (1, False, 3), (2, False, 5):
+        bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", arguments, 0, True))
+    assert bench.object("x").arguments == (1, False, 3)
