@@ -10,10 +10,12 @@ import pytest
 
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.classes.data import DataCodec
-from dthreading.wire.classes.program import RATE_LIMITER
+from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.machine.core import Machine
 from replicas.objects.rate_limits import ACCEPTED_MAX, rate_in_answer, rate_in_arguments
 from tests.replicas.classes.harness import Led
-from tests.replicas.machine.harness import Handle
+from tests.replicas.machine.harness import Handle, bench_of
 
 
 def attached(led: Led, calls: int) -> Handle:
@@ -94,3 +96,13 @@ def test_new_rate_is_in_force_at_once_in_a_worker_that_has_loaded_the_limiter() 
     assert admitted(led, old) == 2
     old.detach()
     assert admitted(led, attached(led, 5)) == 3
+
+
+def test_old_rate_is_refused_by_a_replica_that_has_loaded_the_new_one() -> None:
+    bench, data = bench_of(MACHINE_VERSION), DataCodec({})
+    old, new = (data.dumps([[calls, 600], {}]) for calls in (2, 5))
+    for arguments in old, new:
+        bench.open().attach("Object", "api", RATE_LIMITER, arguments, 1, TAKES_OVER)
+    bench.machine = Machine.restore([bench.machine.dump()])
+    with pytest.raises(ObjectMismatch):
+        bench.open().attach("Object", "api", RATE_LIMITER, old, 1, "").is_made()

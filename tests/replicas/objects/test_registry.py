@@ -9,6 +9,7 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ObjectGone, ObjectMismatch, ProtocolError
 from dthreading.wire import messages as wire
+from dthreading.wire.handles import TEMPORARY, next_handle
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.versions import MACHINE_VERSION
@@ -17,6 +18,7 @@ from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
 from tests.replicas.machine.random_log import check
+from tests.replicas.machine.test_lifetimes import Process
 
 
 def test_mismatch_error_names_both_kinds(bench: Bench, ann: Client, bob: Client) -> None:
@@ -430,3 +432,43 @@ def test_unused_object_in_quarantine_is_kept_although_it_looks_initial() -> None
     bench.mark_broken("e")
     event.detach()
     assert bench.object("e") is not None
+
+
+def test_queue_with_items_becomes_temporary_unless_it_is_permanent() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    bench.open().attach("Queue", "q", 0, False, lifetime=Lifetime.AUTOMATIC).put(True, b"item")
+    handle = next_handle(0, TEMPORARY)
+    bench.do(wire.Attach(bench.open().id, handle, "n", "q", "Queue", (0, False), int(Lifetime.AUTOMATIC), True))
+    assert bench.object("q").is_temporary
+
+
+def test_deleted_object_leaves_the_absent_process_that_kept_it() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    process = Process(bench, "token")
+    process.private(create=True).put(True, b"item")
+    bench.expire(process.client)
+    assert bench.machine.registry.owners
+    bench.do(log_commands.Delete("n", "p"))
+    assert not bench.machine.registry.owners
+
+
+def test_unnamed_object_stays_with_its_namespace_while_its_module_has_no_run() -> None:
+    """Without an owner, it would never be dropped."""
+    bench = bench_of(MACHINE_VERSION)
+    event = bench.open().attach("Event", "app.ready", lifetime=Lifetime.AUTOMATIC)
+    event.set()
+    event.detach()
+    bench.machine.registry.move_to_run("n", "app.ready")
+    assert bench.object("app.ready").run == "n"
+
+
+def test_dropped_object_in_quarantine_leaves_a_holder_that_it_does_not_list() -> None:
+    """It may have broken halfway through a change of its holders."""
+    bench = bench_of(MACHINE_VERSION)
+    ann = bench.open()
+    ann.attach("Lock", "l").acquire(True, 1)
+    lock = bench.object("l")
+    lock.owner = None
+    bench.mark_broken("l")
+    bench.machine.registry.drop(lock)
+    assert not bench.machine.sessions[ann.id].holdings

@@ -64,3 +64,12 @@ def test_first_returns_a_limited_number_of_due_timers_and_keeps_them() -> None:
         timers.set(number, due_ms)
     assert [timers.first(30, 2), timers.first(10, 2)] == [[3, 2], [3]]
     assert timers.take(30) == [3, 2, 1]
+
+
+def test_timers_keep_their_order_when_the_heap_is_rebuilt() -> None:
+    timers = Timers()
+    for number in range(5):
+        timers.set(number, 10 - number)
+    for due_ms in range(100, 300):
+        timers.set(9, due_ms)
+        assert timers.earliest == 6

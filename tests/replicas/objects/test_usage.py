@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from replicas.machine.log_commands import Move
 from replicas.objects.usage import NOWHERE, NamespaceUsage, add_count
 from tests.replicas.machine.harness import Bench, Client
 
@@ -40,3 +41,9 @@ def test_usage_follows_calls_in_its_namespace(bench: Bench, ann: Client) -> None
     queue.get(False)
     event.set()
     assert (usage.objects, usage.waiters, usage.bytes) == (2, 0, 0)
+
+
+def test_waiters_move_with_their_object_and_an_empty_namespace_has_no_usage(bench: Bench, ann: Client) -> None:
+    ann.attach("Event", "e").parked("wait")
+    bench.do(Move("n", "e", "other"))
+    assert {namespace: usage.waiters for namespace, usage in bench.machine.registry.usages.items()} == {"other": 1}

@@ -190,3 +190,12 @@ def test_item_that_looks_like_a_reference_is_an_ordinary_one_in_older_logs() -> 
     queue = bench_of(LARGE_ITEMS_SINCE - 1).open().attach("Queue", "q", 0, False)
     queue.put(True, item := item_ref_of(bytes(16)))
     assert queue.get(False) == item
+
+
+def test_undo_of_a_get_returns_a_large_item() -> None:
+    queue = bench_of(3).open().attach("Queue", "q", 0, False)
+    queue.put(True, item_ref := send(queue, 1))
+    queue.get(False)
+    with pytest.raises(RuntimeError, match="withdrawn"):
+        queue.client.withdraw(queue.client.last, undo=True)
+    assert queue.get(False) == item_ref

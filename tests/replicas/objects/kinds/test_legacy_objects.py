@@ -10,7 +10,7 @@ from dthreading.wire.classes.program import Program
 from dthreading.wire.versions import CLASSES_SINCE, MACHINE_VERSION
 from replicas.classes.worker_messages import Tag
 from replicas.machine.core import Machine
-from replicas.machine.log_commands import Define, Forget, Tick
+from replicas.machine.log_commands import Define, Delete, Forget, Tick
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.objects.kinds.test_user_object import CLASS, call, change, ran
@@ -123,3 +123,19 @@ def test_object_that_is_restored_after_the_upgrade_is_not_registered_for_ticks(b
     upgrade(bench)
     restore(bench)
     assert not bench.machine.timed
+
+
+@pytest.mark.usefixtures("timers")
+def test_deleted_object_gets_no_more_ticks(bench: Bench, cart: Handle) -> None:
+    call(cart)
+    assert bench.machine.timed
+    bench.do(Delete("n", "cart"))
+    assert not bench.machine.timed
+
+
+def test_reset_after_the_upgrade_discards_the_rows_of_that_version(bench: Bench, cart: Handle) -> None:
+    upgrade(bench)
+    bench.object("cart").load_row(("state", b"old"))
+    assert cart.is_made()
+    cart.reset()
+    assert not cart.is_made()

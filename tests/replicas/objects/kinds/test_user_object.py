@@ -14,7 +14,7 @@ from dthreading.wire.classes.following import DIGEST_BYTES, FOLLOW_PREFIX
 from dthreading.wire.classes.program import CLAIM, Program
 from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
-from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION, REVISED_SINCE
+from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION, REVISED_SINCE, TAKERS_SINCE
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, Tag, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Forget
@@ -332,3 +332,11 @@ def test_class_of_a_user_does_not_adopt_arguments_that_look_like_a_new_rate(benc
     first.detach()
     with pytest.raises(ObjectMismatch):
         bench.open().attach("Object", "cart", CLASS, new, 2, digest).is_made()
+
+
+@pytest.mark.parametrize(("version", "taken_by"), [(TAKERS_SINCE - 1, ""), (TAKERS_SINCE, "ann")])
+def test_snapshot_has_the_taker_of_a_claim_only_if_all_replicas_record_it(version: int, taken_by: str) -> None:
+    bench = bench_of(version)
+    pending = bench.open("ann").attach("Object", "cart", CLAIM, b"").parked("call", "take", b"")
+    ran(bench, step(CallOutcome.ANSWERED, pending, pack_value(1)), due_ms=5_000)
+    assert Machine.restore([bench.machine.dump()]).find("n", "cart").summary()["taken_by"] == taken_by

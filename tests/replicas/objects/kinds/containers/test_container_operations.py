@@ -344,3 +344,24 @@ def test_full_mapping_accepts_the_removal_of_missing_keys_but_no_empty_value(
 def test_wait_that_has_ended_leaves_no_record_of_its_key(bench: Bench, mapping: Handle) -> None:
     mapping.parked("changed", b"missing", MISSING, 1).withdraw()
     assert not bench.object("x").waiting.by_key
+
+
+def test_value_that_just_fits_into_an_answer_is_removed_with_it(
+    mapping: Handle, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in container, entries:
+        monkeypatch.setattr(module, "ITEM_BYTES_MAX", 1)
+    assert mapping.remove(b"a", True, None)[1] == b"a"
+    assert mapping.entry(b"a", False) is None
+
+
+def test_removed_key_is_stored_again_while_others_have_a_time_to_live(mapping: Handle) -> None:
+    mapping.touch(b"b", 10)
+    mapping.remove(b"a", False, None)
+    mapping.store(b"a", b"again", None)
+    assert (mapping.size(), mapping.entry(b"a", True)[1]) == (3, b"again")
+
+
+def test_slice_may_have_a_step_beyond_the_greatest_length(mapping: Handle) -> None:
+    assert mapping.thin(None, None, container.ENTRIES_MAX + 1, None)
+    assert mapping.size() == 2

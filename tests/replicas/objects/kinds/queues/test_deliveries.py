@@ -170,3 +170,22 @@ def test_undo_of_get_requeues_item(ann: Client, bob: Client) -> None:
         getting.withdraw(undo=True)
     put(queue, "c")
     assert drain(queue) == "c"
+
+
+def test_task_done_shows_that_all_gets_of_its_thread_have_arrived(ann: Client, bob: Client) -> None:
+    queue, other = queue_of(ann), queue_of(bob)
+    put(queue, "a", "b")
+    assert [queue.get(False, 1), queue.get(False, 1)] == [b"a", b"b"]
+    queue.task_done(1)
+    ann.bench.expire(ann)
+    assert drain(other) == ""
+
+
+def test_acknowledgement_after_the_last_task_done_changes_nothing(ann: Client) -> None:
+    queue = queue_of(ann)
+    put(queue, "a")
+    queue.get(False)
+    getting = ann.last
+    queue.task_done()
+    ann.acknowledge(getting)
+    assert queue.join() is True

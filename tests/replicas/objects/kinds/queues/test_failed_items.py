@@ -11,7 +11,8 @@ from dthreading.errors import LimitExceeded, ObjectMismatch, ShutDown
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.messages import Lifetime
+from dthreading.wire.versions import FAILURES_SINCE, MACHINE_VERSION
 from replicas.objects.clock import WORK_AT_ONCE, Time
 from replicas.replica.admin.operator_commands import plan_delete
 from tests.replicas.machine.harness import Bench, Handle, bench_of
@@ -361,3 +362,19 @@ def test_item_stays_in_its_queue_if_another_kind_has_the_name_of_failed_items() 
     queue.get_many(False, THREAD, 1, BLOCK)
     queue.end_block(BLOCK, 0, False)
     assert queue.get(False) == b"a"
+
+
+def test_name_of_failed_items_is_reserved_from_the_version_that_records_failures() -> None:
+    client = bench_of(FAILURES_SINCE).open()
+    client.attach("Queue", "q", 0, False, 1)
+    with pytest.raises(ObjectMismatch, match="failed items"):
+        client.attach("Lock", "q.failed").locked()
+
+
+def test_failed_items_of_a_private_queue_last_as_long_as_that_queue() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = bench.open().attach("Queue", "q", 0, False, 1, lifetime=Lifetime.PRIVATE)
+    put(queue, "ab")
+    queue.get_many(False, THREAD, 2, BLOCK)
+    queue.fail_block(BLOCK, 0, "why")
+    assert [queue.retry_failed(1), queue.retry_failed(1)] == [1, 1]

@@ -11,7 +11,9 @@ from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
 from dthreading.wire.messages import Attach
 from dthreading.wire.versions import KEPT_PRIORITIES_SINCE
 from replicas.objects.clock import WORK_AT_ONCE
-from replicas.objects.kinds.queues.ready_items import SORTED_WEIGHT
+from replicas.objects.kinds.queues.entries import UNKNOWN_PRIORITY, QueueEntry
+from replicas.objects.kinds.queues.ready_items import SORTED_WEIGHT, ReadyItems
+from replicas.objects.kinds.queues.sorted_store import Sorted
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
 from tests.replicas.machine.harness import Bench, Handle, bench_of
@@ -117,3 +119,10 @@ def test_promotion_keeps_the_items_that_stay_at_the_tail() -> None:
     upgrade(bench)
     advance(bench)
     assert order(jobs) == "uzt"
+
+
+def test_item_without_a_known_priority_is_not_promoted() -> None:
+    """In an empty store it could be compared, but no later item could be compared with it."""
+    ready = ReadyItems(Sorted())
+    ready.add_to_tail([QueueEntry(UNKNOWN_PRIORITY, 1, b"item")])
+    assert not ready.promote(9, lambda _: True)

@@ -218,3 +218,12 @@ def test_maxsize_does_not_change_along_with_them_while_it_is_in_use() -> None:
     for arguments in (1, False, 3), (2, False, 5):
         bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", arguments, 0, True))
     assert bench.object("x").arguments == (1, False, 3)
+
+
+def test_session_from_before_the_change_does_not_change_them_back_although_its_start_is_unknown() -> None:
+    deployment = Deployment()
+    early = deployment.bench.open()
+    deployment.open("old", 3)
+    deployment.open("new", 5)
+    deployment.bench.do(Attach(early.id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, 3), 0, True))
+    assert deployment.in_force == (5,)
