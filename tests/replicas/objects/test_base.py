@@ -125,4 +125,8 @@ def test_operation_is_followed_and_subject_to_quotas_only_if_it_says_so() -> Non
         @operation(follow=True)
         def look(self, call: Caller) -> None: ...
 
-    assert (Shelf.operations["look"].followed, Shelf.operations["look"].takes) == (True, False)
+        @operation(takes=True)
+        def wait(self, call: Caller) -> None: ...
+
+    look, wait = Shelf.operations["look"], Shelf.operations["wait"]
+    assert [(look.followed, look.takes), (wait.followed, wait.takes)] == [(True, False), (False, True)]

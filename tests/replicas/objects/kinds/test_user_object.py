@@ -11,7 +11,7 @@ import pytest
 from dthreading.errors import ClassMismatch, ObjectMismatch
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.following import DIGEST_BYTES, FOLLOW_PREFIX
-from dthreading.wire.classes.program import CLAIM, Program
+from dthreading.wire.classes.program import CLAIM, ELECTION, Program
 from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
 from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION, REVISED_SINCE, TAKERS_SINCE
@@ -340,3 +340,17 @@ def test_snapshot_has_the_taker_of_a_claim_only_if_all_replicas_record_it(versio
     pending = bench.open("ann").attach("Object", "cart", CLAIM, b"").parked("call", "take", b"")
     ran(bench, step(CallOutcome.ANSWERED, pending, pack_value(1)), due_ms=5_000)
     assert Machine.restore([bench.machine.dump()]).find("n", "cart").summary()["taken_by"] == taken_by
+
+
+def test_answer_of_a_users_resize_is_not_taken_for_a_rate(bench: Bench, cart: Handle) -> None:
+    pending = cart.parked("call", "resize", b"")
+    ran(bench, step(CallOutcome.ANSWERED, pending, DataCodec({}).dumps((2, 600))))
+    assert bench.object("cart").for_worker().rate == ()
+
+
+@pytest.mark.parametrize("class_name", [ELECTION, CLASS])
+def test_only_an_election_shows_a_holder(bench: Bench, class_name: str) -> None:
+    obj = bench.open().attach("Object", "cart", class_name, b"")
+    image = pickle.dumps({"_who": str(obj.client.id), "_name": "ann"}, protocol=5)
+    ran(bench, step(CallOutcome.ANSWERED, call(obj)), change=change((0, 0, image)), listens=True)
+    assert bench.object("cart").shown_holders() == ([{"session": obj.client.id}] if class_name == ELECTION else [])

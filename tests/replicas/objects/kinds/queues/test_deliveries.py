@@ -189,3 +189,14 @@ def test_acknowledgement_after_the_last_task_done_changes_nothing(ann: Client) -
     queue.task_done()
     ann.acknowledge(getting)
     assert queue.join() is True
+
+
+def test_returned_items_go_to_waiting_getters_in_the_order_of_their_first_delivery(ann: Client, bob: Client) -> None:
+    """As at the replicas of earlier releases."""
+    queue, other = queue_of(ann, kind="PriorityQueue"), queue_of(bob, kind="PriorityQueue")
+    for item in b"b", b"a":
+        queue.put(True, item, item)
+        queue.get(False)
+    getters = [other.parked("get", True) for _ in range(2)]
+    ann.bench.expire(ann)
+    assert [getter.outcome() for getter in getters] == [b"b", b"a"]

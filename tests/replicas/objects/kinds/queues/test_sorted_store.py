@@ -117,3 +117,34 @@ def test_large_priorities_are_split_over_rows_of_limited_size(monkeypatch: pytes
     assert max(len(pack(tuple(row))) for row in bench.object("q").dump_rows()) < 1600
     bench.machine = Machine.restore([bench.machine.dump()])
     assert b"".join(jobs.get(False) for _ in range(6)) == b"abcdef"
+
+
+@pytest.mark.parametrize("filled_by", ["extend", "reinsert", "snapshot"])
+def test_returned_entry_keeps_its_place_among_equal_priorities_in_a_packed_block(
+    filled_by: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sorted_store, "BLOCK_MAX", 8)
+    store, entries = Sorted(), [QueueEntry(0, serial, b"item") for serial in range(1, 31)]
+    (store.reinsert if filled_by == "reinsert" else store.extend)(entries[:13] + entries[14:])
+    if filled_by == "snapshot":
+        store = from_runs(store)
+    store.reinsert([entries[13]])
+    assert store.pop_many(30) == entries
+
+
+def test_batch_of_mixed_tuples_is_compared_with_the_entries_of_an_inner_block(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a later get would fail, instead of this put."""
+    monkeypatch.setattr(sorted_store, "BLOCK_MAX", 8)
+    store = Sorted()
+    store.extend(QueueEntry((n, "text" if n % 2 else 0), n, b"item") for n in range(1, 31))
+    with pytest.raises(TypeError):
+        store.extend([QueueEntry((14, "text"), 31, b"item"), QueueEntry((15, 0), 32, b"item")])
+
+
+def test_returned_entries_go_ahead_of_newer_ones_that_were_loaded_unpacked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sorted_store, "BLOCK_MAX", 8)
+    store, loaded = Sorted(), [QueueEntry(n, 100 + n, b"item") for n in range(8)]
+    store.load_run(RunRow.of(loaded, pack_state(tuple(range(8))), begins_block=True))
+    returned = [QueueEntry(serial % 8, serial, b"item") for serial in range(1, 41)]
+    store.reinsert(returned)
+    assert store.pop_many(48) == sorted(loaded + returned)
