@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica says while there is no leader, and to a client whose session has ended."""
+"""What a replica says while there is no leader, when it stops, and to a client whose session has ended."""
 
 from __future__ import annotations
 
@@ -47,3 +47,12 @@ def test_replica_without_a_leader_keeps_its_commands_and_reports() -> None:
     replica.tick(group.now_ms + 20)
     assert replica.paxos.leader is None
     assert not [message for _, message in replica.take().send_now if isinstance(message, Forward | MemberQuery)]
+
+
+def test_replica_that_stops_sends_its_clients_on() -> None:
+    group = Group()
+    follower = other_than(group.leader())
+    group.open(follower, 7)
+    group.replicas[follower].hand_over()
+    group.deliver_all()
+    assert group.received[7][-1] == wire.MoveOn("this replica is stopping")

@@ -96,3 +96,20 @@ def test_replica_samples_the_ages_of_its_entries() -> None:
     replica = group.replicas[group.leader()]
     group.pass_ms(2 * SAMPLE_MS, step_ms=100)
     assert group.now_ms < replica._ages.due_ms
+
+
+def test_connection_of_a_process_that_has_exited_is_not_paused() -> None:
+    """Its last messages must be read before its session ends."""
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica.process_ended(group.open(1, 7))
+    assert not replica.clients.may_pause(7)
+
+
+def test_leader_wants_an_iteration_for_commands_that_it_has_yet_to_propose() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica.submit_own(wire.Close(999))
+    assert replica.wants_iteration
+    group.deliver_all()
+    assert not replica.wants_iteration

@@ -12,6 +12,7 @@ from replicas.paxos.core import Paxos
 from replicas.paxos.log import link
 from replicas.paxos.messages import Accept, Chosen, Refuse
 from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKind, Member
+from replicas.replica.clients.forwarding import RETRY_MS
 from replicas.replica.core import Replica
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.known_peers import LATER, REMOVED
@@ -268,3 +269,18 @@ def test_leader_that_has_installed_a_snapshot_logs_a_session_before_it_renews_it
     before = machine.applied
     group.send(behind, 5, wire.Keepalive(session, 1))
     assert (group.received[5][-1], machine.applied) == (wire.Alive(session, 1), before + 1)
+
+
+def test_command_that_a_snapshot_covers_is_forwarded_again_although_others_progress() -> None:
+    """It is never applied here, so its client's copies would be dropped as duplicates for ever."""
+    group = Group()
+    leader, behind = follower_of(group)
+    session = group.open(behind, 5)
+    group.cut.add((leader, behind))
+    group.attach(behind, 5, session)
+    install_snapshot(group, behind, state_of(group, leader))
+    group.cut.clear()
+    for handle in range(2, 7):
+        group.send(behind, 5, wire.Detach(session, handle))
+        group.pass_ms(RETRY_MS // 4, step_ms=50)
+    assert not group.replicas[behind].clients.pending

@@ -35,3 +35,16 @@ def test_former_leader_sends_its_clients_on_and_forgets_their_commands(group: Gr
     assert 1 in group.disconnected
     assert not group.replicas[old].clients.pending
     assert not group.replicas[old].machine.sessions[session].handles
+
+
+def test_follower_keeps_no_command_of_its_own(group: Group) -> None:
+    """It cannot forward it, and would propose it whenever it comes to lead."""
+    follower = group.replicas[other_than(group.leader())]
+    follower.submit_own(wire.Close(999))
+    assert not follower.clients.pending
+
+
+def test_change_of_members_is_refused(group: Group) -> None:
+    answer = group.ask(group.leader(), "add", "r4", b"4")
+    assert answer["refused"]
+    assert "a database keeps this group's log" in answer["say"]

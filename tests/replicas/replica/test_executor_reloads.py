@@ -24,10 +24,17 @@ def box_of(boxes: Boxes) -> UserObject:
     return boxes.replicas[boxes.at].machine.find("test", "x")
 
 
-def kill_worker(boxes: Boxes, key: Key, code: str = "limit") -> None:
+def kill_worker(boxes: Boxes, key: Key) -> None:
     """Ends the worker of the object "x" while it runs `key`."""
     worker, run = loaded(boxes)["x"]
-    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(run, key, code, "has run out of memory"))
+    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(run, key, "limit", "has run out of memory"))
+    boxes.deliver_all()
+
+
+def kill_idle_worker(boxes: Boxes) -> None:
+    """Ends the worker of the object "x" through no fault of any call."""
+    worker, _ = loaded(boxes)["x"]
+    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(0, MAKING, "", "was killed"))
     boxes.deliver_all()
 
 
@@ -64,9 +71,7 @@ def test_left_method_runs_without_a_call_if_its_object_is_not_loaded(tmp_path: P
         boxes.replicas[boxes.at].paxos.hand_over()
         boxes.pass_ms(100)
     else:
-        worker, _ = loaded(boxes)["x"]
-        boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(0, MAKING, "", "was killed while idle"))
-        boxes.deliver_all()
+        kill_idle_worker(boxes)
     run_for(boxes, 200)
     assert not box_of(boxes).missed
     boxes.call(0, "call", "take")
@@ -256,8 +261,7 @@ def test_timer_runs_in_the_next_worker_if_its_own_ends_for_another_reason(tmp_pa
     boxes.call(0, "call", "ring_in", 0.05)
     boxes.run()
     boxes.pass_ms(100)
-    worker, _ = loaded(boxes)["x"]
-    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(0, MAKING, "", "was killed while idle"))
+    kill_idle_worker(boxes)
     run_for(boxes, 100)
     assert box_of(boxes).due_ms is None
 
@@ -282,11 +286,64 @@ def test_slow_call_is_no_longer_shown_once_it_has_ended(tmp_path: Path) -> None:
     assert not list(leader._executor.slow())
 
 
-@pytest.mark.parametrize("operation", ["call", FOLLOW])
-def test_call_is_refused_if_the_class_of_its_object_was_removed(tmp_path: Path, operation: str) -> None:
+def test_call_and_new_follower_are_refused_once_their_class_is_removed(tmp_path: Path) -> None:
     boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
     boxes.replicas[boxes.at].submit_own(Forget("test", boxes.made_of[0]))
     boxes.deliver_all()
-    arguments = ("all", DATA.dumps([]), digest_of(b"")) if operation == FOLLOW else ("all", DATA.dumps([]))
-    boxes.send(boxes.at, 1, wire.Call(boxes.session, 0, 1, 1, operation, arguments, False))
-    assert boxes.answers() == {0: "class_mismatch"}
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 1, FOLLOW, ("all", DATA.dumps([]), digest_of(b"")), False))
+    assert boxes.answers() == {0: "class_mismatch", 1: "class_mismatch"}
+
+
+def test_copy_of_an_applied_call_reaches_no_worker(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    boxes.run()
+    boxes.call(0, "call", "put", "a")
+    assert (boxes.hand(), len(boxes.replies(1))) == ([], 2)
+
+
+def test_object_is_not_loaded_again_before_its_entries_are_applied(tmp_path: Path) -> None:
+    """The next worker would run the call a second time, on the state without it."""
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    boxes.held = {Accepted}
+    boxes.run()
+    kill_idle_worker(boxes)
+    assert loaded(boxes) == {}
+
+
+def test_failed_upgrade_is_logged_once_although_no_call_has_failed(tmp_path: Path) -> None:
+    """Only a logged failure lets an operator go back to the former version."""
+    boxes = Upgraded(tmp_path)
+    ((_, worker),) = boxes.hand()
+    failed = boxes.workers[boxes.at, worker].take()._replace(change=b"", seen=(), last_error="its upgrade has raised")
+    leader = boxes.replicas[boxes.at]
+    before = leader.machine.applied
+    for _ in range(2):
+        leader.on_worker_message(worker, failed)
+        boxes.deliver_all()
+    assert (box_of(boxes).last_error, leader.machine.applied) == ("its upgrade has raised", before + 1)
+
+
+def test_worker_is_told_once_that_a_timer_is_due(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TIMED)
+    boxes.call(0, "call", "ring_in", 0.01)
+    boxes.run()
+    boxes.pass_ms(100)
+    assert [fields for _, fields in sent(boxes, Tag.RING)] == [(True,)]
+
+
+@pytest.mark.parametrize("is_in_flight", [False, True])
+def test_request_to_upgrade_an_object_does_not_load_it_twice(tmp_path: Path, is_in_flight: bool) -> None:
+    """An operator repeats the request until it is done."""
+    boxes = Boxes(tmp_path)
+    leader = boxes.replicas[boxes.at]
+    boxes.call(0, "call", "put", "a")
+    if is_in_flight:
+        boxes.held = {Accepted}
+        boxes.run()
+        kill_idle_worker(boxes)
+    leader._load_instance(box_of(boxes))
+    boxes.deliver_all()
+    assert len(sent(boxes, Tag.LOAD)) == 1

@@ -5,6 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
+from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Truncated
 from replicas.replica.lag import LAG_MS_MAX, PAUSE_MS, Lag
 from tests.replicas.replica.harness import Group, other_than
@@ -112,3 +115,14 @@ def test_follower_that_needs_a_snapshot_is_catching_up_until_it_has_that() -> No
     lag.need_snapshot(7, now_ms=400)
     lag.update(applied=900, leader_commit=900, now_ms=500)
     assert not lag.is_catching_up
+
+
+@pytest.mark.parametrize("who", ["a learner", "a member without a leader"])
+def test_only_a_member_that_hears_a_leader_can_be_behind(who: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group()
+    replica = group.replicas[1]
+    monkeypatch.setattr(type(replica.paxos), "leader_commit", 100)
+    monkeypatch.setattr(type(replica.paxos), "leader", 2)
+    assert replica.why_behind() == "it has 100 log entries to catch up with"
+    monkeypatch.setattr(type(replica.paxos), *(("role", Role.LEARNER) if who == "a learner" else ("leader", None)))
+    assert replica.why_behind() == ""

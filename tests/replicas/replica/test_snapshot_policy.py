@@ -187,3 +187,12 @@ def test_next_snapshot_is_due_by_the_size_of_the_last_one_alone() -> None:
         taker.work(replica.machine, replica.paxos)
     taker.count_applied(LOG_BYTES)
     assert taker.busy
+
+
+def test_changed_elements_count_once_toward_a_snapshot() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica.machine.elements = snapshot_policy.ELEMENTS // 2
+    for connection in range(3):
+        group.open(1, connection)
+    assert not any(output.snapshot for output in group.outputs[1])

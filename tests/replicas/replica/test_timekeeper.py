@@ -376,3 +376,22 @@ def test_follower_queues_no_time_when_an_alarm_is_due() -> None:
 def test_leader_wakes_up_for_an_alarm_before_its_next_heartbeat() -> None:
     group = Delayed(7)
     assert group.due_ms <= group.replicas[group.at].wake_ms <= group.due_ms + 1
+
+
+def test_leader_that_leads_again_does_not_wait_for_a_time_that_it_has_proposed_in_vain() -> None:
+    machine, proposed = Machine(), []
+    timekeeper = Timekeeper(lambda: HostClocks(1, SECOND, -1, HOUR), proposed.append)
+    timekeeper.propose()
+    timekeeper.stop_leading()
+    timekeeper.start_leading(machine)
+    machine.clock.set_alarm(1, SOON)
+    timekeeper.check(machine.clock)
+    assert len(proposed) == 2
+
+
+def test_leader_does_not_wake_up_for_an_alarm_while_its_time_is_in_flight() -> None:
+    group = Delayed(7)
+    group.held = {Accepted}
+    group.pass_ms(10, step_ms=10)
+    leader = group.replicas[group.at]
+    assert (group.left(), leader.wake_ms) == (1, leader.paxos.wake_ms)

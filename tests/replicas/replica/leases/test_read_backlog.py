@@ -140,3 +140,16 @@ def test_reads_that_were_put_off_are_due_once_their_connection_has_room() -> Non
     group.read(1, 1)
     group.core.set_client_full(1, is_full=False)
     assert group.core.due
+
+
+def test_objects_of_one_connection_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reads, "ANSWER_BYTES_AT_ONCE", 1)
+    group = Readers()
+    session = group.sessions[1]
+    group.send(group.at, 1, wire.Attach(session, 2, "test", "y", "Event", (), 0, True))
+    group.core.set_client_full(1, is_full=True)
+    group.read(1, 5)
+    group.send(group.at, 1, wire.Call(session, 9, 1, 2, "is_set", (), False))
+    group.core.set_client_full(1, is_full=False)
+    group.settle()
+    assert [reply.call_slot for reply in group.replies(1)] == [0, 9, 1, 2, 3, 4]

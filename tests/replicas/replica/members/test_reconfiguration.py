@@ -14,7 +14,7 @@ from replicas.paxos.messages import Accept, Chosen
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.learner_progress import NEAR_ENTRIES, NEAR_MS, LearnerProgress
 from replicas.replica.members.learner_reporter import LOG_MS, LearnerReporter
-from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS, SILENT_MS
+from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS, SILENT_MS, Reconfiguration
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Learning
 from tests.replicas.replica.members.harness import group
@@ -336,3 +336,27 @@ def test_learner_that_was_up_to_date_is_not_near_after_a_burst_of_entries(lackin
     progress = LearnerProgress(Learning(10, 0), now_ms=0)
     progress.compare(10)
     assert progress.is_near(10 + lacking) == is_near
+
+
+def test_learner_is_not_promoted_while_there_is_a_reason_against_the_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Reconfiguration, "refusal_reason", lambda *_: "the group would stand still")
+    made, leader = group(1)
+    made.join("r2")
+    made.ask(leader, "add", "r2", b"r2")
+    made.pass_ms(500)
+    assert made.members(leader) == (1,)
+    assert made.ask(leader, "add", "r2", b"r2")["say"] == "replica 2 at r2 waits: the group would stand still"
+
+
+def test_learner_is_promoted_while_a_command_of_a_client_is_in_flight() -> None:
+    """In a busy group, there always is one."""
+    made, leader = group(1)
+    core = made.replicas[leader]
+    learner = made.join("r2")
+    made.ask(leader, "add", "r2", b"r2")
+    core.on_peer_message(learner, Learning(core.machine.applied, 0))
+    core.submit_own(wire.Close(999))
+    core.take()
+    assert (core.paxos.last_proposed, core.paxos.changing) == (core.machine.applied + 1, False)
+    core.tick(made.now_ms + 20)
+    assert core.paxos.changing
