@@ -41,5 +41,10 @@ def test_run_ends_although_broken_condition_has_pinned_its_lock() -> None:
 
 
 @pytest.mark.deep
+def test_replicas_agree_on_recalling_a_deleted_lock_that_broke_while_its_keeper_changed() -> None:
+    run_group(2662735675, QUARANTINE)
+
+
+@pytest.mark.deep
 def test_seed_repeats_exactly() -> None:
     assert run_group(2, QUARANTINE).kernel.trace == run_group(2, QUARANTINE).kernel.trace
