@@ -10,6 +10,7 @@ from fractions import Fraction
 import pytest
 
 import dthreading
+from dthreading._client.calls import runtime
 from dthreading._client.session.calls import ACQUIRE, Target
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
 from tests.tracing import interrupted_at
@@ -331,6 +332,18 @@ def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, unt
         if not place:
             break
     assert step > 10, "too few lines were interrupted"
+
+
+def test_barrier_that_another_thread_breaks_during_the_action_raises_broken_barrier_error(background):
+    """A thread that was interrupted at the end of the previous round reports a failure, and the group takes it."""
+
+    def action():
+        background(barrier._fail_action, runtime.client().session).result()
+
+    barrier = dthreading.Barrier(1, action, name="acting")
+    with pytest.raises(dthreading.BrokenBarrierError):
+        barrier.wait()
+    assert barrier.broken
 
 
 def test_barrier_breaks_on_session_loss(group, other, background, until_waiting):

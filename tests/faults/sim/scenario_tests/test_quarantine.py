@@ -46,5 +46,10 @@ def test_replicas_agree_on_recalling_a_deleted_lock_that_broke_while_its_keeper_
 
 
 @pytest.mark.deep
+def test_interrupted_party_breaks_the_next_round_of_another_thread_with_the_usual_error() -> None:
+    run_group(2238683334, QUARANTINE)
+
+
+@pytest.mark.deep
 def test_seed_repeats_exactly() -> None:
     assert run_group(2, QUARANTINE).kernel.trace == run_group(2, QUARANTINE).kernel.trace
