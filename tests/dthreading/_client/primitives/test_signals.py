@@ -346,6 +346,19 @@ def test_barrier_that_another_thread_breaks_during_the_action_raises_broken_barr
     assert barrier.broken
 
 
+def test_barrier_passes_on_a_signal_handlers_runtime_error_while_it_reports_its_action(monkeypatch):
+    barrier = dthreading.Barrier(1, lambda: None, name="acting")
+    asked = type(barrier)._proxy_call
+
+    def ask(self, operation, arguments, *others, **more):
+        if operation == "action_done" and arguments == (True,):
+            raise RuntimeError("deadline")
+        return asked(self, operation, arguments, *others, **more)
+
+    monkeypatch.setattr(type(barrier), "_proxy_call", ask)
+    assert outcome(barrier.wait) == (RuntimeError, "deadline")
+
+
 def test_barrier_breaks_on_session_loss(group, other, background, until_waiting):
     """Both the other parties and the caller get BrokenBarrierError."""
     barrier = dthreading.Barrier(3, name="meet")
