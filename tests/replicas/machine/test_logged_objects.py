@@ -17,6 +17,7 @@ from replicas.classes.worker_messages import CallOutcome
 from replicas.daemon.disk import salvaged_state
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Delete, Ran, codec
+from replicas.machine.logged_objects import LoggedObjects
 from replicas.paxos.values import NO_BALLOT
 from replicas.storage.salvage import Remains
 from tests.replicas.machine.harness import Client, Handle, bench_of
@@ -208,3 +209,14 @@ def test_void_result_for_a_caller_that_has_ended_costs_no_change_after_the_class
     log.replace_class()
     log.call("cart", cart, b"2")
     assert log.salvage() == {"cart": b"12"}
+
+
+def test_object_that_is_matched_is_not_guessed_for_another_number(log: Log) -> None:
+    """Its state may still be that of a new object, if its entry has had no effect."""
+    objects = LoggedObjects(log.bench.machine, [])
+    log.attach("timed")
+    timed = log.bench.object("timed")
+    first = Ran(timed.number + 1, timed.state, (1, 1, 1), (), (), change(), 0, True, 0, None, False, "")
+    assert objects.find(first) is timed
+    objects.match(first.object, timed)
+    assert objects.find(first._replace(object=first.object + 1)) is None

@@ -52,3 +52,8 @@ def test_details_of_other_error_are_not_read_as_attach() -> None:
 def test_mismatch_of_a_resizable_kind_keeps_only_small_arguments(arguments: tuple[Any, ...], is_kept: bool) -> None:
     stored = stored_refusal(Refused("mismatch", "it is a Lock"), attach(*arguments), MACHINE_VERSION)
     assert (attach_to_retry(stored) is not None) == is_kept
+
+
+def test_mismatch_of_a_resizable_kind_keeps_an_attach_with_all_its_arguments() -> None:
+    wanted = attach(5)._replace(kind="Semaphore")
+    assert attach_to_retry(stored_refusal(Refused("mismatch", "it is a Lock"), wanted, MACHINE_VERSION)) == wanted

@@ -7,6 +7,7 @@ import pytest
 
 from dthreading.wire.kinds.permits import if_still_taken
 from dthreading.wire.messages import Attach, Call
+from dthreading.wire.notes import Note
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import returned_permits
 from replicas.machine.core import Machine
@@ -96,3 +97,14 @@ def test_exit_of_a_keeper_causes_no_warning() -> None:
     keeper.attach("Semaphore", "spaces", 2).keep(77)
     keeper.close()
     assert not warnings_at_release(bench, "spaces")
+
+
+def test_release_for_a_closed_session_counts_if_its_process_goes_on() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    former, client = bench.open(), bench.open()
+    former.attach("Semaphore", "s", 0)
+    bench.do(Note("process", is_outlived=True).about(former.id, "n"))
+    former.close()
+    handle = client.attach("Semaphore", "s", 0).number
+    release = Call(client.id, 0, 1, handle, "release", (1, if_still_taken(former.id)), False)
+    assert bench.machine.returned_permits.refusal_of(release, bench.machine.sessions[client.id], {}) is None

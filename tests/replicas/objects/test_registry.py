@@ -472,3 +472,12 @@ def test_dropped_object_in_quarantine_leaves_a_holder_that_it_does_not_list() ->
     bench.mark_broken("l")
     bench.machine.registry.drop(lock)
     assert not bench.machine.sessions[ann.id].holdings
+
+
+def test_condition_with_another_lock_is_a_mismatch() -> None:
+    client = bench_of(MACHINE_VERSION).open()
+    client.attach("RLock", "first")
+    client.attach("Condition", "c", "n", "first", "RLock")
+    client.attach("RLock", "second")
+    with pytest.raises(ObjectMismatch):
+        client.attach("Condition", "c", "n", "second", "RLock").waiters()

@@ -549,3 +549,10 @@ def test_follower_that_is_fetching_keeps_its_leader_after_its_own_pause() -> Non
     drain(paxos)
     paxos.tick(10_000)
     assert paxos.leader == 2
+
+
+def test_pre_vote_below_the_promise_is_refused_without_a_live_leader() -> None:
+    """The refusal tells the candidate which ballot to exceed, before it disturbs anybody with a Prepare."""
+    paxos = core(durable=Durable(promised=Ballot(5, 2)))
+    paxos.step(3, PreVote(Ballot(4, 3)))
+    assert drain(paxos) == [(3, Refuse(Ballot(5, 2), 0))]

@@ -136,3 +136,10 @@ def test_restarted_follower_resumes_from_its_durable_log() -> None:
     bench.propose(1, b"c")
     bench.run(240)
     assert bench.nodes[2].values == [b"a", b"b", b"c"]
+
+
+def test_acknowledgement_is_due_when_a_follower_joins_without_writing() -> None:
+    paxos = core(durable=Durable(promised=Ballot(1, 2)))
+    paxos.step(2, accept((1, 2), 1))
+    assert paxos.due
+    assert only(drain(paxos), Accepted) == [Accepted(Ballot(1, 2), 0, 0, 0)]

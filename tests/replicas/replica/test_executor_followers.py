@@ -251,3 +251,12 @@ def test_waiting_followers_do_not_hold_up_those_that_were_put_off(
     box.core.set_client_full(FOLLOWER, is_full=False)
     box.deliver_all()
     assert box.waiting() == 5
+
+
+def test_follow_with_the_number_of_a_running_write_does_not_make_it_a_read(box: Followed) -> None:
+    """Only a faulty client repeats a number."""
+    box.send(box.at, FOLLOWER, wire.Call(box.follower, 1, 1, 1, "call", ("put", DATA.dumps(["b"])), False))
+    arguments = "all", DATA.dumps([]), digest_of(DATA.dumps(["a"]))
+    box.send(box.at, FOLLOWER, wire.Call(box.follower, 1, 1, 1, FOLLOW, arguments, False))
+    (run,) = box.core._executor._runs.values()
+    assert run.calls[box.follower, 1, 1].reading is None

@@ -126,3 +126,13 @@ def test_only_a_member_that_hears_a_leader_can_be_behind(who: str, monkeypatch: 
     assert replica.why_behind() == "it has 100 log entries to catch up with"
     monkeypatch.setattr(type(replica.paxos), *(("role", Role.LEARNER) if who == "a learner" else ("leader", None)))
     assert replica.why_behind() == ""
+
+
+def test_follower_that_was_paused_is_behind_before_its_periodic_tasks_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group()
+    follower = group.replicas[other_than(group.leader())]
+    group.pass_ms(200)
+    monkeypatch.setattr(type(follower.paxos), "leader_commit", follower.machine.applied + 5)
+    assert follower.why_behind() == ""
+    follower._now_ms += PAUSE_MS + 1
+    assert follower.why_behind() == "it has 5 log entries to catch up with"

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+import threading
 
 import msgpack
 import pytest
@@ -317,3 +318,22 @@ def test_closed_storage_begins_no_snapshot(disk: SimulatedDisk) -> None:
 def test_file_of_a_snapshot_is_needed_only_once_there_is_one(disk: SimulatedDisk) -> None:
     """A replica takes a needed file that is missing for a deleted one."""
     assert formatted(disk).needed_files() == ["identity", "log-0000000001"]
+
+
+def test_snapshot_can_be_read_while_its_successor_is_renamed(
+    disk: SimulatedDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A reader must not wait for a slow disk."""
+    storage = formatted(disk)
+    take_snapshot(storage, 5, b"first")
+    rename, read = disk.rename, []
+
+    def read_and_rename(old: str, new: str) -> None:
+        reader = threading.Thread(target=lambda: read.append(storage.read_snapshot(0, 100)), daemon=True)
+        reader.start()
+        reader.join(10)
+        rename(old, new)
+
+    monkeypatch.setattr(disk, "rename", read_and_rename)
+    take_snapshot(storage, 6, b"second")
+    assert read == [b"first"]

@@ -4,11 +4,11 @@
 import pytest
 
 from dthreading._client.session.calls import Target
-from dthreading._client.session.frames import attach_frames
+from dthreading._client.session.frames import attach_frames, large_call_frame
 from dthreading.errors import LimitExceeded
-from dthreading.wire.codec import decode
-from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.messages import Lifetime
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.limits import COMMAND_BYTES_MAX, NAME_BYTES_MAX
+from dthreading.wire.messages import Call, Lifetime
 from dthreading.wire.notes import Note
 
 
@@ -37,3 +37,13 @@ def test_note_says_whether_the_lifetime_of_data_depends_on_it(kind, lifetime, cr
     """Only then does the embedded group upgrade itself."""
     note, _ = attach_frames(1, 1, Target("shop", "x", kind, (), lifetime, create=create), Note("process"))
     assert decode(note[4:]).create == has_data
+
+
+def test_call_may_have_exactly_the_maximum_size():
+    def body_with(length):
+        return encode(Call(1, 0, 1, 1, "put", (bytes(length),), False))
+
+    most = 2 * COMMAND_BYTES_MAX - len(body_with(COMMAND_BYTES_MAX))
+    assert len(large_call_frame(body_with(most), parks=False)[4:]) == COMMAND_BYTES_MAX
+    with pytest.raises(LimitExceeded, match="COMMAND_BYTES_MAX"):
+        large_call_frame(body_with(most + 1), parks=False)

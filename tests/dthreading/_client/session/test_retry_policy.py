@@ -155,3 +155,7 @@ def test_starved_process_waits_no_longer_than_its_extension_or_the_next_check() 
     deadline, read = Deadline(10.0, 0.0, 100.0), call_in("sent", "READ")
     assert deadline.plan_wait(read, 111.0, starved_s=1.125) == 0.125
     assert deadline.plan_wait(read, 111.0, starved_s=50.0) == 10.0 / RECHECKS_PER_TIMEOUT
+
+
+def test_starved_process_goes_on_waiting_exactly_at_its_deadline() -> None:
+    assert Deadline(10.0, 0.0, 100.0).plan_wait(call_in("sent", "READ"), 110.0, starved_s=0.125) == 0.125

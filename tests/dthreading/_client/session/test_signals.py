@@ -135,3 +135,11 @@ def test_lost_session_is_replaced_without_a_call_only_to_release_a_signal(is_con
     service.do_due_work(100.0)
     service._run_requests(100.0)
     assert (service.session is not exchange.session) == is_confirming
+
+
+def test_signal_of_a_thread_that_knows_it_is_parked_is_confirmed_at_once():
+    exchange = Exchange()
+    exchange.session.step(wire.Reply(*exchange.inbox[0][:2], wire.Status.PARKED, None), 0)
+    assert exchange.call.parked_at is not None
+    exchange.settle()
+    assert exchange.received == 1

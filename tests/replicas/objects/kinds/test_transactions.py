@@ -13,7 +13,7 @@ from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.kinds.transactions import APPEND, EXPECT, FINISH, INCREMENT, PUT, SET, pack_numbers
 from dthreading.wire.limits import KEY_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
-from dthreading.wire.versions import MACHINE_VERSION, TRANSACTIONS_SINCE
+from dthreading.wire.versions import FAIR_TRANSACTIONS_SINCE, MACHINE_VERSION, TRANSACTIONS_SINCE
 from replicas.machine.core import Machine
 from replicas.objects.clock import Time
 from replicas.objects.kinds.containers import batches
@@ -325,3 +325,9 @@ def test_key_that_is_too_long_is_refused(objects):
     with pytest.raises(LimitExceeded, match="KEY_BYTES_MAX"):
         objects.transact(WRITE, (DATA, SET, b"k" * (KEY_BYTES_MAX + 1), b"value", None))
     assert objects.data.size() == 0
+
+
+@pytest.mark.parametrize("version", [FAIR_TRANSACTIONS_SINCE, MACHINE_VERSION])
+def test_step_with_a_huge_time_to_live_is_invalid(version):
+    with pytest.raises(ValueError, match="invalid steps"):
+        Objects(version).transact(increment(2**63))

@@ -354,3 +354,13 @@ def test_only_an_election_shows_a_holder(bench: Bench, class_name: str) -> None:
     image = pickle.dumps({"_who": str(obj.client.id), "_name": "ann"}, protocol=5)
     ran(bench, step(CallOutcome.ANSWERED, call(obj)), change=change((0, 0, image)), listens=True)
     assert bench.object("cart").shown_holders() == ([{"session": obj.client.id}] if class_name == ELECTION else [])
+
+
+def test_election_shows_no_holder_whose_session_has_ended(bench: Bench) -> None:
+    """The image names that session until a worker has run the `@left` method."""
+    obj = bench.open().attach("Object", "cart", ELECTION, b"")
+    image = pickle.dumps({"_who": str(obj.client.id), "_name": "ann"}, protocol=5)
+    ran(bench, step(CallOutcome.ANSWERED, call(obj)), change=change((0, 0, image)), listens=True)
+    election = bench.object("cart")
+    bench.expire(obj.client)
+    assert election.shown_holders() == []
