@@ -17,3 +17,8 @@ def test_deadlocks_are_detected_without_false_positives(seed: int) -> None:
     seen = run_group(seed, Options("deadlocks")).kernel.seen
     if seed % 3 == 0:
         assert seen["deadlocks: warns"] >= seen["deadlocks: raises"] > 0
+
+
+@pytest.mark.deep
+def test_follower_may_warn_of_a_deadlock_until_it_learns_of_its_end() -> None:
+    assert run_group(2434363161, Options("deadlocks")).kernel.seen["deadlocks: warns"]

@@ -260,7 +260,11 @@ class DeadlocksSimulation(CoroutinesSimulation):
 
     def _warned(self, text: str, *arguments: object) -> None:
         self._told(text, *arguments)
-        self._check_result((party for party in self._wants if party.process is self._current), "warns")
+        process: Any = self._current
+        core = self.hosts[process.line.replica].core
+        is_from_leader = isinstance(core, Replica) and core.paxos.leader == process.line.replica
+        parties = (party for party in self._wants if party.process is process)
+        self._check_result(parties, "warns", 0 if is_from_leader else HEARTBEAT_US)
 
     def _look(self) -> None:
         self._note()
