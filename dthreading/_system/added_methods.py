@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the methods that our classes have gained since their first release from breaking users' subclasses.
+"""Protects users' subclasses from the methods that later releases have added to our classes.
 
 A subclass may already use the name of such a method for something else: it may inherit it from a second base class, or
 provide it through `__getattr__`. Python would find our method first in both cases.
@@ -26,13 +26,13 @@ def prefer_users_attributes(cls: type, names: Iterable[str], *, asks_getattr: bo
     """Keeps our methods with these names from hiding what the new subclass `cls` gets from elsewhere.
 
     After `class Jobs(Queue, Clearing)`, `Jobs.clear` is `Clearing.clear`, as with the standard library's Queue. If no
-    other base has the name, the subclass's `__getattr__` is asked first. `asks_getattr` is false for methods that were
-    released without that step, since programs may now rely on getting ours.
+    other base has the name, the subclass's `__getattr__` is tried before our method. Pass `asks_getattr=False` for
+    methods that have already been released without that lookup, since programs may now rely on getting our method.
     """
     for name in names:
         definers = [base for base in cls.__mro__ if name in vars(base)]
         if not definers:
-            continue  # only the shared class of an asyncio object has it, and that will be a further subclass
+            continue  # for asyncio, only the shared class has the method, and that is derived from `cls` later
         if definers[0] is cls or not is_library_class(definers[0]):
             continue  # the definition that Python finds is already the right one
         # Our classes for coroutines derive from asyncio's, whose methods know nothing of a shared object.
@@ -49,7 +49,7 @@ class _LeftToSubclass:
     A subclass may present its entries as attributes. Then `d.touch` must still return an entry called "touch".
     """
 
-    # A subclass that is pickled by value contains this descriptor, and earlier releases look for it there.
+    # A subclass that is pickled by value contains this descriptor, which earlier releases import from this module:
     __module__ = "dthreading._client.containers.added_methods"
 
     def __init__(self, name: str, method: Any) -> None:

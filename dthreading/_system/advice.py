@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Spells the commands that messages advise. `tests/project/test_advice.py` checks that no message does so itself.
+"""Builds the command lines that messages advise. `tests/project/test_advice.py` checks that none is written by hand.
 
-People paste such a command into a shell whose settings may name another group and namespace. So a command says which it
-means. A client uses `advised_commands` for that, and a replica adds its group's servers with `with_options`.
+People paste such a command into a shell whose settings may name another group and namespace, so it must name its own.
+A client adds them with `advised_commands`, and a replica adds its group's servers with `with_options`.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ Options: TypeAlias = Sequence[tuple[str, str]]
 
 _CHANGING: Final = ("members", "release", "resize")
 _READING: Final = ("backup", "locks", "sessions", "show", "status", "top", "why")
-"""With `_CHANGING`, the subcommands that take a group and occur in finished texts."""
+"""The subcommands to which `with_options` adds options: those that change something, and those that only read."""
 
 _WORD: Final = r"""(?:[^\s`'"]|'[^']*'|"[^"]*")+"""
 _COMMAND: Final = rf"(?<=`)dthreading (?P<subcommand>{'|'.join(_CHANGING + _READING)})(?: {_WORD})*(?=`)"
 _USERS_NAME: Final = r"""(?<!\w)(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
-"""A name as `repr` shows it. A command in there is the user's text."""
+"""A name as `repr` shows it. It is the user's text, so a command inside it is left alone."""
 _UNQUOTED_ADDRESS: Final = r"""(dthreading members (?:add|replace \d+) )((?:\[|unix:)[^'"]*)"""
-"""A command in a leader's reply, with an IPv6 address or a path. Leaders of all releases leave that unquoted."""
+"""A command in a leader's reply, with an IPv6 address or a path. No release's leader quotes the address."""
 
 
 def command_line(subcommand: str, *arguments: object, options: Options = ()) -> str:
@@ -42,9 +42,9 @@ def command_line(subcommand: str, *arguments: object, options: Options = ()) -> 
 
 
 def with_options(text: str, options: Options, *, for_changes: Options = ()) -> str:
-    """Adds options to the commands in a finished text, whose author did not know them. A command keeps those it has.
+    """Adds options to each command that stands between backticks in `text`, except for options that it already has.
 
-    Only a command that changes something gets `for_changes`.
+    The options in `for_changes` are added only to commands that change something.
     """
 
     def completed(found: re.Match[str]) -> str:

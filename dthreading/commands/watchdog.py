@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A forked process that stops the user's command if `dthreading lock` is killed, and so loses its lock.
 
-The watchdog reads pids from a pipe, and acts when the pipe closes. After a normal end it is killed before that. Once
-the parent is dead, its orphans cannot be traced, so on Linux the watchdog also keeps track of its descendants.
+The watchdog reads pids from a pipe, and stops those processes when the pipe closes. A parent that ends normally kills
+the watchdog first. The descendants of a dead parent cannot be traced, so on Linux the watchdog lists them in advance.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ assert sys.platform != "win32"
 __all__ = ["Watchdog"]
 
 SCAN_MS: Final = 200
-"""How often the descendants are listed. A younger one is missed if it is an orphan when the parent dies."""
+"""How often the descendants are listed. One that started since then is missed if it is an orphan when `lock` dies."""
 
 SCAN_CPU_SHARE_MAX: Final = 0.02
-"""Lists are made less often if they would take more of a CPU than this, as for a command with hundreds of threads."""
+"""The share of a CPU that listing may take. For a command with hundreds of threads, it is therefore done less often."""
 
 
 class Watchdog:
@@ -43,7 +43,7 @@ class Watchdog:
         # The parent keeps the read end open too, so that a dead watchdog causes no SIGPIPE.
         self._read_end, self._write_end = os.pipe()
         parent = os.getpid()
-        unrelated = set(_descendants(parent, set()))  # those of a shell that started it with `exec`
+        unrelated = set(_descendants(parent, set()))  # inherited from a shell that started us with `exec`
         self._pid: int | None = os.fork()
         """None once the watchdog has been reaped, since its pid may then be reused."""
         if self._pid == 0:  # in the child
@@ -82,7 +82,7 @@ class Watchdog:
 
 
 def _leave_group_and_name(name: bytes) -> None:
-    """Keeps a signal that is sent to the parent's process group, name or command line from killing this process too."""
+    """Takes a new process group, name and command line, so that a `kill` or `pkill` of the parent spares us."""
     os.setpgid(0, 0)
     with contextlib.suppress(OSError, ValueError):  # only Linux has these files and fields
         Path("/proc/self/comm").write_bytes(name)
@@ -91,7 +91,7 @@ def _leave_group_and_name(name: bytes) -> None:
 
 
 def _collect_pids(descriptor: int, parent: int, unrelated: set[int]) -> list[int]:
-    """Reads until the pipe closes. Returns the pids from it, and those of the parent's descendants except daemons."""
+    """Reads until the pipe closes. Returns the pids read, and those of the parent's descendants except daemons."""
     # Each process is identified at once, since its pid may be given to another one later.
     by_pid: dict[int, processes.Process | None] = {}
     seen: set[processes.Process] = set()

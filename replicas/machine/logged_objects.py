@@ -111,7 +111,7 @@ class LoggedObjects:
         return self._callers[number]._replace(session=call.session, handle=call.handle, create=True)
 
     def find(self, ran: Ran) -> UserObject | None:
-        """The entry's object; None if that is unknown, or gone. The caller passes what it accepts to `match`."""
+        """The entry's object; None if that is unknown, or gone. A caller that uses it must call `match`."""
         if attach := self._callers.get(ran.object):
             obj = self._machine.registry.find(attach.namespace, attach.name)
         else:
@@ -124,7 +124,7 @@ class LoggedObjects:
     def begins_successor(self, ran: Ran, obj: UserObject) -> bool:
         """Whether a lost entry has dropped `obj`, and `ran` is the first entry of a new object with the same name.
 
-        That shows in a higher number than the object has had so far, in an entry that continues no earlier state.
+        If so, `ran` names a higher number than `obj` has had in the log, and continues no earlier state.
         """
         return ran.object > self._numbers.get(obj, ran.object) and not ran.after
 

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The *provisional* client, which makes a process's deletions until the process uses that group in another way.
+"""The *provisional* client, through which a process deletes objects until it uses their group for anything else.
 
-A deletion is not a first use: a later `configure` still counts, the group may be set up anew, and an outage does not
-call `on_lost`. A session for each deletion would give that too, at five times the cost. But an interrupted deletion
-could then overtake the program's next calls, and delete the queue that those have filled.
+A deletion does not count as the first use of a group: a later `configure` still applies, the group may be replaced, and
+an outage does not call `on_lost`. A separate session for each deletion would achieve the same, but at five times the
+cost. Worse, an interrupted deletion could then take effect after the program's next calls, and delete a queue that they
+have just filled.
 """
 
 from __future__ import annotations
@@ -22,18 +23,18 @@ from dthreading._system.os_calls import monotonic, sleep
 __all__ = ["ProvisionalClient"]
 
 POLL_S: Final = 0.002
-"""How often a successor checks whether the last deletions are answered."""
+"""How often the client that succeeds a provisional one checks whether the last deletions are answered."""
 
 HAND_OVER_LEASES: Final = 2
-"""How many leases a successor waits for that. Unless this client's thread is stuck, its session ends sooner."""
+"""For how many lease periods it waits. The provisional session ends sooner, unless its service thread is stuck."""
 
 
 class ProvisionalClient(Client):
-    """A client without `on_lost`. At the first other use it becomes the process's client, or hands over to that."""
+    """A client without `on_lost`. At the first other use, it becomes the process's client or hands over to one."""
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings._replace(on_lost=None))
-        self._deletions: set[object] = set()  # a token for each that is inside `kept_open`
+        self._deletions: set[object] = set()  # a token for each deletion that is inside `kept_open`
         self._has_handed_over = False
 
     @contextmanager
@@ -48,13 +49,14 @@ class ProvisionalClient(Client):
             self._close_if_finished()
 
     def successor(self, settings: Settings) -> Client:
-        """A client with these settings, whose calls follow this one's. It has no effect until its first call.
+        """Returns a client with these settings, whose calls take effect after this client's deletions.
 
-        It is this client if that has these settings and is connected. Without a connection, its group may have been
-        replaced. A new client's callers wait for the hand-over as for a slow group, with their own timeouts.
+        This client is reused if it has these settings and is still connected; otherwise its group may have been
+        replaced. A new client does nothing until its first call. Its callers then wait for the hand-over as they would
+        for a slow group, with their own timeouts.
         """
         is_connected = self.service.dialer.link is not None and not self.closed
-        can_connect_anew = not sys.is_finalizing()  # that needs imports
+        can_connect_anew = not sys.is_finalizing()  # connecting needs imports
         if is_connected and (settings == self.settings or not can_connect_anew):
             return self
         successor = Client(settings)

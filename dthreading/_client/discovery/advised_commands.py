@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes a command that a client advises act on the group and namespace that its message is about.
+"""Adds the group and the namespace to the commands that a client's messages advise.
 
-It names both, since its reader may be on another host. `--namespace` alone would be worse than nothing: it turns off
-the question that `delete` asks about another namespace's object.
+A command names both, since it may be pasted into a shell on another host. `--namespace` alone would be worse than
+nothing: it keeps `delete` from asking for confirmation before it deletes an object of another namespace.
 
-Credentials are the reader's own, unless the reader has just given them. A program's are for another role than an
-operator's, and in a file on its host.
+A command names credentials only if they were given as arguments. A program's credentials are of no use to an operator:
+they are for a different role, and their file is on the program's host.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ __all__ = ["advised", "advised_worker", "given_credentials", "with_group"]
 
 
 def advised(subcommand: str, *arguments: object, namespace: str, group: str = "", options: Options = ()) -> str:
-    """The line that runs the subcommand in that namespace of the group with that key."""
+    """The command line that runs the subcommand in that namespace. `group` is the key of the group."""
     settings = config.of_group(group)
     servers = _servers_option(settings)
     is_project = settings.by_project and os.path.isabs(namespace)  # noqa: PTH117 - pathlib is slow to import
@@ -35,7 +35,7 @@ def advised(subcommand: str, *arguments: object, namespace: str, group: str = ""
 def advised_worker(pool: str, module: str | None) -> str:
     """The line that starts a worker for this process's pool.
 
-    It lacks the embedded group's socket, with which a worker would neither start the replica nor find its project.
+    It omits the embedded group's socket: a worker given that would neither start the replica nor find its project.
     """
     settings = config.current()
     imports = [("--import", module)] if module else []
@@ -45,9 +45,10 @@ def advised_worker(pool: str, module: str | None) -> str:
 
 
 def with_group(text: str) -> str:
-    """Adds the command line's group to the commands in a finished text, such as a replica's answer.
+    """Adds the options for this process's group to the commands in an existing text, such as a replica's answer.
 
-    A command that only reads gets no more than the command line had.
+    A command that changes something always gets the servers. One that only reads gets them only if they were given on
+    our own command line.
     """
     if "`dthreading " not in text:  # reading the settings may print warnings, and some commands need none
         return text
@@ -60,7 +61,7 @@ def with_group(text: str) -> str:
 
 
 def given_credentials() -> Options:
-    """The options for the files of credentials that `configure` or the command line was given."""
+    """The options that name the credential files which were passed to `configure` or on the command line."""
     settings = config.current()
     if settings.embedded:
         return []

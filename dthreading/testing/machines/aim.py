@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Watches the running programs, and stops one at the moment that `Targets` ranks highest.
 
-A program is not stopped as soon as its moment begins, when it has read nothing yet, nor near the end, when it may have
-written already. So the length of each moment is measured, and the next such moment is struck in its first half.
+A *moment* is the set of objects that a program holds at one time. It is too early to stop the program when a moment
+begins, since it has read nothing yet. Near the end it is too late, since it may have written already. So moments are
+timed, and a later one with as many objects is struck in its first half.
 
-A job that a strike has interrupted is passed over when it is delivered again. It may have been done already, in which
+A job that a strike has interrupted is not struck when it is delivered again. It may have been done already, in which
 case a careful program writes nothing.
 """
 
@@ -41,7 +42,7 @@ LENGTH_MAX_S: Final = 0.5
 """A moment counts as this long if it is longer, or has not been seen to end."""
 
 LENGTHS_MAX: Final = 5
-"""Of how many moments the median length is taken, so that one that a fault has drawn out does not count."""
+"""How many recent lengths are kept. Their median is used, so that a moment prolonged by a fault does not count."""
 
 STOP_BETWEEN: Final = (0.15, 0.5)
 """The fractions of a moment's length between which its program is stopped."""
@@ -52,7 +53,7 @@ class Aimed(NamedTuple):
 
     program: Program
     holds: list[ShownHold]
-    """What it holds, now that it is stopped. Empty if it runs on, since each attempt to stop it has missed."""
+    """What it holds, now that it is stopped. Empty if it is still running, because every attempt has missed."""
 
 
 class _Sighting(NamedTuple):
@@ -62,7 +63,7 @@ class _Sighting(NamedTuple):
     since: float
     latest: float
     has_known_start: bool
-    """False if the moment had begun at the first look, which `since` then dates."""
+    """False if the moment had already begun at the first look. Then `since` is the time of that look."""
 
 
 class Aim:
@@ -80,16 +81,16 @@ class Aim:
         """How long the latest look has taken."""
         self._sightings: dict[Program, _Sighting] = {}
         self._lengths_s: defaultdict[int, deque[float]] = defaultdict(lambda: deque(maxlen=LENGTHS_MAX))
-        """How long the latest moments with that many objects have lasted. Their names may differ from job to job."""
+        """The lengths of recent moments, by their number of objects, since the names may differ from job to job."""
         self._interrupted_jobs: set[str] = set()
-        """As the timeline describes them. Each is passed over only once, since all jobs may look alike."""
+        """The descriptions of the struck jobs. Each is passed over only once, since all jobs may look alike."""
         self._repeated_jobs: list[ShownHold] = []
         """The deliveries that are passed over."""
         # Not the seeded generator: the number of attempts varies, and would change its later draws.
         self._rng = random.SystemRandom()
 
     def watch(self, total_s: float) -> None:
-        """Learns what the programs hold, until this and the earlier calls have taken `total_s` seconds.
+        """Watches what the programs hold, until they have been watched for `total_s` seconds over all calls.
 
         The first call may return sooner, since a test may have prepared only enough work for one immediate strike.
         """
@@ -104,7 +105,10 @@ class Aim:
         self._watch_until(total_s)
 
     def stop(self, fault: Fault, preferred: Program) -> Aimed | None:
-        """Stops a program at the best moment for the fault. None if any hold is as good, or if no better one comes."""
+        """Stops a program at the best moment for the fault.
+
+        Returns None if all known moments are equally good, or if none of the better ones comes in time.
+        """
         self._sightings = {}
         for is_good, patience_s in zip(self._targets.goals(fault), PATIENCE_S, strict=False):
             if aimed := self._await(is_good, preferred, patience_s):
@@ -123,7 +127,7 @@ class Aim:
         self._watched_s = max(self._watched_s, total_s)
 
     def _await(self, is_good: Goal, preferred: Program, patience_s: float) -> Aimed | None:
-        """Stops a program at a good moment. If each attempt misses, the program runs on. None if no moment comes."""
+        """Stops a program at a good moment, or leaves it running if every attempt misses. None if no moment comes."""
         deadline = time.monotonic() + patience_s
         fraction = self._rng.uniform(*STOP_BETWEEN)
         missed = None
@@ -154,7 +158,7 @@ class Aim:
 
     def _delay_s(self, program: Program, fraction: float) -> float:
         """How long it is until the program should be stopped in its present moment."""
-        if uses_resource(program):  # which shows the read itself
+        if uses_resource(program):  # the resource tells when the program has read, so no estimate is needed
             return 0.0
         sighting = self._sightings[program]
         length_s = min(statistics.median_low(self._lengths_s[len(sighting.moment)] or [LENGTH_MAX_S]), LENGTH_MAX_S)
@@ -167,7 +171,8 @@ class Aim:
         moments = moments_in(self._holders.sessions(), self._programs())
         self._targets.record_look(moments.values())
         self._look_s = time.monotonic() - asked
-        # On a busy host a look takes as long as a short hold. So an answer or a change is dated by the middle.
+        # On a busy host a look takes as long as a short hold. So the answer is dated halfway through the look, and a
+        # change halfway between two looks.
         now = asked + self._look_s / 2
         earlier, self._sightings = self._sightings, {}
         for program, moment in moments.items():

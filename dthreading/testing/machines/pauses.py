@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides when a paused holder wakes, since that decides which bugs show.
 
-Woken *early*, as soon as its lease is over, it writes before its job is done again. A check for duplicates would skip a
-later write. Woken *late*, it overwrites what even a slow successor has written. So of each two pauses of a holder, one
-is early and one is late, in an order that the seed decides.
+An *early* pause ends just after the lease, so the holder writes before its successor has finished the same job. Any
+later, a check for duplicates would skip the write. A *late* pause lasts until even a slow successor has written, so
+the holder overwrites that result. The pauses of holders therefore come in pairs, one early and one late, in an order
+that the seed decides.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from dthreading.testing.machines.targets import PAUSES, Fault
 __all__ = ["Pauses"]
 
 EARLY_S: Final = 0.04
-"""How long after the lease an early pause ends. A write before the successor's read would do no harm."""
+"""How long after the lease an early pause ends. The successor must have read by then, or the write does no harm."""
 
 LATE_MIN_S: Final = 1.0
 """How long after the lease a late pause ends at the earliest, so that a successor has had time to write."""
@@ -29,7 +30,7 @@ class Pauses:
         self._rng = random.Random(f"pauses {seed}")
         self._lasts = lasts
         self._pair = self._new_pair()
-        """Those of the present two that have not struck a holder yet."""
+        """The pauses of the current pair that have not struck a holder yet."""
         self.count = 0
         """How many pauses there have been."""
 

@@ -1,17 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides which holds a nemesis should strike next, from what it has seen and struck. It does no I/O.
 
-A *moment* is the set of objects that one program holds at one time. A strike at any hold would nearly always meet a
-long one, such as a job or a leader's lock, and miss the short lock inside the job, where the data is written. So each
-fault goes first to the moment with the most objects that it has not struck. Early and late pauses count as different
-faults, since they show different bugs at the same moment.
+A *moment* is the set of objects that one program holds at one time. A strike at a random time would nearly always hit
+a long hold, such as a job or a leader's lock, and miss the brief lock inside the job, under which the data is written.
+So each fault prefers the moment with the most objects that this fault has not struck yet. Early and late pauses count
+as different faults, since they show different bugs at the same moment.
 
-That alone could spend all the strikes of a short test on workers. So a *neglected* object comes first: one that is held
-most of the time, and whose holder has never been paused or cut off. Only the first early and the first late pause do
-not give way to it.
+By that rule alone, a short test could spend all its strikes on workers, and none on a leader. So *neglected* objects
+take priority: those that are held most of the time, and whose holder has never been paused or cut off. Kills ignore
+this priority, and so do the first early and the first late pause.
 
 A pause inside a job's lock does not show whether the job is safe to repeat, since a fence refuses the stale write. So
-for later pauses the job stays neglected until one has come outside that lock.
+later pauses treat the job as neglected until its holder has been paused outside that lock.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ Moment: TypeAlias = frozenset[str]
 """The titles of the objects, such as "Lock orders"."""
 
 Goal: TypeAlias = Callable[[Moment], bool]
-"""Tells whether a moment is good enough, even one that is new, as with a lock for each job."""
+"""Tells whether a moment is good enough, even one never seen before, as when each job has its own lock."""
 
 
 class _Rank(NamedTuple):
-    """How good a moment is for a fault. Each field counts objects, and decides if those before it are equal."""
+    """How good a moment is for a fault. Each field counts objects, and the fields are compared in order."""
 
     neglected: int
     new: int
@@ -56,7 +56,7 @@ class Targets:
         """In how many looks each object was held."""
         self._struck: defaultdict[Fault, set[str]] = defaultdict(set)
         self._paused_outside_brief_holds: set[str] = set()
-        """The objects whose holder was paused while it held only what is held most of the time."""
+        """The objects whose holder was paused while it had no brief hold, such as the lock inside a job."""
 
     @property
     def seen(self) -> set[str]:
@@ -81,15 +81,15 @@ class Targets:
             self._paused_outside_brief_holds |= moment
 
     def forget(self, missed: Goal) -> None:
-        """Stops expecting the moments of a goal that was awaited in vain, until they are seen again."""
+        """Forgets the moments that meet this goal, since none came in time. They count again once they are seen."""
         self._moments = {moment for moment in self._moments if not missed(moment)}
 
     def needs_holder(self, fault: Fault) -> bool:
-        """Whether the next such strike must not be spent on a standby."""
+        """Whether the next strike with this fault must go to a holder, and not to a program that holds nothing."""
         return not self._struck[fault] or bool(self._neglected(fault))
 
     def goals(self, fault: Fault) -> Iterator[Goal]:
-        """Yields a goal for each rank of the known moments, the best first. None for the worst: any hold is as good."""
+        """Yields a goal for each rank of the known moments, best first. Omits the worst, which any hold reaches."""
         neglected = self._neglected(fault)
         struck = self._struck[fault]
         usual = self._usually_held()

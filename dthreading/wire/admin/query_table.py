@@ -54,7 +54,7 @@ class Repeat(Enum):
 
 
 class QueryRow(NamedTuple):
-    """One query. Only operators may send any."""
+    """Describes one query. Only operators may send queries."""
 
     answerer: Answerer
     arguments: Mapping[str, type] = MappingProxyType({})
@@ -128,7 +128,7 @@ QUERIES: Final = {
 
 
 def row_of(query_name: str) -> QueryRow:
-    """Returns the query's row. An unknown request goes the way of its relatives, since a newer leader may know it."""
+    """Returns the query's row. An unknown "members.x" or "objects.x" goes to the leader, which may be newer."""
     return QUERIES.get(query_name) or QUERIES.get(f"{query_name.partition('.')[0]}.list") or QueryRow(Answerer.REPORT)
 
 

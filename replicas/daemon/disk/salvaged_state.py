@@ -103,8 +103,8 @@ def salvage_directory(path: Path, address: str) -> Salvaged:
 def _foreign_file(disk: Disk, remains: Remains) -> str | None:
     """The name of the file to leave out if the identity and the snapshot are of different groups; otherwise None.
 
-    The snapshot is kept only if the log is shown to belong to it: by a change of members in the log, which names the
-    group, or else by the end mark, whose checksum covers the incarnation of the replica that has written the log.
+    The snapshot is kept only if the log provably belongs to the same group. A change of members in the log names the
+    group. If there is none, the end mark tells, since its checksum covers the incarnation of the log's writer.
     """
     if remains.identity is None or remains.identity.formation is None or remains.snapshot is None:
         return None
@@ -182,13 +182,13 @@ class _Replay:
         self._last_slot = max(remains.last_slot, machine.applied)
         bounds = [machine.applied, *(entry.slot for entry in self.entries), self._last_slot + 1]
         self.gaps = [range(before + 1, after) for before, after in itertools.pairwise(bounds) if after > before + 1]
-        """The slots whose entries are lost, in order. They may be a billion, as before a restored group's first."""
+        """The ranges of lost slots, in order. One may span a billion, as before a restored group's first entry."""
         self.orphaned_calls = 0
-        """Counts the readable calls for which only a lost entry said which object they were for."""
+        """Counts the readable calls whose object is unknown, because the entry that named it is lost."""
         self.stale_objects: dict[int, str] = {}
         """By number, the names of users' objects whose later changes are patches of a state that is lost."""
         self._stale_states: dict[int, tuple[int, ...]] = {}
-        """By number, the id of an object's state before its latest `Ran`, if it may have missed that one's change."""
+        """By number, the state id that an object had before its latest `Ran`, if it may have missed that change."""
         self._reopened: set[int] = set()
         self._readable_parts = parts_in(self.entries if self.gaps else ())
 
@@ -218,7 +218,7 @@ class _Replay:
 
         The replay's version may be too low, since the identity or the entry of an upgrade may be lost. A deletion call
         would then be refused, and the deleted object would return. Leaders log such a call only at a version that has
-        it, so it did take effect. The version is put back, so that only configurations decide that of the state.
+        it, so it did take effect. The version is restored, since only a configuration may change it for good.
         """
         limits = self.machine.limits
         self.machine.limits = replace(limits, machine_version=version)
@@ -264,7 +264,8 @@ class _Replay:
             obj.discard_state()
             obj.state = ()
         elif obj.number in self._stale_states and obj.pickled.image:
-            obj.state = self._stale_states[obj.number]  # a new class gives it a new id, which the next patch would fit
+            # Replacing the class gives the stale state a new id, which the next patch would fit. So undo that.
+            obj.state = self._stale_states[obj.number]
         self._stale_states[obj.number] = obj.state
         objects.match(ran.object, obj)
         return obj.number
