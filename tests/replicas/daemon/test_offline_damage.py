@@ -355,6 +355,7 @@ def test_recovery_omits_start_command_only_for_embedded_group(
     [
         "--secret-file '/my secret'",
         "--tls-cert /cert --tls-ca /ca --tls-names /names --tls-key /key",
+        "--tls-cert /cert --tls-ca /ca --tls-names /names --secret-file /secret",
         "--advertise 127.0.0.2:7450",
     ],
 )
