@@ -133,7 +133,7 @@ class Aim:
         missed = None
 
         def are_good(holds: list[ShownHold]) -> bool:
-            return is_good(moment_of(holds)) and not any(map(self._is_repeated_job, holds))
+            return is_good(moment_of(holds)) and not any(map(self._track_redelivery, holds))
 
         while time.monotonic() < deadline and not self._ending.wait(LOOK_S):
             self._look()
@@ -150,7 +150,8 @@ class Aim:
                 return Aimed(program, holds)
         return missed
 
-    def _is_repeated_job(self, hold: ShownHold) -> bool:
+    def _track_redelivery(self, hold: ShownHold) -> bool:
+        """Records the hold if it is the next delivery of a struck job. Returns whether it is such a delivery."""
         if "queue" in hold and (job := self._holders.describe(hold)) in self._interrupted_jobs:
             self._interrupted_jobs.remove(job)
             self._repeated_jobs.append(hold)
