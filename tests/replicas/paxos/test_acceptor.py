@@ -11,8 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replicas.paxos.acceptor import Acceptor
-from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind, Promised
+from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Durable, Entry, EntryKind, Promised
 from tests.histories import histories
+from tests.replicas.paxos.harness import entry
 
 STEPS = histories(
     st.tuples(st.sampled_from([*["write"] * 3, "promise", "seal", "sync", "chosen", "install"]), st.integers(0, 5)), 60
@@ -104,3 +105,21 @@ def test_durable_slot_matches_synced_records(steps: list[tuple[str, int]]) -> No
     disk.seal()
     disk.sync(len(disk.batches))
     disk.check()
+
+
+def test_idle_acceptor_has_its_whole_log_on_disk_and_seals_nothing() -> None:
+    acceptor = Acceptor(Durable(entries=(entry(1, (1, 2), b"a"),)))
+    assert (acceptor.durable, acceptor.seal(0), acceptor.idle) == (1, ([], 0), True)
+
+
+def test_floor_is_recorded_once_and_not_for_a_snapshot() -> None:
+    acceptor = Acceptor(Durable(entries=(entry(1, (1, 2), b"a"),)))
+
+    def recorded_with(slot: int) -> list[object]:
+        acceptor.write([entry(slot, (1, 2), b"a")])
+        return acceptor.seal(0)[0][1:]
+
+    acceptor.log.choose(1)
+    assert (recorded_with(2), recorded_with(3)) == ([ChosenTo(1)], [])
+    acceptor.restart(5, 0)
+    assert recorded_with(6) == []

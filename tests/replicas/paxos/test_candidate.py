@@ -7,7 +7,7 @@ import pytest
 
 from replicas.paxos import limits, log
 from replicas.paxos.consensus import Role
-from replicas.paxos.messages import Fetch, Prepare, PreVote, PreVoteGranted, Promise, Refuse
+from replicas.paxos.messages import Chosen, Fetch, Prepare, PreVote, PreVoteGranted, Promise, Refuse
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, HistoriesDiffer, Promised, encode_ballot
 from tests.replicas.paxos.harness import Bench, accept, configuration, core, drain, entry, only
 
@@ -344,3 +344,17 @@ def test_later_page_of_a_promise_does_not_count_without_the_earlier_one() -> Non
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 2, (), 0, (), 0))
     assert paxos.role is Role.CANDIDATE
+
+
+def test_last_page_of_a_promise_asks_for_no_further_one() -> None:
+    paxos, prepare = candidate(Durable(), (1, 2, 3, 4, 5))
+    paxos.step(2, Promise(prepare.ballot, 1, (), 0, (), 0))
+    assert drain(paxos) == []
+
+
+def test_new_leader_delivers_a_fetched_entry_only_once_a_quorum_has_accepted_it() -> None:
+    paxos, prepare = candidate(Durable())
+    paxos.step(3, Chosen(1, bytes([EntryKind.COMMAND]), (b"a",), 1, prepare.ballot))
+    paxos.step(2, Promise(prepare.ballot, 1, (), 0, (), 0))
+    drain(paxos)
+    assert (paxos.role, paxos.chosen) == (Role.LEADER, 0)

@@ -6,9 +6,10 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.catchup import CatchUp
-from replicas.paxos.messages import Accepted, Chosen, Fetch, Truncated
-from replicas.paxos.values import Ballot, HistoriesDiffer
-from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, drain, only
+from replicas.paxos.messages import Accepted, Chosen, Fetch, Promise, Refuse, Truncated
+from replicas.paxos.values import Ballot, Durable, HistoriesDiffer
+from tests.replicas.paxos.harness import COMMAND, TIMING, Bench, accept, configuration, core, drain, only
+from tests.replicas.paxos.test_candidate import candidate
 
 
 @pytest.fixture
@@ -198,3 +199,45 @@ def test_snapshot_of_another_history_than_the_leaders_is_noticed() -> None:
     paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
     with pytest.raises(HistoriesDiffer):
         paxos.installed(8, paxos.configuration, 2, Ballot(1, 2))
+
+
+def test_learner_asks_for_the_next_page_at_once_up_to_the_senders_floor() -> None:
+    paxos = core(9)
+    for slot, requests in (1, [(2, Fetch(2))]), (2, []):
+        paxos.step(2, Chosen(slot, bytes([COMMAND]), (b"a",), 2, Ballot(1, 2)))
+        assert drain(paxos) == requests
+
+
+def test_follower_that_is_storing_the_last_page_fetches_nothing_more() -> None:
+    paxos = core()
+    paxos.step(2, Chosen(1, bytes([COMMAND]), (b"a",), 1, Ballot(1, 2)))
+    paxos.step(2, accept((1, 2), 2, base=2))
+    assert not only(drain(paxos), Fetch)
+
+
+def test_candidate_repeats_a_lost_fetch() -> None:
+    paxos, _ = candidate(Durable())
+    paxos.step(2, Refuse(Ballot(0, 0), 5))
+    assert only(drain(paxos), Fetch) == [Fetch(1)]
+    paxos.tick(paxos.wake_ms + TIMING.heartbeat_ms)
+    assert only(drain(paxos), Fetch) == [Fetch(1)]
+
+
+def test_candidate_asks_for_a_snapshot_again_at_the_next_heartbeat() -> None:
+    """The shell does not retry a fetch that has failed."""
+    paxos, prepare = candidate(Durable())
+    paxos.step(2, Promise(prepare.ballot, 1, (), 5, (), 0))
+    paxos.step(2, Truncated(6))
+    drain(paxos)
+    paxos.tick(paxos.wake_ms)
+    assert (2, Fetch(1)) in drain(paxos)
+
+
+def test_candidate_stops_fetching_from_its_silent_leader() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9))
+    while paxos.role.name == "FOLLOWER":
+        paxos.tick(paxos.wake_ms)
+        drain(paxos)
+    paxos.tick(paxos.wake_ms + TIMING.heartbeat_ms)
+    assert not only(drain(paxos), Fetch)

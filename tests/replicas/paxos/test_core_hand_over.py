@@ -3,10 +3,13 @@
 
 from __future__ import annotations
 
+import pytest
+
+from replicas.paxos import leader as leader_module
 from replicas.paxos.consensus import Role
 from replicas.paxos.core import Paxos
 from replicas.paxos.limits import WINDOW_ENTRIES
-from replicas.paxos.messages import Accepted, Fetch, TakeOver
+from replicas.paxos.messages import Accepted, Fetch, Prepare, TakeOver
 from tests.replicas.paxos.harness import TIMING, Bench, accept, configuration, core, drain, only
 
 # --- present: the members that the leader can count on before a configuration change ----------------------------------
@@ -141,10 +144,11 @@ def test_second_hand_over_does_not_change_target() -> None:
     bench = Bench(3)
     leader = bench.elect(1)
     bench.run(200)
+    bench.propose(1, b"so that neither has caught up")
     leader.hand_over(2)
     leader.hand_over(3)
-    told = [target for target, message in drain(leader) if isinstance(message, TakeOver)]
-    assert told == [2]
+    bench.pump()
+    assert bench.leader() == 2
 
 
 def test_hand_over_proceeds_on_acknowledgement_without_tick() -> None:
@@ -245,11 +249,11 @@ def test_hand_over_ends_at_its_deadline_without_any_message() -> None:
     paxos = bench.elect(1)
     bench.cut = {(1, 2)}
     bench.propose(1, b"a")
-    bench.pump()
+    bench.run(40)  # so that the deadline lies between two heartbeats
     paxos.hand_over(2)
     deadline_ms = bench.now_ms + TIMING.election_ms
     bench.run(TIMING.election_ms - 20)
-    assert paxos.wake_ms <= deadline_ms
+    assert paxos.wake_ms == deadline_ms
     paxos.tick(deadline_ms)
     assert only(paxos.take().send_now, TakeOver)
 
@@ -269,3 +273,35 @@ def test_learner_asks_once_in_each_heartbeat_interval() -> None:
         paxos.tick(now_ms)
     assert len(only(drain(paxos), Fetch)) == 2
     assert paxos.wake_ms == 2 * TIMING.heartbeat_ms + 1
+
+
+def test_successor_repeats_a_lost_prepare_as_a_transfer() -> None:
+    """The other followers would refuse it otherwise, since they have just heard their leader."""
+    bench = Bench(3)
+    bench.elect(1).hand_over(2)
+    bench.pump(lambda _source, _target, message: not isinstance(message, Prepare))
+    bench.tick(TIMING.heartbeat_ms)
+    assert [prepare.transfer for prepare in only(drain(bench[2]), Prepare)] == [True, True]
+
+
+def test_hand_over_passes_over_the_quickest_follower_once_that_is_silent() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.down = {2}
+    bench.run(TIMING.election_ms)
+    paxos.hand_over()
+    bench.pump()
+    assert bench.leader() == 3
+
+
+@pytest.mark.parametrize(("lag", "present"), [(1, {1, 2, 3}), (2, {1, 2})])
+def test_member_is_present_until_it_lags_by_a_whole_window(
+    monkeypatch: pytest.MonkeyPatch, lag: int, present: set[int]
+) -> None:
+    monkeypatch.setattr(leader_module, "WINDOW_ENTRIES", 2)
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.down = {3}
+    bench.propose(1, *[b"a"] * lag)
+    bench.pump()
+    assert paxos.present() == present

@@ -249,14 +249,15 @@ def test_snapshot_install_leaves_only_later_slots_doubtful() -> None:
     assert only(drain(paxos), Promise)[0].unknown == (4,)
 
 
-def test_late_copy_of_a_fetched_page_asks_for_nothing() -> None:
+@pytest.mark.parametrize("copied", [0, 1])
+def test_late_copy_of_a_fetched_page_asks_for_nothing(copied: int) -> None:
     paxos = core()
     paxos.step(2, accept((1, 2), 4, base=4))
     pages = [Chosen(slot, bytes([COMMAND]), (b"a",), 3, Ballot(1, 2)) for slot in (1, 2)]
     for page in pages:
         paxos.step(2, page)
     drain(paxos)
-    paxos.step(2, pages[0])
+    paxos.step(2, pages[copied])
     assert not only(drain(paxos), Fetch)
 
 
@@ -284,3 +285,18 @@ def test_follower_that_needs_earlier_slots_answers_heartbeats_and_needs_each_tic
     paxos.step(2, accept((1, 2), 9, base=9, beat=1))
     assert paxos.due
     assert only(drain(paxos), Accepted) == [Accepted(Ballot(1, 2), 0, 0, 1)]
+
+
+def test_slot_of_the_snapshot_is_not_doubtful_after_restart() -> None:
+    """Nothing would ever write that slot again."""
+    kept = (entry(3, (1, 2), b"a"),)
+    paxos = core(durable=Durable(snapshot_slot=2, entries=kept, chosen=3, doubtful=frozenset({2})))
+    paxos.step(3, Prepare(Ballot(4, 3), 1, False))
+    assert (paxos.chosen, only(drain(paxos), Promise)[0].unknown) == (3, ())
+
+
+def test_restarted_follower_fetches_from_its_floor() -> None:
+    paxos = core(durable=Durable(entries=(entry(1, (1, 2), b"a"),), chosen=1))
+    assert paxos.known_chosen == 1
+    paxos.step(2, accept((2, 2), 9, base=9))
+    assert only(drain(paxos), Fetch) == [Fetch(2)]

@@ -133,3 +133,9 @@ def test_pre_vote_changes_no_state() -> None:
     assert only(output.send_now, PreVoteGranted) == [PreVoteGranted(Ballot(7, 2), 0)]
     assert not output.persist
     assert paxos.promised == Ballot(0, 0)
+
+
+def test_accept_from_the_replica_itself_is_ignored() -> None:
+    paxos = core()
+    paxos.step(1, accept((1, 1), 1, b"a"))
+    assert (drain(paxos), paxos.leader) == ([], None)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.consensus import Role
+from replicas.paxos.core import Paxos
 from replicas.paxos.election import ElectionTimer
 from replicas.paxos.messages import (
     Accepted,
@@ -17,9 +18,10 @@ from replicas.paxos.messages import (
     Promise,
     Refuse,
     TakeOver,
+    Truncated,
 )
 from replicas.paxos.values import Ballot, Durable
-from tests.replicas.paxos.harness import COMMAND, TIMING, Bench, accept, core, drain, entry, only
+from tests.replicas.paxos.harness import COMMAND, TIMING, Bench, accept, configuration, core, drain, entry, only
 
 
 def test_group_of_any_size_elects_one_leader() -> None:
@@ -161,13 +163,14 @@ def test_higher_ballot_from_non_member_is_ignored() -> None:
     assert paxos.ballot == ballot
 
 
-def test_refused_pre_vote_is_retried_with_higher_ballot() -> None:
+@pytest.mark.parametrize("promised", [Ballot(6, 2), Ballot(1, 1)])
+def test_refused_pre_vote_is_retried_with_higher_ballot(promised: Ballot) -> None:
     """The refusal carries the promised ballot, so the retry needs no timeout."""
     paxos = core()
     paxos.tick(260)
     drain(paxos)
-    paxos.step(2, Refuse(Ballot(6, 2), 0))
-    assert {vote.ballot for vote in only(drain(paxos), PreVote)} == {Ballot(7, 1)}
+    paxos.step(2, Refuse(promised, 0))
+    assert {vote.ballot for vote in only(drain(paxos), PreVote)} == {Ballot(promised.round + 1, 1)}
 
 
 def test_refused_candidate_catches_up() -> None:
@@ -556,3 +559,92 @@ def test_pre_vote_below_the_promise_is_refused_without_a_live_leader() -> None:
     paxos = core(durable=Durable(promised=Ballot(5, 2)))
     paxos.step(3, PreVote(Ballot(4, 3)))
     assert drain(paxos) == [(3, Refuse(Ballot(5, 2), 0))]
+
+
+def test_earlier_time_does_not_revive_a_silent_leader() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 1))
+    paxos.tick(TIMING.election_ms)
+    paxos.tick(TIMING.election_ms - 1)
+    assert paxos.leader is None
+
+
+def test_new_candidate_repeats_its_request_after_a_heartbeat_interval() -> None:
+    """An earlier `wake_ms` would make its next tick look like the end of a pause."""
+    paxos = core()
+    paxos.tick(260)
+    assert (paxos.role, paxos.wake_ms) == (Role.CANDIDATE, 260 + TIMING.heartbeat_ms)
+
+
+@pytest.mark.parametrize(("late_ms", "role"), [(250, Role.CANDIDATE), (251, Role.FOLLOWER)])
+def test_tick_counts_as_a_pause_if_it_is_late_by_more_than_half_an_election_timeout(late_ms: int, role: Role) -> None:
+    paxos = core()
+    paxos.tick(paxos.wake_ms + late_ms)
+    assert paxos.role is role
+
+
+# --- how long a shell may leave out ticks
+
+
+def idle_follower() -> Paxos:
+    """Replica 1 of three at 1 ms, which has heard its leader at 0 ms."""
+    paxos = core()
+    paxos.step(2, accept((1, 2), 1))
+    drain(paxos)
+    paxos.tick(1)
+    return paxos
+
+
+def test_follower_is_idle_until_its_leader_may_time_out() -> None:
+    assert idle_follower().idle_until_ms == TIMING.election_ms
+
+
+def test_follower_that_begins_to_fetch_needs_a_tick_for_the_retry() -> None:
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9))
+    paxos.step(2, Truncated(5))
+    paxos.tick(1)
+    assert paxos.idle_until_ms > 1
+    paxos.step(2, accept((1, 2), 9, base=9))
+    assert (paxos.idle_until_ms, paxos.wake_ms) == (0, 1 + 2 * TIMING.heartbeat_ms)
+
+
+def test_follower_needs_a_tick_after_a_page_has_raised_its_promise() -> None:
+    paxos = idle_follower()
+    paxos.step(3, Chosen(1, bytes([COMMAND]), (b"a",), 1, Ballot(2, 3)))
+    assert paxos.idle_until_ms == 0
+
+
+def test_removed_follower_needs_a_tick_to_begin_polling() -> None:
+    paxos = idle_follower()
+    paxos.installed(5, configuration((2, 3), epoch=2), 0, paxos.promised)
+    assert paxos.idle_until_ms == 0
+
+
+@pytest.mark.parametrize(("replica", "role"), [(1, Role.CANDIDATE), (9, Role.LEARNER)])
+def test_candidate_or_learner_needs_each_tick(replica: int, role: Role) -> None:
+    paxos = core(replica)
+    paxos.tick(260)
+    assert (paxos.role, paxos.idle_until_ms) == (role, 0)
+
+
+def test_leader_is_idle_until_its_next_heartbeat_unless_it_waits_for_its_disk() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.tick(1)
+    assert paxos.idle_until_ms == paxos.wake_ms
+    bench.propose(1, b"a")
+    bench.tick(1)
+    assert paxos.idle_until_ms == 0
+
+
+def test_leader_that_hands_over_needs_each_tick() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.down = {2}
+    bench.propose(1, b"a")
+    bench.run(40)
+    paxos.hand_over(2)
+    assert paxos.idle_until_ms == 0
+    bench.tick(1)
+    assert paxos.idle_until_ms == 0

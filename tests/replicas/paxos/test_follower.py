@@ -143,3 +143,9 @@ def test_acknowledgement_is_due_when_a_follower_joins_without_writing() -> None:
     paxos.step(2, accept((1, 2), 1))
     assert paxos.due
     assert only(drain(paxos), Accepted) == [Accepted(Ballot(1, 2), 0, 0, 0)]
+
+
+def test_heartbeat_reply_replaces_the_acknowledgement_if_nothing_waits_for_the_disk() -> None:
+    paxos = core(durable=Durable(promised=Ballot(1, 2)))
+    paxos.step(2, accept((1, 2), 1, beat=1))
+    assert drain(paxos) == [(2, Accepted(Ballot(1, 2), 0, 0, 1))]

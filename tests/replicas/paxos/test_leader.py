@@ -7,6 +7,8 @@ import pytest
 
 from replicas.paxos import leader as leader_module
 from replicas.paxos import log
+from replicas.paxos.consensus import Role
+from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES
 from replicas.paxos.messages import Accept, Accepted, Truncated
 from replicas.paxos.values import Ballot
 from tests.replicas.paxos.harness import TIMING, Bench, only
@@ -309,3 +311,94 @@ def test_large_entries_are_sent_in_pages_of_limited_size(
     sent = []
     bench.pump(lambda *message: sent.append(message) is None)
     assert [len(page.values) for page in only(sent, Accept) if page.values] == [1, 1, 1]
+
+
+@pytest.mark.parametrize(("limit", "value"), [("WINDOW_ENTRIES", 3), ("WINDOW_BYTES", 3 * (ENTRY_OVERHEAD_BYTES + 1))])
+def test_window_is_filled_exactly_to_its_limit(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
+    monkeypatch.setattr(leader_module, limit, value)
+    bench = Bench(3)
+    bench.elect(1)
+    assert bench.propose(1, b"a") == [2]
+    bench.pump()
+    assert bench.propose(1, b"b", b"c", b"d", b"e") == [3, 4, 5, None]
+
+
+def test_lost_pages_no_longer_count_as_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are never acknowledged, so the follower would get no entry again."""
+    monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 1)
+    bench = Bench(3)
+    bench.elect(1)
+    bench.propose(1, b"a")
+    bench.pump(lambda _source, target, _message: target != 3)
+    bench.run(2 * TIMING.heartbeat_ms)
+    assert bench.nodes[3].values == [b"a"]
+
+
+def test_late_answer_to_an_earlier_heartbeat_does_not_resend_entries() -> None:
+    bench = Bench(3)
+    leader = bench.elect(1)
+    bench.propose(1, b"a")
+    leader.confirm("read")
+    heartbeat = only(leader.take().send_now, Accept)[0].heartbeat
+    leader.step(2, Accepted(leader.ballot, 1, 1, heartbeat - 1))
+    assert leader.take().send_now == []
+
+
+def test_late_report_of_a_follower_that_has_just_joined_does_not_hold_back_entries() -> None:
+    bench = Bench(3)
+    bench.elect(1).hand_over(2)
+    bench.pump(lambda _source, _target, message: not isinstance(message, Accept))
+    leader = bench[2]
+    for upto in 1, 0:
+        leader.step(3, Accepted(leader.ballot, upto, upto, 0))
+    leader.step(1, Accepted(leader.ballot, 2, 2, 0))
+    bench.propose(2, b"a")
+    assert {target: sent.values for target, sent in leader.take().send_now} == {1: (b"a",), 3: (b"a",)}
+
+
+def test_pages_of_a_backlog_do_not_wait_for_acknowledgements(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log, "PAGE_ENTRIES", 1)
+    monkeypatch.setattr(leader_module, "PAGE_ENTRIES", 1)
+    bench = Bench(2)
+    leader = bench.elect(1)
+    bench.propose(1, b"a", b"b")
+    assert [page.values for _ in range(2) for _, page in leader.take().send_now] == [(b"a",), (b"b",)]
+    assert not leader.due
+
+
+def test_informed_follower_is_sent_the_commit_once_and_not_before_it_is_chosen() -> None:
+    bench = Bench(2)
+    leader = bench.elect(1)
+    (slot,) = bench.propose(1, b"a")
+    leader.inform(2)
+    leader.synced(leader.take().batch)
+    assert leader.take().send_now == []
+    leader.step(2, Accepted(leader.ballot, slot, slot, 0))
+    assert [sent.commit for _, sent in leader.take().send_now] == [slot]
+    assert not leader.due
+    leader.inform(2)
+    assert leader.take().send_now == []
+
+
+def test_inform_sends_a_commit_that_is_chosen_already() -> None:
+    bench = Bench(3)
+    leader = bench.elect(1)
+    bench.propose(1, b"a")
+    bench.pump()
+    leader.inform(2)
+    bench.pump()
+    assert bench.nodes[2].values == [b"a"]
+
+
+@pytest.mark.parametrize(("size", "role"), [(2, Role.FOLLOWER), (3, Role.LEADER)])
+def test_follower_counts_as_silent_after_exactly_an_election_timeout(size: int, role: Role) -> None:
+    bench = Bench(size)
+    leader = bench.elect(1)
+    bench.down = {2}
+    bench.run(TIMING.election_ms - 20)
+    bench.tick(19)
+    assert 2 in leader.present() - leader.silent()
+    bench.tick(1)
+    assert leader.role is role
+    assert 2 not in leader.present()
+    assert leader.silent() == ({2} if role is Role.LEADER else set())

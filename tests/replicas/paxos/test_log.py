@@ -97,3 +97,15 @@ def test_forget_below_first_slot_is_noop() -> None:
     log.forget(2)
     log.forget(1)
     assert (log.first, log.last, log.chosen) == (3, 2, 2)
+
+
+def test_hash_chain_is_stable() -> None:
+    """Snapshots store it, and replicas of different releases compare it."""
+    assert link(1234, entry(7, (1, 2), b"a")) == 0xFE3739CB
+
+
+def test_restart_makes_the_slots_of_the_snapshot_chosen_and_keeps_later_entries() -> None:
+    log = log_of(b"a", b"b", b"c")
+    log.restart(2, 77)
+    assert (log.chosen, log.chain) == (2, 77)
+    assert [one.value for one in log.choose(3)] == [b"c"]

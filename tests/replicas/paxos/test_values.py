@@ -57,3 +57,8 @@ def test_configuration_encoding_round_trips() -> None:
     assert decode_configuration(encode_configuration(members)) == members
     with pytest.raises(ValueError, match="cut short"):
         decode_configuration(encode_configuration(members)[:-1])
+
+
+def test_configuration_that_ends_with_an_empty_field_round_trips() -> None:
+    members = Configuration("c", 2, (Member(3, "a", b""),), b"")
+    assert decode_configuration(encode_configuration(members)) == members
