@@ -358,3 +358,10 @@ def test_new_leader_delivers_a_fetched_entry_only_once_a_quorum_has_accepted_it(
     paxos.step(2, Promise(prepare.ballot, 1, (), 0, (), 0))
     drain(paxos)
     assert (paxos.role, paxos.chosen) == (Role.LEADER, 0)
+
+
+def test_leader_asks_for_no_further_page_of_a_late_promise() -> None:
+    paxos, prepare = candidate(Durable())
+    paxos.step(2, Promise(prepare.ballot, 1, (), 0, (), 0))
+    paxos.step(3, Promise(prepare.ballot, 1, (entry(1, (0, 3), b"a"),), 0, (), 2))
+    assert (paxos.role, only(drain(paxos), Prepare)) == (Role.LEADER, [])

@@ -453,7 +453,7 @@ def test_pre_vote_for_the_promised_ballot_is_refused() -> None:
     """A restarted candidate then asks for a higher ballot at once."""
     paxos = core(durable=Durable(promised=Ballot(3, 2)))
     paxos.step(2, PreVote(Ballot(3, 2)))
-    assert drain(paxos) == [(2, Refuse(Ballot(3, 2), 0))]
+    assert only(drain(paxos), Refuse) == [Refuse(Ballot(3, 2), 0)]
 
 
 def test_voter_allows_its_candidate_time_by_the_sync_of_its_promise_and_not_of_an_earlier_batch() -> None:

@@ -313,14 +313,14 @@ def test_large_entries_are_sent_in_pages_of_limited_size(
     assert [len(page.values) for page in only(sent, Accept) if page.values] == [1, 1, 1]
 
 
-@pytest.mark.parametrize(("limit", "value"), [("WINDOW_ENTRIES", 3), ("WINDOW_BYTES", 3 * (ENTRY_OVERHEAD_BYTES + 1))])
+@pytest.mark.parametrize(("limit", "value"), [("WINDOW_ENTRIES", 3), ("WINDOW_BYTES", 3 * (ENTRY_OVERHEAD_BYTES + 99))])
 def test_window_is_filled_exactly_to_its_limit(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
     monkeypatch.setattr(leader_module, limit, value)
     bench = Bench(3)
     bench.elect(1)
-    assert bench.propose(1, b"a") == [2]
-    bench.pump()
-    assert bench.propose(1, b"b", b"c", b"d", b"e") == [3, 4, 5, None]
+    for slots in [2, 3, 4], [5, 6, 7]:
+        assert bench.propose(1, *[bytes(99)] * 4) == [*slots, None]
+        bench.pump()
 
 
 def test_lost_pages_no_longer_count_as_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
