@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator
 from enum import Enum
 from types import FunctionType
@@ -59,7 +59,7 @@ _REARRANGED: Final = {
 """The fields whose contents a snapshot restores in another form. Only the snapshots of those are compared."""
 
 _NOT_COMPARED: Final = _LOCAL | _REARRANGED
-_PLAIN: Final = (int, float, str, bytes, set, frozenset, type(None), type, Enum, FunctionType)
+_PLAIN: Final = (int, float, str, bytes, set, frozenset, Counter, type(None), type, Enum, FunctionType)
 
 
 @contextlib.contextmanager
@@ -116,6 +116,8 @@ def different_fields(machine: Machine, twin: Machine) -> set[str]:
 
 def _is_absent(value: Any) -> bool:
     """Some containers are None until they are needed, and may stay when they are empty again."""
+    if isinstance(value, Counter):
+        return not any(value.values())
     return value is None or value == {} or (isinstance(value, Expiry) and value.alarm_us is None)
 
 

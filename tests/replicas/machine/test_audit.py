@@ -72,6 +72,7 @@ def corruptions(bench: Bench) -> dict[str, Any]:
         "an item": item,
         "an unreadable field": lambda: setattr(held, "waiting", None) or setattr(held, "queues", None),
         "an unencodable field": lambda: setattr(held, "fence", {1, 2}),
+        "a surplus unencodable record": lambda: machine.clock.alarms.due.update({held.number: {1, 2}}),
         "a count": lambda: setattr(bench.object("permits"), "available", 3),
         "a name": lambda: setattr(held, "name", "lick"),
         "attachments": lambda: setattr(held, "attached", 9),
@@ -98,7 +99,7 @@ def test_corrupted_field_changes_digest_of_its_part(what: str) -> None:
     machine = bench.machine
     expected = {
         "a holder": "lock", "a fence": "lock", "a name": "lock", "attachments": "lock",
-        "an unreadable field": "lock", "an unencodable field": "lock",
+        "an unreadable field": "lock", "an unencodable field": "lock", "a surplus unencodable record": "lock",
         "an item": "queue", "an object that is gone": "queue", "a count": "permits",
     }.get(what)  # fmt: skip
     if expected is not None:
@@ -162,6 +163,44 @@ def test_audit_round_covers_whole_state_in_bounded_pieces() -> None:
     assert seen >= set(machine.registry.numbers) | {-id for id in machine.sessions}
     assert handles == set(machine.sessions[crowd.id].handles)
     assert bench.do(round.next(machine)).audit is not None
+
+
+def test_audit_round_is_followed_by_another_with_the_new_parts() -> None:
+    bench, round = Bench(), AuditCursor()
+    ann = bench.open()
+    ann.attach("Lock", "first")
+    assert round.next(bench.machine) == (((ann.id, (1,)),), (1,))
+    ann.attach("Lock", "second")
+    assert round.next(bench.machine) == (((ann.id, (1, 2)),), (1, 2))
+
+
+@pytest.mark.parametrize(("objects", "is_whole"), [((1,), False), ((1, 2), True)])
+def test_audit_is_whole_if_it_covers_all_objects(objects: tuple[int, ...], is_whole: bool) -> None:
+    client = client_of()
+    for name in "ab":
+        client.attach("Lock", name)
+    assert AuditDigester(client.bench.machine, log_commands.Audit((), objects)).is_whole == is_whole
+
+
+def test_digest_covers_session_whose_audited_handle_has_been_detached() -> None:
+    client = client_of()
+    machine, lock = client.bench.machine, client.attach("Lock", "l")
+    audit = AuditCursor().next(machine)
+    lock.detach()
+    before = AuditDigester(machine, audit)
+    machine.sessions[client.id].epoch += 1
+    after = AuditDigester(machine, audit)
+    assert before.step(1 << 30)
+    assert after.step(1 << 30)
+    assert before.parts != after.parts
+
+
+def test_head_and_labelled_session_have_names() -> None:
+    bench = Bench()
+    ann = bench.open("ann")
+    digester = AuditDigester(bench.machine, AuditCursor().next(bench.machine))
+    assert digester.name(HEAD).startswith("the counters")
+    assert digester.name(-ann.id) == f"session {ann.id} (ann)"
 
 
 def test_audit_cost_is_independent_of_object_count() -> None:

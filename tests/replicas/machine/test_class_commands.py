@@ -14,7 +14,8 @@ from replicas.classes.worker_messages import Change, pack
 from replicas.machine import former_classes
 from replicas.machine.former_classes import ClassChange
 from replicas.machine.log_commands import Define, Delete, Forget
-from replicas.objects.class_catalogue import Definition
+from replicas.objects.class_catalogue import Definition, former_namespace
+from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.objects.kinds.test_user_object import CLASS, ran
 from tests.replicas.objects.test_class_catalogue import program
@@ -154,7 +155,89 @@ def test_failed_upgrade_can_be_undone_at_the_limit_of_former_classes(monkeypatch
     assert present_version(bench) == 1
 
 
+def test_repeated_removal_changes_nothing() -> None:
+    bench, _ = with_cart()
+    bench.do(Forget("n", CLASS))
+    loaded = bench.object("cart").state
+    bench.do(Forget("n", CLASS))
+    assert bench.object("cart").state == loaded
+
+
+def test_removed_class_without_objects_is_not_kept() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    define(bench, 1)
+    bench.do(Forget("n", CLASS))
+    assert not bench.machine.classes.definitions
+
+
+def test_objects_of_a_removed_class_cannot_be_upgraded_early() -> None:
+    bench, _ = with_cart()
+    bench.do(Forget("n", CLASS))
+    new = Definition("n", 2, program("pass"))
+    assert ClassChange(bench.machine, new.key, new).objects_to_upgrade() == []
+
+
+@pytest.mark.parametrize(
+    ("namespace", "code"),
+    [("n", Program(CLASS, ()).encode()), (former_namespace("n", (1, "0" * 16)), program("pass"))],
+    ids=["ready-made", "former"],
+)
+def test_ready_made_or_former_class_is_not_kept_when_it_is_replaced(namespace: str, code: bytes) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    for version in 1, 2:
+        bench.do(Define(namespace, version, code, replaces=True))
+    assert bench.machine.classes.dump() == [(namespace, 2, code)]
+
+
+@pytest.mark.parametrize(("source", "returns"), [("LIMIT = 1", True), ("LIMIT = 2", False)])
+def test_failed_upgrade_is_undone_only_by_a_class_that_the_group_has_had(source: str, returns: bool) -> None:
+    bench, _ = with_cart()
+    define(bench, 2)
+    define(bench, 3)
+    ran(bench, last_error="its upgrade has raised")
+    define(bench, 2, source)
+    assert present_version(bench) == (2 if returns else 3)
+
+
+def test_failure_does_not_let_another_text_of_the_same_version_return_unasked() -> None:
+    bench, _ = with_cart()
+    define(bench, 1, "LIMIT = 2")
+    ran(bench, last_error="it cannot be loaded")
+    bench.do(Define("n", 1, program("LIMIT = 1"), replaces=False))
+    assert bench.machine.classes.find("n", CLASS).data == program("LIMIT = 2")
+
+
+def failed_after_writer_was_discarded() -> Bench:
+    """Version 2 cannot load the object, and an earlier release has not kept version 1."""
+    bench, _ = with_cart(FORMER_CLASSES_SINCE - 1)
+    define(bench, 2)
+    bench.machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())
+    ran(bench, last_error="its upgrade has raised")
+    return bench
+
+
+def test_discarded_writer_may_return_after_a_failed_upgrade() -> None:
+    bench = failed_after_writer_was_discarded()
+    define(bench, 1)
+    assert present_version(bench) == 1
+
+
+def test_class_that_has_failed_does_not_stand_in_for_a_discarded_writer() -> None:
+    bench = failed_after_writer_was_discarded()
+    define(bench, 3)
+    assert [version for version, _ in bench.machine.classes.former["n", CLASS]] == [2]
+
+
 SERVING_1 = Program(CLASS, (), options=ClassOptions(serves=(1,))).encode()
+
+
+def test_last_text_of_a_version_is_served_even_if_the_group_has_had_it_before() -> None:
+    bench, _ = with_cart()
+    define(bench, 1, "LIMIT = 2")
+    define(bench, 1, "LIMIT = 1")
+    bench.do(Define("n", 2, SERVING_1, replaces=False))
+    classes = bench.machine.classes
+    assert classes.served_by(classes.find("n", CLASS))[1].data == program("LIMIT = 1")
 
 
 def test_served_class_without_objects_outlasts_a_change_of_another_class() -> None:

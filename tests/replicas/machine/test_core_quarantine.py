@@ -15,13 +15,16 @@ import pytest
 from dthreading.errors import InternalError
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
+from replicas.machine.quarantine import quarantine
 from replicas.objects import KINDS
 from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue
 from replicas.objects.operations import operation
 from replicas.paxos.values import Ballot, Entry, EntryKind
-from tests.replicas.machine.harness import Bench, Client, Handle
+from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
+from tests.replicas.objects.kinds.queues.test_several_queues import get_first, queues_of
 
 
 class Glass(Replicated):
@@ -102,6 +105,7 @@ class LoudBench(Bench):
     def apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Any:
         entry = Entry(self.machine.applied + 1, Ballot(1, 1), kind, value)
         self.last = self.machine.apply(entry)
+        assert not (self.last.faults and self.last.is_plain), "a replica would not log the fault"
         self.faults += self.last.faults
         for session, message in self.last.replies:
             self.heard.setdefault(session, []).append(message)
@@ -281,6 +285,31 @@ def test_lock_fault_during_notify_fails_notified_waiter(bench: LoudBench, ann: C
     bob.close()
     assert not bench.machine.sessions
     assert bench.object("c") is None
+
+
+def test_fault_at_the_end_of_a_session_answers_none_of_its_calls(bench: LoudBench, ann: Client) -> None:
+    ann.attach("Glass", "g").parked("call", "abandoned", True)
+    ann.attach("Event", "e").parked("wait")
+    assert bench.expire(ann).replies == [(ann.id, wire.Ended(ann.id))]
+    assert len(bench.faults) == 1
+
+
+def test_call_that_waits_at_several_queues_gets_the_fault_of_a_broken_one() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    waiting = get_first(*queues_of(bench))
+    quarantine(bench.machine, bench.object("y"), ZeroDivisionError())
+    (reply,) = bench.machine.sessions.answers(waiting.client.id)
+    assert reply.value[0] == "internal"
+
+
+def test_holder_that_has_ended_is_removed_without_effect(bench: LoudBench, ann: Client) -> None:
+    """A quarantined object is not told of a session's end, and so may still list it."""
+    ann.attach("Lock", "l").acquire(True, 1)
+    bench.mark_broken("l")
+    bench.expire(ann)
+    before = bench.machine.dump()
+    bench.machine.remove_holder(ann.id, bench.object("l"))
+    assert bench.machine.dump() == before
 
 
 def test_refused_rejects_unknown_code() -> None:

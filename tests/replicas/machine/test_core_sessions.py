@@ -15,9 +15,11 @@ from dthreading.wire.messages import Ended, Reply, Status
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
+from replicas.objects.kinds.containers import batches
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_configuration
-from tests.replicas.machine.harness import PARKED, Bench, Client
+from tests.replicas.machine.harness import PARKED, Bench, Client, client_of
+from tests.replicas.objects.kinds.containers.test_entries import pairs
 
 # --- open, resume, close, expire -------------------------------------------------------------------------------------
 
@@ -233,6 +235,50 @@ def test_acknowledged_reply_is_discarded(bench: Bench, ann: Client) -> None:
     assert not [reply for reply in bench.machine.sessions.answers(ann.id) if reply.value]
     assert ann.again(queue.number, "get", True, call=get) == []
     assert queue.qsize() == 0
+
+
+def test_acknowledgement_of_an_earlier_call_keeps_the_reply(ann: Client) -> None:
+    lock = ann.attach("Lock", "l")
+    lock.locked(call_slot=0)
+    fence = lock.acquire(True, 1, call_slot=0)
+    ann.acknowledge((0, 1))
+    assert ann.again(lock.number, "acquire", True, 1, call=(0, 2)) == [Reply(0, 2, Status.OK, fence)]
+
+
+def test_duplicate_of_parked_call_does_not_get_the_previous_reply_of_its_slot(ann: Client) -> None:
+    event = ann.attach("Event", "e")
+    event.is_set(call_slot=0)
+    event.wait(call_slot=0)
+    assert ann.again(event.number, "wait", call=(0, 2)) == [Reply(0, 2, Status.PARKED, None)]
+
+
+def test_digest_covers_earlier_entries_and_their_replies() -> None:
+    def digest(name: str, fence: int) -> bytes:
+        client = client_of()
+        client.bench.machine.fence = fence
+        lock = client.attach("Lock", name)
+        lock.acquire(True, 1)
+        lock.locked()
+        return client.bench.machine.digest
+
+    assert len({digest("a", 0), digest("a", 0), digest("b", 0), digest("a", 7)}) == 3
+
+
+# --- deferred calls --------------------------------------------------------------------------------------------------
+
+
+def test_call_on_a_kept_lock_waits_and_recalls_it() -> None:
+    keeper = client_of()
+    keeper.attach("Lock", "l").keep(77)
+    assert keeper.bench.open().attach("Lock", "l").acquire(False, 1) is PARKED
+    assert keeper.heard[-1] == wire.Recall(77)
+
+
+def test_call_waits_for_a_large_change_of_its_container(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batches, "AT_ONCE", 2)
+    shared = client_of(MACHINE_VERSION).attach("Dict", "x")
+    shared.update(pairs(1, 2, 3), False)
+    assert shared.size() is PARKED
 
 
 # --- reads -----------------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from replicas.machine.log_commands import Delete
 from tests.replicas.machine.harness import Bench, Client, Handle, Pending
 
 ACQUIRES: list[tuple[str, tuple[Any, ...], tuple[Any, ...]]] = [
@@ -133,6 +134,24 @@ def test_session_end_removes_condition_waiter(bench: Bench) -> None:
     assert next_one.outcome()
 
 
+def test_end_of_a_notified_waiter_does_not_change_a_snapshot_in_progress(bench: Bench) -> None:
+    """It leaves the queue of the lock, which is not the object that it has called."""
+    waiting = Waiting(bench)
+    waiting.locks[1].acquire(True, 1)
+    waiting.conditions[1].notify(waiting.locks[1].number, 1, 1, None)
+    before, writer = bench.machine.dump(), bench.machine.snapshot()
+    bench.expire(waiting.ann)
+    assert b"".join(iter(lambda: writer.step(1000), b"")) == before
+
+
+def test_waiter_of_a_deleted_condition_no_longer_keeps_its_lock(bench: Bench) -> None:
+    waiting = Waiting(bench)
+    bench.do(Delete("n", "c"))
+    for lock in waiting.locks:
+        lock.detach()
+    assert bench.object("l") is None
+
+
 def test_queue_put_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     """A withdrawn parked put raises Full, a completed one stays, and a parked one of an ended session adds nothing."""
     queue, other = ann.attach("Queue", "q", 1, False), bob.attach("Queue", "q", 1, False)
@@ -181,7 +200,7 @@ def test_semaphore_release_and_event_set_cannot_be_undone(
 
 def test_lock_release_cannot_be_undone(bench: Bench, ann: Client) -> None:
     lock = ann.attach("Lock", "x")
-    lock.release(lock.acquire(True, 1))
+    lock.release(lock.acquire(True, 1, call_slot=0), call_slot=0)
     assert ann.withdraw(ann.last, undo=True) is None
     assert bench.object("x").owner is None
 

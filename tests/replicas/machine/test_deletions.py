@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading.errors import ObjectGone, ProtocolError
 from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion, DeletionOutcome
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import DELETE_ONCE_SINCE, MACHINE_VERSION
 from tests.replicas.machine.harness import Bench, bench_of
+from tests.replicas.machine.test_lifetimes import Process, died, took_a_task
 from tests.replicas.objects.kinds.queues.test_failed_items import fail_many
 
 
@@ -53,3 +55,35 @@ def test_object_that_only_has_data_counts_as_unused(bench: Bench) -> None:
     queue.put(False, b"item")
     queue.detach()
     assert delete(bench, "q", only_unused=True) == DeletionOutcome.DELETED
+
+
+def test_quarantined_queue_that_is_only_named_like_failed_items_stays(bench: Bench) -> None:
+    for name in "q", "q.failed":
+        bench.open().attach("Queue", name, 0, False)
+    bench.mark_broken("q.failed")
+    assert delete(bench, "q") == DeletionOutcome.DELETED
+    assert bench.object("q.failed") is not None
+
+
+def test_deletion_is_refused_at_an_earlier_machine_version() -> None:
+    bench = bench_of(DELETE_ONCE_SINCE - 1)
+    bench.open().attach("Event", "e")
+    with pytest.raises(ProtocolError):
+        delete(bench, "e")
+    assert bench.object("e") is not None
+
+
+def test_absent_process_is_told_that_its_object_was_deleted(bench: Bench) -> None:
+    paused = Process(bench, "paused")
+    paused.unnamed().put(False, b"item")
+    bench.expire(paused.client)
+    delete(bench, "crawl.pages")
+    paused.wake()
+    with pytest.raises(ObjectGone, match="had no session: it was deleted"):
+        paused.unnamed().qsize()
+
+
+def test_deletion_of_a_named_queue_with_lost_tasks_records_no_loss(bench: Bench) -> None:
+    died(took_a_task(bench))
+    assert delete(bench, "jobs") == DeletionOutcome.DELETED
+    assert not bench.machine.registry.owners.losses

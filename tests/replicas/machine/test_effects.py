@@ -43,6 +43,11 @@ def test_entry_that_sets_another_field_is_not_plain(bench: Bench, ann: Client, f
     assert not getattr(Effects(), field), "the shared default was modified"
 
 
+def test_entry_of_consensus_is_not_plain(bench: Bench) -> None:
+    bench.leads(2)
+    assert not bench.last.is_plain
+
+
 def test_expiry_reports_session_and_its_holds(bench: Bench, ann: Client) -> None:
     ann.attach("Lock", "held").acquire(True, 1)
     ann.attach("Lock", "free")

@@ -70,3 +70,17 @@ def test_may_be_method_call_finds_operation_after_numbers_of_any_size(number: in
 def test_may_be_method_call_does_not_search_large_arguments() -> None:
     put = wire.Call(1, 0, 1, 1, "put", (True, bytes(100) + pack("call")), False)
     assert not may_be_method_call(client_codec.encode(put))
+
+
+def test_prefixes_match_only_their_commands() -> None:
+    prefixes = log_commands.prefixes_of(wire.Close, log_commands.Dismiss)
+    commands = wire.Close(1), log_commands.Dismiss(1), log_commands.Tick(1), wire.Detach(1, 2)
+    assert [codec.encode(command).startswith(prefixes) for command in commands] == [True, True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("session", "fence", "action"),
+    [(1, 2, "RELEASE_HOLD"), (0, 2, "RELEASE_HOLD"), (1, 0, "END_SESSION"), (0, 0, "DELETE_OBJECT")],
+)
+def test_forced_action_follows_from_the_fields_that_are_zero(session: int, fence: int, action: str) -> None:
+    assert log_commands.Forced(session, "n", "x", fence, "operator").action.name == action

@@ -211,12 +211,58 @@ def test_void_result_for_a_caller_that_has_ended_costs_no_change_after_the_class
     assert log.salvage() == {"cart": b"12"}
 
 
+@pytest.mark.parametrize("other", ["from before the gap", "called", "lock"])
+def test_result_of_a_lost_object_is_not_given_to_one_that_cannot_be_meant(log: Log, other: str) -> None:
+    if other != "from before the gap":
+        log.shift_numbers()
+    handle = log.client.attach("Lock", "other") if other == "lock" else log.attach("other")
+    with log.lost():
+        log.attach("lost")
+    log.run("lost", b"1")
+    if other == "called":
+        log.call("other", handle, b"2")
+    assert log.salvage() == ({"other": b"2"} if other == "called" else {})
+
+
+def timer_of(number: int) -> Ran:
+    """The first entry of an object, without callers."""
+    return Ran(number, (), (1, 1, 1), (), (), change(), 0, True, 0, None, False, "")
+
+
+def test_attachment_in_the_snapshot_names_its_callers_object(log: Log) -> None:
+    cart = log.attach("cart")
+    machine, applied = Machine.restore([log.bench.machine.dump()]), len(log.bench.log)
+    log.call("cart", cart, b"1")
+    objects = LoggedObjects(machine, log.bench.log[applied:])
+    ran = codec.decode(log.bench.log[-1].value)
+    assert objects.find(ran._replace(after=(9, 9, 9))).name == "cart", "a guess would need the state to fit"
+
+
+def test_entry_of_a_predecessor_finds_no_object(log: Log) -> None:
+    objects = LoggedObjects(log.bench.machine, [])
+    log.attach("cart")
+    for number in 5, 6:
+        objects.match(number, log.bench.object("cart"))
+    assert [objects.find(timer_of(number)) for number in (5, 6)] == [None, log.bench.object("cart")]
+
+
+def test_quarantined_object_is_neither_found_nor_guessed(log: Log) -> None:
+    objects = LoggedObjects(log.bench.machine, [])
+    for name in "broken", "sound":
+        log.attach(name)
+    broken = log.bench.object("broken")
+    log.bench.mark_broken("broken")
+    assert objects.find(timer_of(broken.number)).name == "sound"
+    objects.match(broken.number, broken)
+    assert objects.find(timer_of(broken.number)) is None
+
+
 def test_object_that_is_matched_is_not_guessed_for_another_number(log: Log) -> None:
     """Its state may still be that of a new object, if its entry has had no effect."""
     objects = LoggedObjects(log.bench.machine, [])
     log.attach("timed")
     timed = log.bench.object("timed")
-    first = Ran(timed.number + 1, timed.state, (1, 1, 1), (), (), change(), 0, True, 0, None, False, "")
+    first = timer_of(timed.number + 1)
     assert objects.find(first) is timed
     objects.match(first.object, timed)
     assert objects.find(first._replace(object=first.object + 1)) is None

@@ -8,6 +8,7 @@ import pytest
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 from dthreading.wire.limits import (
+    ARGUMENTS_MAX,
     LABEL_BYTES_MAX,
     NAME_BYTES_MAX,
 )
@@ -39,6 +40,7 @@ def test_prechecks_refuse_invalid_commands() -> None:
     check = prechecks.refusal_reason
     assert check(wire.Call(1, 0, 1, 1, "acquire", (True, 1), False)) is None
     assert check(wire.Call(1, 0, 1, 1, "__class__", (), False)) == "type"
-    assert check(wire.Call(1, 0, 1, 1, "acquire", (1,) * 17, False)) == "limit"
+    assert check(wire.Call(1, 0, 1, 1, "acquire", (1,) * ARGUMENTS_MAX, False)) is None
+    assert check(wire.Call(1, 0, 1, 1, "acquire", (1,) * (ARGUMENTS_MAX + 1), False)) == "limit"
     assert check(wire.Attach(1, 1, "n", "x" * 2000, "Lock", (), 0, True)) == "limit"
     assert check(wire.Close(1)) is None

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import MACHINE_VERSION, RESIZE_SINCE
+from dthreading.wire.versions import FLAGS_SINCE, MACHINE_VERSION, RESIZE_SINCE
 from replicas.machine.refused_handles import ARGUMENTS_KEPT_MAX, attach_to_retry, stored_refusal
 from replicas.objects.base import Refused
 
@@ -54,6 +54,9 @@ def test_mismatch_of_a_resizable_kind_keeps_only_small_arguments(arguments: tupl
     assert (attach_to_retry(stored) is not None) == is_kept
 
 
-def test_mismatch_of_a_resizable_kind_keeps_an_attach_with_all_its_arguments() -> None:
-    wanted = attach(5)._replace(kind="Semaphore")
-    assert attach_to_retry(stored_refusal(Refused("mismatch", "it is a Lock"), wanted, MACHINE_VERSION)) == wanted
+@pytest.mark.parametrize(
+    ("kind", "arguments"), [("Semaphore", (5,)), ("Queue", (5, False, None, 0.5)), ("Condition", ("n", "l", "Lock"))]
+)
+def test_mismatch_of_a_primitive_keeps_an_attach_with_all_its_arguments(kind: str, arguments: tuple[Any, ...]) -> None:
+    wanted = attach(*arguments)._replace(kind=kind)
+    assert attach_to_retry(stored_refusal(Refused("mismatch", "it is an Event"), wanted, FLAGS_SINCE)) == wanted

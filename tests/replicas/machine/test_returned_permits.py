@@ -11,6 +11,7 @@ from dthreading.wire.notes import Note
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import returned_permits
 from replicas.machine.core import Machine
+from replicas.machine.log_commands import Delete
 from tests.replicas.machine.harness import Bench, bench_of
 
 
@@ -30,6 +31,7 @@ def test_foreign_release_after_an_exit_warns_once(bench: Bench) -> None:
     (warning,) = warnings_at_release(bench, "spaces")
     assert "Semaphore 'spaces'" in warning
     assert "owned=False" in warning
+    bench.do(Delete("n", "spaces"))  # it has become a counter, which never warns
     assert not warnings_at_release(bench, "spaces")
 
 
@@ -88,6 +90,21 @@ def test_release_of_an_rlock_is_not_taken_for_one_of_permits(bench: Bench) -> No
     for handle in client.attach("RLock", "lock").number, 9:
         release = Call(client.id, 0, 1, handle, "release", (1, -5), False)
         assert bench.machine.returned_permits.refusal_of(release, bench.machine.sessions[client.id], {}) is None
+
+
+def test_exit_of_a_locks_holder_causes_no_warning(bench: Bench) -> None:
+    client = bench.open()
+    client.attach("Lock", "spaces").acquire(True, 1)
+    client.close()
+    assert not warnings_at_release(bench, "spaces")
+
+
+def test_release_is_left_to_the_log_if_it_is_unconditional_or_has_no_session(bench: Bench) -> None:
+    client = bench.open()
+    handle = client.attach("Semaphore", "s", 2).number
+    for taken_in, session in (0, bench.machine.sessions[client.id]), (if_still_taken(1), None):
+        release = Call(client.id, 0, 1, handle, "release", (1, taken_in), False)
+        assert bench.machine.returned_permits.refusal_of(release, session, {}) is None
 
 
 def test_exit_of_a_keeper_causes_no_warning() -> None:

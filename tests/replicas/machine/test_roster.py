@@ -19,6 +19,7 @@ def test_roster_assigns_unique_ids_and_survives_snapshot() -> None:
     roster.admit(Admit("x", b"x", 0, False))
     roster.admit(Admit("x", b"x", 2, False))
     assert roster.learners[3].replaces == 2
+    assert Machine.restore([machine.dump()]).roster.learners == roster.learners
     roster.admit(Admit("x", b"made anew", 0, True))
     assert list(roster.learners) == [4], "a new directory is a new replica"
     roster.dismiss(4)

@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 
+from dthreading.wire.kinds.permits import HOLD, SIGNAL
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.log_commands import Delete
 from replicas.machine.sessions import Session, Sessions
-from tests.replicas.machine.harness import Bench, Client
+from tests.replicas.machine.harness import Bench, Client, client_of
 
 
 def session(number: int, nonce: bytes) -> Session:
@@ -70,6 +72,41 @@ def test_grant_of_deleted_object_is_not_final(bench: Bench, ann: Client) -> None
     ann.attach("Lock", "x").acquire(True, 1)
     bench.do(Delete("n", "x"))
     assert not is_final(ann)
+
+
+def test_refusal_of_a_parked_call_is_final(bench: Bench, ann: Client) -> None:
+    lock = ann.attach("Lock", "x")
+    lock.acquire(True, 1)
+    lock.parked("acquire", True, 2)
+    bench.do(Delete("n", "x"))
+    assert is_final(ann)
+
+
+def test_parked_call_records_its_slot(bench: Bench, ann: Client) -> None:
+    ann.attach("Event", "x").parked("wait")
+    assert [waiter.since for waiter in bench.machine.sessions[ann.id].shown_waits()] == [bench.machine.applied]
+
+
+def test_only_a_grant_of_permits_can_be_a_signal() -> None:
+    """The answer of another operation may have the same form."""
+    client = client_of(MACHINE_VERSION)
+    semaphore, queue = client.attach("Semaphore", "s", 2), client.attach("Queue", "q", 0, False)
+    queue.put(False, b"item", call_slot=0)
+    queue.get_many(False, 1, 1, 2, call_slot=1)
+    semaphore.acquire_permits(True, 1, 1, HOLD, call_slot=2)
+    semaphore.acquire_permits(True, 1, 1, SIGNAL, call_slot=3)
+    call_slots = client.bench.machine.sessions[client.id].call_slots
+    assert [index for index, call_slot in call_slots.items() if call_slot.has_signal] == [3]
+
+
+def test_signal_of_a_deleted_semaphore_is_not_taken_back() -> None:
+    client = client_of(MACHINE_VERSION)
+    client.attach("Semaphore", "s", 1).acquire_permits(True, 1, 1, SIGNAL)
+    client.bench.do(Delete("n", "s"))
+    touched: list[object] = []
+    client.bench.machine.observers.append(touched.append)
+    client.close()
+    assert not touched
 
 
 def test_acknowledgement_is_needed_until_the_answer_is_forgotten_or_the_call_slot_is_reused(

@@ -7,13 +7,14 @@ import zlib
 
 import pytest
 
+from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Lifetime, Open
 from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine.core import Machine
-from replicas.machine.log_commands import Adopt, Inherit
+from replicas.machine.log_commands import Adopt, Inherit, Move, Tick
 from replicas.machine.snapshot import without_secrets
 from replicas.machine.snapshot_images import image_of_object
-from replicas.machine.snapshot_records import ObjectRecord
+from replicas.machine.snapshot_records import ObjectRecord, RecordType, split_records, weight
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
@@ -29,6 +30,37 @@ def test_exported_snapshot_omits_session_nonces(bench: Bench, ann: Client) -> No
         again = Machine.restore([told])
         again.sessions[ann.id].nonce = nonce
         assert again.dump() == whole
+
+
+def test_snapshot_is_written_in_slices_and_ends_with_an_empty_one(bench: Bench, ann: Client) -> None:
+    """Only then may the next snapshot begin."""
+    event = ann.attach("Event", "e")
+    before, writer = bench.machine.dump(), bench.machine.snapshot()
+    first = writer.step(1)
+    assert len(list(split_records([first]))) == 1
+    event.set()
+    assert first + b"".join(iter(lambda: writer.step(1), b"")) == before
+    assert bench.machine.snapshot().step(1 << 20) == bench.machine.dump()
+
+
+def test_row_of_many_values_weighs_more_than_its_bytes() -> None:
+    body = bytes(100)
+    blob, few, many = (weight((RecordType.ROW, row), body) for row in (body, (1,), (1, 2, 3)))
+    assert len(body) == blob < few < many
+
+
+def test_export_of_a_truncated_snapshot_is_refused(bench: Bench) -> None:
+    with pytest.raises(ProtocolError, match="cut short"):
+        list(without_secrets([bench.machine.dump()[:-1]]))
+
+
+def test_snapshot_keeps_moved_names_and_the_time_of_classes() -> None:
+    bench = bench_of(CLASSES_SINCE)
+    bench.open().attach("Event", "e").set()
+    bench.do(Move("n", "e", "other"))
+    bench.do(Tick(1234))
+    restored = Machine.restore([bench.machine.dump()])
+    assert (restored.find("n", "e").namespace, restored.now_ms) == ("other", 1234)
 
 
 def test_snapshot_keeps_the_first_mark_of_inherited_objects(bench: Bench) -> None:
@@ -63,8 +95,10 @@ def test_snapshot_in_progress_keeps_the_sessions_and_objects_that_an_adoption_re
     """The adopted ones have the same numbers, and change afterwards."""
     bench = bench_of(CLASSES_SINCE)
     event = bench.open().attach("Event", "e")
+    adopted = bench.machine.dump()
+    event.set()
     before, writer = bench.machine.dump(), bench.machine.snapshot()
-    assert bench.do(Adopt(bench.machine.applied, zlib.compress(before))).is_adopted
+    assert bench.do(Adopt(bench.machine.applied, zlib.compress(adopted))).is_adopted
     event.set()
     assert b"".join(iter(lambda: writer.step(1000), b"")) == before
 

@@ -56,3 +56,15 @@ def test_upload_is_kept_if_gap_has_none_of_its_parts(log: Log, kind: str, index:
 @pytest.mark.parametrize("index", range(len(PARTS)))
 def test_upload_is_dropped_if_part_is_lost(log: Log, kind: str, gap_after: int | None, index: int) -> None:
     assert salvage_upload(log, kind, gap_after=gap_after, lost_part=index) == []
+
+
+def test_item_that_was_put_before_the_gap_is_kept_although_its_last_part_is_full(log: Log) -> None:
+    queue = log.client.attach("SimpleQueue", "x")
+    for index, part in enumerate(PARTS[:2]):
+        queue.add_part(ITEM_REF, index, part)
+    queue.put(True, ITEM_REF)
+    queue.add_part(item_ref_of(bytes(range(16))), 0, PARTS[0])
+    log.shift_numbers()
+    queue.qsize()
+    kept = Bench(log.replay()).object("x").contents.large_items
+    assert [list(large.parts) for large in kept.values()] == [list(PARTS[:2])]

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What binding and ending a handle does to its object."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ObjectMismatch
+from dthreading.wire.handles import EDITS, left_out, next_handle
+from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.machine.core import Machine
+from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
+
+
+def semaphore(bench: Bench, value: int, flags: int = 0) -> Handle:
+    client, handle = bench.open(), next_handle(0, EDITS | flags)
+    bench.do(Attach(client.id, handle, "n", "s", "Semaphore", (value,), Lifetime.NAMED, create=True))
+    return Handle(client, handle)
+
+
+def test_object_without_data_is_dropped_with_its_last_handle(bench: Bench, ann: Client) -> None:
+    first, second = ann.attach("Lock", "l"), ann.attach("Lock", "l")
+    first.detach()
+    assert bench.object("l") is not None
+    second.detach()
+    assert bench.object("l") is None
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_handle_that_leaves_out_an_argument_lets_it_change(is_restored: bool) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    maker = semaphore(bench, 2)
+    semaphore(bench, 1, left_out(0))
+    maker.detach()
+    if is_restored:
+        bench.machine = Machine.restore([bench.machine.dump()])
+    assert semaphore(bench, 3).value() == 3
+
+
+def test_argument_stays_in_use_when_a_handle_that_left_it_out_ends() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    semaphore(bench, 2)
+    semaphore(bench, 1, left_out(0)).detach()
+    with pytest.raises(ObjectMismatch):
+        semaphore(bench, 3).value()
