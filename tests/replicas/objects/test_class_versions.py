@@ -92,4 +92,6 @@ def test_replacing_a_class_refuses_the_programs_that_cannot_go_on(
 
 
 def test_changed_constant_refuses_no_program_in_an_early_machine_version() -> None:
-    assert refusal_after(definition(1), definition(1, source="LIMIT = 2"), REVISED_SINCE - 1) is None
+    old, new = definition(1), definition(1, source="LIMIT = 2")
+    assert refusal_after(old, new, REVISED_SINCE - 1) is None
+    assert refusal_after(old, new, REVISED_SINCE) is not None

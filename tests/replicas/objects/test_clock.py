@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.clock import GroupClock, Time
+from replicas.objects.clock import GroupClock, HostClocks, Time
 from tests.replicas.machine.harness import bench_of
 
 
@@ -29,3 +29,12 @@ def test_first_reading_of_a_new_leader_discards_the_offsets_of_other_clocks() ->
     bench.leads(2, 2)
     bench.do(Time(100, 3, 0, 4, 0, 2, 2, is_leaders=True))
     assert (list(bench.machine.clock.offsets), list(bench.machine.clock.read_at)) == ([3, 4], [3, 4])
+
+
+def test_reading_without_a_recorded_time_has_an_age_only_if_it_has_set_the_clock() -> None:
+    """Older machine versions do not record when a host's clocks were read."""
+    clock, leader, follower = GroupClock(), HostClocks(1, 0, 2, 50), HostClocks(3, 0, 4, 70)
+    clock.set(Time(100, *leader, 1, 1, is_leaders=True), 1)
+    clock.set(Time(90, *follower, 1, 1, is_leaders=False), 2)
+    assert [clock.age_us(host.boot, host) for host in (leader, follower)] == [0, None]
+    assert clock.age_us(5, leader._replace(boot=5)) is None

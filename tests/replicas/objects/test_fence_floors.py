@@ -154,3 +154,11 @@ def test_floor_of_elections_counts_slots_until_fences_follow_the_clock() -> None
     now_s = 1_800_000_000
     assert election_floor(7, 100, now_s * 1000) == 107
     assert election_floor(now_s * FENCES_PER_S, 100, now_s * 1000) == 2 * now_s * FENCES_PER_S
+
+
+def test_any_name_counts_as_discarded_once_there_are_too_many_to_record(monkeypatch):
+    monkeypatch.setattr(fence_floors, "DISCARDED_MAX", 1)
+    discarded = DiscardedStates()
+    for name, is_beyond_limit in ("first", False), ("second", True):
+        discarded.add("n", name)
+        assert discarded.may_include("n", "other") == is_beyond_limit

@@ -98,11 +98,25 @@ def test_new_rate_is_in_force_at_once_in_a_worker_that_has_loaded_the_limiter() 
     assert admitted(led, attached(led, 5)) == 3
 
 
-def test_old_rate_is_refused_by_a_replica_that_has_loaded_the_new_one() -> None:
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_old_rate_is_refused_after_a_new_one_has_taken_over(is_restored: bool) -> None:
     bench, data = bench_of(MACHINE_VERSION), DataCodec({})
     old, new = (data.dumps([[calls, 600], {}]) for calls in (2, 5))
     for arguments in old, new:
         bench.open().attach("Object", "api", RATE_LIMITER, arguments, 1, TAKES_OVER)
-    bench.machine = Machine.restore([bench.machine.dump()])
+    if is_restored:
+        bench.machine = Machine.restore([bench.machine.dump()])
+    assert bench.object("api").for_worker().made_of == new
     with pytest.raises(ObjectMismatch):
         bench.open().attach("Object", "api", RATE_LIMITER, old, 1, "").is_made()
+
+
+def test_zero_calls_are_a_rate() -> None:
+    assert rate_in_arguments(DataCodec({}).dumps([[0, 600], {}])) == (0, 600)
+
+
+def test_operator_attaches_to_a_limiter_by_its_class_alone() -> None:
+    led = Led()
+    program = attached(led, 2)
+    led.say(led.open().attach("Object", "api", RATE_LIMITER), "resize", 3, None)
+    assert admitted(led, program) == 3

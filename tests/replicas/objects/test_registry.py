@@ -479,5 +479,49 @@ def test_condition_with_another_lock_is_a_mismatch() -> None:
     client.attach("RLock", "first")
     client.attach("Condition", "c", "n", "first", "RLock")
     client.attach("RLock", "second")
-    with pytest.raises(ObjectMismatch):
+    with pytest.raises(ObjectMismatch, match=r"'first'.*'second'"):
         client.attach("Condition", "c", "n", "second", "RLock").waiters()
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "stays"),
+    [(Lifetime.PRIVATE, Lifetime.AUTOMATIC, False), (Lifetime.AUTOMATIC, Lifetime.NAMED, True)],
+)
+def test_object_whose_lifetime_was_extended_is_reset_by_its_new_lifetime(
+    bench: Bench, ann: Client, first: Lifetime, second: Lifetime, stays: bool
+) -> None:
+    for lifetime in first, second:
+        ann.attach("Event", "x", lifetime=lifetime).set()
+    ann.close()
+    reset(bench)
+    assert (bench.object("x") is not None) == stays
+
+
+def test_unnamed_object_is_found_although_a_named_one_has_moved_from_its_place(bench: Bench, ann: Client) -> None:
+    ann.attach("Event", "x")
+    bench.do(log_commands.Move("n", "x", "project"))
+    ann.attach("Lock", "x", lifetime=Lifetime.AUTOMATIC)
+    assert bench.machine.find("n", "x").kind == "Lock"
+
+
+def test_restored_object_is_still_listed_as_broken(bench: Bench, ann: Client) -> None:
+    ann.attach("Event", "e")
+    bench.mark_broken("e")
+    assert Machine.restore([bench.machine.dump()]).registry.broken == {bench.object("e").number}
+
+
+def test_exit_of_a_process_that_owns_nothing_changes_nothing() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    parent = Process(bench, "parent")
+    queue = parent.private(create=True)
+    queue.put(True, b"item")
+    parent.note(ended="child")
+    assert queue.qsize() == 1
+
+
+def test_object_that_is_used_again_before_the_sweep_is_kept(bench: Bench, ann: Client) -> None:
+    event = ann.attach("Event", "e")
+    bench.machine.unpin(bench.object("e"))
+    bench.machine.pin(bench.object("e"))
+    bench.machine.registry.sweep()
+    assert event.is_set() is False

@@ -117,13 +117,14 @@ def test_resized_semaphore_is_not_kept(ann: Client) -> None:
     assert semaphore.keep(7) is False
 
 
-def test_negative_value_changes_nothing(ann: Client) -> None:
-    semaphore = ann.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)
+@pytest.mark.parametrize("value", [0, 3])
+def test_negative_value_changes_nothing(bench: Bench, ann: Client, value: int) -> None:
+    semaphore = ann.attach("Semaphore", "s", value, lifetime=Lifetime.AUTOMATIC)
     with pytest.raises(ValueError, match=">= 0"):
         semaphore.resize(-1)
     with pytest.raises(ValueError, match=">= 0"):
         ann.attach("Semaphore", "s", -1, lifetime=Lifetime.AUTOMATIC).value()
-    assert semaphore.value() == 3
+    assert (semaphore.value(), bench.object("s").is_counter) == (value, value == 0)
 
 
 def test_accepted_limits_are_bounded(bench: Bench, ann: Client) -> None:
@@ -192,11 +193,12 @@ def test_operator_attaches_without_arguments_to_a_semaphore_in_use(bench: Bench,
 def test_unused_semaphore_is_a_counter_by_its_new_value(bench: Bench, first: int, second: int, returned: int) -> None:
     """Only the permits of one that is no counter return when their holder dies."""
     old, new = (bench.open().attach("Semaphore", "s", value, lifetime=Lifetime.AUTOMATIC) for value in (first, second))
+    assert bench.object("s").is_counter == (not second)
     if not second:
         new.release(1)
     assert new.acquire(False)
     bench.expire(new.client)
-    assert (old.value(), bench.object("s").is_counter) == (returned, not second)
+    assert old.value() == returned
 
 
 def test_limit_that_was_taken_over_replaces_those_of_earlier_resizes(bench: Bench, ann: Client, bob: Client) -> None:
@@ -215,7 +217,9 @@ def test_limit_of_another_type_is_a_mismatch(ann: Client) -> None:
         ann.attach("Semaphore", "s", "3", lifetime=Lifetime.AUTOMATIC).value()
 
 
-def test_object_in_quarantine_keeps_its_limit(bench: Bench, ann: Client, bob: Client) -> None:
+@pytest.mark.parametrize("version", [4, MACHINE_VERSION])
+def test_object_in_quarantine_keeps_its_limit(bench: Bench, ann: Client, bob: Client, version: int) -> None:
+    bench.machine.limits = replace(bench.machine.limits, machine_version=version)
     ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
     bench.mark_broken("s")
     bob.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)

@@ -47,3 +47,10 @@ def test_waiters_move_with_their_object_and_an_empty_namespace_has_no_usage(benc
     ann.attach("Event", "e").parked("wait")
     bench.do(Move("n", "e", "other"))
     assert {namespace: usage.waiters for namespace, usage in bench.machine.registry.usages.items()} == {"other": 1}
+
+
+def test_waiters_of_a_moved_object_no_longer_count_in_its_former_namespace(bench: Bench, ann: Client) -> None:
+    for name in "moves", "stays":
+        ann.attach("Event", name).parked("wait")
+    bench.do(Move("n", "moves", "other"))
+    assert bench.object("stays").usage.waiters == 1

@@ -270,3 +270,11 @@ def test_call_that_leaves_during_the_action_has_no_effect_and_is_shown_by_its_pu
     assert pending.withdraw() is False
     runner.action_done(True)
     assert runner.state() == (1, 0, False)
+
+
+def test_barrier_abort_during_the_action_breaks_the_next_round(bench: Bench) -> None:
+    runner, other = barriers(bench, 1, 2)
+    runner.wait(True)
+    aborting = other.parked("abort")
+    runner.action_done(True)
+    assert (aborting.outcome(), runner.state()) == (None, (1, 0, True))

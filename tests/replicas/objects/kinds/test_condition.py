@@ -7,6 +7,7 @@ import pytest
 
 from dthreading.errors import LockLost, ObjectMismatch
 from dthreading.wire.messages import Call
+from replicas.machine.log_commands import Delete
 from replicas.objects.base import Blockers
 from tests.replicas.machine.harness import PARKED, Bench, Client
 
@@ -284,6 +285,8 @@ def test_waiter_is_blocked_by_the_holder_of_the_lock(bench: Bench, ann: Client, 
     assert bench.object("c").blockers(waiter) == Blockers()
     b.acquire(thread=2)
     assert bench.object("c").blockers(waiter) == Blockers(threads=((bob.id, 2),))
+    bench.do(Delete("n", "l"))
+    assert bench.object("c").blockers(waiter) == Blockers()
 
 
 def test_condition_refuses_a_lock_of_its_name_but_of_another_kind(ann: Client) -> None:

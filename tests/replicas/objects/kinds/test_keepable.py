@@ -289,3 +289,36 @@ def test_give_back_without_a_token_does_not_free_a_lock_that_is_held(ann: Client
     lock.acquire(True, 1)
     lock.give_back(0, 0)
     assert lock.locked()
+
+
+def test_token_of_a_kept_rlock_does_not_count_as_a_thread_that_holds_it(ann: Client) -> None:
+    lock, condition = ann.attach("RLock", "a"), ann.attach("Condition", "c", "n", "a", "RLock")
+    lock.keep(TOKEN)
+    with pytest.raises(RuntimeError, match="un-acquired"):
+        condition.wait(lock.number, TOKEN, None)
+
+
+def test_semaphore_keep_waits_behind_earlier_calls_for_permits(ann: Client) -> None:
+    permits = ann.attach("Semaphore", "s", 1)
+    permits.acquire(True)
+    waiting, keeping = permits.parked("acquire", True), permits.parked("keep", TOKEN)
+    for _ in range(2):
+        permits.release(1)
+    assert (waiting.outcome(), keeping.outcome()) == (True, TOKEN)
+
+
+def test_undo_of_a_declined_keep_leaves_the_permits_of_its_session(ann: Client, bob: Client) -> None:
+    permits, other = (client.attach("Semaphore", "s", 1) for client in (ann, bob))
+    permits.acquire(True)
+    assert permits.keep(TOKEN) is False
+    with pytest.raises(RuntimeError, match="withdrawn"):
+        ann.withdraw(ann.last, undo=True)
+    assert other.value() == 0
+
+
+def test_waiting_keep_is_blocked_by_the_holders_of_permits(ann: Client) -> None:
+    permits = ann.attach("Semaphore", "s", 2)
+    permits.acquire(True)
+    permits.parked("keep", TOKEN)
+    semaphore = ann.bench.object("s")
+    assert [*map(semaphore.blockers, semaphore.waiting)] == [Blockers(takers={ann.id: 1}, one_will_do=True)]

@@ -12,7 +12,7 @@ import pytest
 from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import PART_BYTES
-from dthreading.wire.versions import LARGE_ITEMS_SINCE
+from dthreading.wire.versions import LARGE_ITEMS_SINCE, MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.kinds import large_items
 from tests.replicas.machine.harness import Handle, bench_of
@@ -161,6 +161,7 @@ def test_task_done_of_another_thread_ends_a_large_item_that_has_arrived() -> Non
         jobs.put(True, item)
     jobs.arrived(jobs.get(False, 1))
     jobs.task_done(2)
+    assert not bench.object("q").holders()
     bench.expire(jobs.client)
     assert bench.open().attach("Queue", "q", 0, True).get(False) == b"next"
 
@@ -190,12 +191,47 @@ def test_item_that_looks_like_a_reference_is_an_ordinary_one_in_older_logs() -> 
     queue = bench_of(LARGE_ITEMS_SINCE - 1).open().attach("Queue", "q", 0, False)
     queue.put(True, item := item_ref_of(bytes(16)))
     assert queue.get(False) == item
+    with pytest.raises(RuntimeError, match="withdrawn"):
+        queue.client.withdraw(queue.client.last, undo=True)
+    assert queue.get(False) == item
 
 
-def test_undo_of_a_get_returns_a_large_item() -> None:
-    queue = bench_of(3).open().attach("Queue", "q", 0, False)
+@pytest.mark.parametrize("call", [("get", False), ("get_many", False, 1, 9, 0)], ids=["get", "get_many"])
+def test_undo_of_a_get_returns_a_large_item(call: tuple[object, ...]) -> None:
+    queue = bench_of(4).open().attach("Queue", "q", 0, False)
     queue.put(True, item_ref := send(queue, 1))
-    queue.get(False)
+    queue.client.call(queue.number, *call)
     with pytest.raises(RuntimeError, match="withdrawn"):
         queue.client.withdraw(queue.client.last, undo=True)
     assert queue.get(False) == item_ref
+
+
+def test_parts_end_with_their_session_although_that_has_put_another_large_item() -> None:
+    bench = bench_of(3)
+    queue = bench.open().attach("Queue", "q", 0, False)
+    complete, _unfinished = send(queue, 1), send(queue, 2)
+    queue.put(True, complete)
+    queue.client.close()
+    assert list(bench.object("q").contents.large_items) == [complete]
+
+
+def test_sender_that_gives_up_leaves_no_parts() -> None:
+    bench = bench_of(3)
+    queue = bench.open().attach("Queue", "q", 0, False)
+    queue.give_up(send(queue, 1))
+    assert bench.object("q").is_initial()
+    check(bench.machine)
+
+
+def test_part_is_refused_after_a_shutdown() -> None:
+    queue = bench_of(3).open().attach("Queue", "q", 0, False)
+    queue.shutdown(False)
+    with pytest.raises(ShutDown):
+        send(queue, 1)
+
+
+def test_reference_without_parts_is_not_put_back() -> None:
+    queue = bench_of(MACHINE_VERSION).open().attach("Queue", "q", 0, False)
+    with pytest.raises(OutcomeUnknown, match="was not put"):
+        queue.put_back(1, (item_ref_of(bytes(16)),), (None,))
+    assert queue.qsize() == 0

@@ -139,3 +139,8 @@ def test_reset_after_the_upgrade_discards_the_rows_of_that_version(bench: Bench,
     assert cart.is_made()
     cart.reset()
     assert not cart.is_made()
+
+
+def test_reset_is_recorded_as_the_first_event(bench: Bench, cart: Handle) -> None:
+    cart.reset()
+    assert tags(bench) == [Tag.CLASS, Tag.RESET]

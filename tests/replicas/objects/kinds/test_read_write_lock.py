@@ -129,3 +129,13 @@ def test_session_that_has_released_its_holds_ends_without_effect() -> None:
     check(ann.bench.machine)
     ann.close()
     assert other.state() == (1, 0)
+
+
+def test_lock_without_attachments_lasts_as_long_as_its_holds() -> None:
+    ann = client_of()
+    lock = ann.attach("ReadWriteLock", "x")
+    lock.acquire(True, 1, WRITES)
+    lock.detach()
+    assert ann.bench.object("x").holders() == (ann.id,)
+    ann.close()
+    assert ann.bench.object("x") is None

@@ -164,3 +164,14 @@ def test_semaphore_matches_model(initial: int, steps: list[tuple[str, int]]) -> 
                 give(max(0, returned))
         assert keeper.value() == free
         assert [waiter.session for waiter in bench.object("s").waiting] == [handles[one].client.id for one in line]
+
+
+@pytest.mark.parametrize(("n", "is_other_a_holder"), [(1, True), (2, False)], ids=["its own", "one more"])
+def test_release_leaves_no_record_in_the_sessions_that_have_no_permits_to_return(
+    bench: Bench, ann: Client, bob: Client, n: int, is_other_a_holder: bool
+) -> None:
+    semaphore, other = ann.attach("Semaphore", "s", 2), bob.attach("Semaphore", "s", 2)
+    for handle in semaphore, other:
+        handle.acquire(True)
+    semaphore.release(n)
+    assert [bool(bench.machine.sessions[client.id].holdings) for client in (ann, bob)] == [False, is_other_a_holder]

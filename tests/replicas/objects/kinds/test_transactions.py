@@ -182,6 +182,7 @@ def test_type_error_after_wait_does_not_blame_version(objects):
     with pytest.raises(TypeError, match="cannot increment") as raised:
         waiting.outcome()
     assert not is_too_old(raised.value, TRANSACTIONS_SINCE)
+    assert is_too_old(raised.value, TRANSACTIONS_SINCE + 1), "the error carries the group's version"
 
 
 def test_expectation_is_not_compared_with_half_of_a_large_update(monkeypatch):
@@ -331,3 +332,10 @@ def test_key_that_is_too_long_is_refused(objects):
 def test_step_with_a_huge_time_to_live_is_invalid(version):
     with pytest.raises(ValueError, match="invalid steps"):
         Objects(version).transact(increment(2**63))
+
+
+def test_error_other_than_a_type_error_has_no_version_among_its_details(objects):
+    with pytest.raises(ValueError, match="invalid"):
+        objects.transact((DATA, APPEND, b"x"))
+    _code, _message, details = objects.client.heard[-1].value
+    assert details == ()

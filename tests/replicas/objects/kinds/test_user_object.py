@@ -11,17 +11,25 @@ import pytest
 from dthreading.errors import ClassMismatch, ObjectMismatch
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.following import DIGEST_BYTES, FOLLOW_PREFIX
-from dthreading.wire.classes.program import CLAIM, ELECTION, Program
+from dthreading.wire.classes.program import CLAIM, ELECTION, RATE_LIMITER, Program
 from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
-from dthreading.wire.versions import GUARD_TIMEOUTS_SINCE, MACHINE_VERSION, REVISED_SINCE, TAKERS_SINCE
+from dthreading.wire.versions import (
+    EQUAL_ARGUMENTS_SINCE,
+    GUARD_TIMEOUTS_SINCE,
+    MACHINE_VERSION,
+    REVISED_SINCE,
+    TAKERS_SINCE,
+)
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, Tag, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Forget
+from replicas.objects.class_catalogue import former_namespace
 from replicas.objects.kinds.elections import leader_in
 from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
 from replicas.objects.kinds.user_object import Ran
 from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
+from tests.replicas.objects.test_class_versions import definition
 
 CLASS = "shop.Cart"
 
@@ -125,6 +133,7 @@ def test_split_change_takes_effect_with_last_part_also_after_restore(bench: Benc
     bench.machine = Machine.restore([bench.machine.dump()])
     assert ran(bench, change=whole[4:], part=1)
     assert bench.object("cart").pickled.image == b"state"
+    assert whole[4:] not in bench.machine.dump()
 
 
 def test_snapshot_restores_state_of_several_rows(bench: Bench, cart: Handle) -> None:
@@ -364,3 +373,44 @@ def test_election_shows_no_holder_whose_session_has_ended(bench: Bench) -> None:
     election = bench.object("cart")
     bench.expire(obj.client)
     assert election.shown_holders() == []
+
+
+def test_other_version_is_refused_by_an_object_that_exists(bench: Bench, cart: Handle) -> None:
+    with pytest.raises(ClassMismatch, match="has version 2"):
+        cart.client.attach("Object", "cart", CLASS, b"", 1, "").is_made()
+
+
+@pytest.mark.parametrize(("version", "attached"), [(EQUAL_ARGUMENTS_SINCE - 1, 1), (EQUAL_ARGUMENTS_SINCE, 2)])
+def test_client_attaches_without_constructor_arguments_only_if_it_can_read_them(version: int, attached: int) -> None:
+    client = bench_of(version).open()
+    for arguments in b"", None:
+        client.attach("Object", "cart", CLAIM, arguments)
+    assert client.bench.object("cart").attached == attached
+
+
+def test_operator_cannot_resize_an_object_that_is_no_rate_limiter(cart: Handle) -> None:
+    with pytest.raises(ObjectMismatch):
+        cart.client.attach("Object", "cart", RATE_LIMITER).is_made()
+
+
+def test_snapshot_has_no_taker_for_a_users_method_named_take(bench: Bench, cart: Handle) -> None:
+    ran(bench, step(CallOutcome.ANSWERED, cart.parked("call", "take", b""), pack_value(1)))
+    assert not list(bench.object("cart").dump_rows())
+
+
+def test_present_class_is_no_former_writer_although_a_copy_of_it_is_kept(bench: Bench, cart: Handle) -> None:
+    present = definition(3)
+    for namespace in "n", former_namespace("n", present.writer):
+        bench.machine.classes.load(namespace, present.version, present.data)
+    ran(bench, change=pack(Change(present.writer, False, [(0, 0, b"state")], {})))
+    assert bench.object("cart").former_writer() is None
+
+
+def test_served_class_may_run_an_object_of_a_later_version_only_after_a_reset(bench: Bench, cart: Handle) -> None:
+    served, present = definition(2), definition(3, 2)
+    bench.machine.classes.load(former_namespace("n", served.writer), served.version, served.data)
+    bench.machine.classes.add(present)
+    ran(bench, change=pack(Change(present.writer, False, [(0, 0, b"state")], {})))
+    assert not bench.object("cart").may_stay_with_served_class
+    cart.reset_as(3)
+    assert bench.object("cart").may_stay_with_served_class

@@ -196,3 +196,11 @@ def test_removals_bring_the_next_snapshot_closer() -> None:
     before = bench.machine.elements
     shared.cut(0, 7)
     assert bench.machine.elements - before == 7
+
+
+def test_large_clear_wakes_a_waiter_for_the_whole_but_none_for_a_missing_key() -> None:
+    bench, shared = busy()
+    finish(bench)
+    waiters = [shared.parked("changed", None, bench.object("x").version, 1), shared.parked("changed", b"missing", 0, 2)]
+    shared.cut(None, None)
+    assert [waiter.waits for waiter in waiters] == [False, True]

@@ -125,3 +125,10 @@ def test_byte_quota_refuses_writes_and_initial_content_but_not_removal() -> None
     assert "queued_bytes_per_namespace_max" in two.call(ANN, 1, 2, "store", b"more", b"value", None)
     assert two.call(ANN, 1, 2, "remove", b"key", False, None) is not None
     assert two.call(ANN, 1, 2, "store", b"more", b"value", None)[0] is True
+
+
+def test_value_that_follows_a_large_one_is_restored_without_its_pieces() -> None:
+    ann = client_of(4)
+    shared = ann.attach("List", "x", (pack_strings([bytes(PART_BYTES + 1), b"small"]),))
+    ann.bench.machine = Machine.restore([ann.bench.machine.dump()])
+    assert shared.entry(1, True)[1] == b"small"

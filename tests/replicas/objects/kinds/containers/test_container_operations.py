@@ -365,3 +365,17 @@ def test_removed_key_is_stored_again_while_others_have_a_time_to_live(mapping: H
 def test_slice_may_have_a_step_beyond_the_greatest_length(mapping: Handle) -> None:
     assert mapping.thin(None, None, container.ENTRIES_MAX + 1, None)
     assert mapping.size() == 2
+
+
+def test_append_is_refused_at_the_limit_of_entries(sequence: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batches, "ENTRIES_MAX", 4)
+    sequence.update(pack_strings([b"d"]), False)
+    with pytest.raises(LimitExceeded, match="ENTRIES_MAX"):
+        sequence.update(pack_strings([b"e"]), False)
+    assert values_in(sequence) == b"abcd"
+
+
+def test_discard_takes_a_staged_batch(mapping: Handle) -> None:
+    mapping.stage(ITEM_REF, 0, pack_strings([b"b", b""]))
+    assert mapping.discard(ITEM_REF, None)
+    assert values_in(mapping) == b"ac"

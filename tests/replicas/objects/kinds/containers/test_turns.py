@@ -152,3 +152,30 @@ def test_turn_for_the_whole_defers_a_write_whose_last_argument_only_equals_the_v
     rewriter, writer = (bench.open().attach("Dict", "x") for _ in range(2))
     rewriter.whole_turn(1000, 1)
     assert writer.parked("store", b"key", b"value", bench.object("x").version).waits
+
+
+def test_turn_for_the_whole_ends_with_a_write_that_changes_nothing(served_version: int) -> None:
+    bench = bench_of(served_version)
+    shared = bench.open().attach("Dict", "x")
+    shared.whole_turn(1000, 1)
+    assert shared.discard(pack_strings([b"missing", b""]), bench.object("x").version)
+    assert not bench.object("x").is_busy
+
+
+def test_turn_for_the_whole_defers_writes_if_it_begins_before_the_tick_of_an_earlier_turn(served_version: int) -> None:
+    bench = bench_of(served_version)
+    shared = bench.open().attach("Dict", "x")
+    shared.whole_turn(1000, 1)
+    at(bench, 1)
+    shared.end_turn(None)
+    at(bench, 2)
+    shared.whole_turn(1000, 1)
+    assert shared.parked("store", b"key", b"value", None).waits
+
+
+def test_restored_container_knows_the_sessions_whose_end_concerns_it(served_version: int) -> None:
+    bench = bench_of(served_version)
+    sender, rewriter = (bench.open().attach("Dict", "x") for _ in range(2))
+    sender.stage(item_ref_of(bytes(16)), 0, b"part")
+    rewriter.whole_turn(1000, 1)
+    assert Machine.restore([bench.machine.dump()]).find("n", "x").holders() == (sender.client.id, rewriter.client.id)

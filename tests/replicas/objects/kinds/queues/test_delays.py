@@ -99,11 +99,14 @@ def test_immediate_shutdown_discards_delayed_items(served_version: int) -> None:
     assert (jobs.state(), bench.object("q").stored) == ((0, 0, 0, True), {})
 
 
-def test_withdrawn_offer_is_taken_out(served_version: int) -> None:
+@pytest.mark.parametrize("elapsed_us", [9, 10], ids=["delayed", "due"])
+def test_withdrawn_offer_is_taken_out(served_version: int, elapsed_us: int) -> None:
     bench = bench_of(served_version)
     client = bench.open()
     jobs = client.attach("Queue", "q", 0, False)
     jobs.offer_later(b"a", None, THREAD, 10)
+    advance(bench)
+    bench.do(Time(elapsed_us, 1, 0, 2, 0, 1, 1, is_leaders=True))
     with pytest.raises(RuntimeError, match="undone"):
         client.withdraw(client.last, undo=True)
     assert (jobs.state(), bench.object("q").stored) == ((0, 0, 0, False), {})
@@ -176,8 +179,11 @@ def test_retry_delay_has_jitter_and_limits() -> None:
 
 @pytest.mark.parametrize("delay_us", [0, -1, DELAY_US_MAX + 1])
 def test_invalid_delay_is_refused(served_version: int, delay_us: int) -> None:
+    jobs = bench_of(served_version).open().attach("Queue", "q", 0, False)
     with pytest.raises(ValueError, match="a delay is"):
-        put(bench_of(served_version).open().attach("Queue", "q", 0, False), "a", delay_us)
+        put(jobs, "a", delay_us)
+    with pytest.raises(ValueError, match="a delay is"):
+        jobs.put_later(False, b"a", None, THREAD, delay_us)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,9 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LockLost, TasksLost
-from tests.replicas.machine.harness import PARKED, Bench, Client
+from dthreading.wire.versions import NOTES_SINCE
+from replicas.machine.core import Machine
+from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
 from tests.replicas.objects.kinds.harness import drain, put, queue_of
 
 
@@ -200,3 +202,43 @@ def test_returned_items_go_to_waiting_getters_in_the_order_of_their_first_delive
     getters = [other.parked("get", True) for _ in range(2)]
     ann.bench.expire(ann)
     assert [getter.outcome() for getter in getters] == [b"b", b"a"]
+
+
+@pytest.mark.parametrize("redeliver", [False, True])
+def test_task_done_of_another_thread_ends_an_unacknowledged_delivery(ann: Client, redeliver: bool) -> None:
+    queue = queue_of(ann, 0, redeliver)
+    put(queue, "a")
+    queue.get(False, 1)
+    queue.task_done(2)
+    assert ann.bench.object("q").is_initial()
+
+
+def test_acknowledged_item_of_a_simple_queue_leaves_no_record_in_its_session(bench: Bench, ann: Client) -> None:
+    queue = ann.attach("SimpleQueue", "q")
+    put(queue, "a")
+    queue.get(False)
+    ann.acknowledge(ann.last)
+    assert not bench.machine.sessions[ann.id].holdings
+
+
+def test_item_that_may_be_redelivered_counts_as_stored_until_its_task_is_done(bench: Bench, ann: Client) -> None:
+    queue = queue_of(ann, 0, True)
+    queue.parked("get", True)
+    put(queue, "item")
+    restored = Machine.restore([bench.machine.dump()])
+    assert bench.object("q").usage.bytes == restored.find("n", "q").usage.bytes == len("item")
+    queue.task_done()
+    assert bench.object("q").usage.bytes == 0
+
+
+def test_snapshot_keeps_the_limits_of_resizes_and_the_lost_tasks_for_the_next_join() -> None:
+    bench = bench_of(NOTES_SINCE)
+    queue, worker = queue_of(bench.open()), queue_of(bench.open())
+    queue.resize(5)
+    put(queue, "a")
+    worker.get(False)
+    worker.client.acknowledge(worker.client.last)
+    bench.expire(worker.client)
+    bench.machine = Machine.restore([bench.machine.dump()])
+    with pytest.raises(TasksLost):
+        queue_of(queue.client, 5).join()

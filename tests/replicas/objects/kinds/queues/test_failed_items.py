@@ -13,6 +13,7 @@ from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.versions import FAILURES_SINCE, MACHINE_VERSION
+from replicas.machine.core import Machine
 from replicas.objects.clock import WORK_AT_ONCE, Time
 from replicas.replica.admin.operator_commands import plan_delete
 from tests.replicas.machine.harness import Bench, Handle, bench_of
@@ -118,7 +119,7 @@ def test_version_4_neither_waits_for_blocks_nor_records_failures() -> None:
     queue.get_many(False, THREAD, 1, BLOCK)
     queue.shutdown(False)
     with pytest.raises(ShutDown):
-        queue.get(True)
+        bench.open().attach("Queue", "q", 0, False, 1).get(True)
     queue.end_block(BLOCK, 0, False)
     assert (bench.object("q.failed").contents.history.failures, bench.object("q.failed").contents.origin) == ({}, ())
 
@@ -378,3 +379,25 @@ def test_failed_items_of_a_private_queue_last_as_long_as_that_queue() -> None:
     queue.get_many(False, THREAD, 2, BLOCK)
     queue.fail_block(BLOCK, 0, "why")
     assert [queue.retry_failed(1), queue.retry_failed(1)] == [1, 1]
+    queue.get_many(False, THREAD, 2, BLOCK)
+    queue.fail_block(BLOCK, 0, "why")
+    queue.detach()
+    assert not bench.machine.registry.objects
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_long_retry_goes_on_although_its_queue_is_empty_and_unused() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = fail_many(bench, 3)
+    queue.parked("retry_failed", -1)
+    queue.clear()
+    queue.client.close()
+    read_clock(bench)
+    assert items_in(bench.open().attach("Queue", "q", 0, False, 1)) == [b"2"]
+
+
+def test_snapshot_keeps_the_kind_and_options_of_the_queue_in_which_items_have_failed() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    fail_many(bench, 1)
+    restored = Machine.restore([bench.machine.dump()])
+    assert restored.find("n", "q.failed").contents.origin == ("Queue", (0, False, 1))

@@ -62,3 +62,15 @@ def test_getter_inside_block_is_refused_when_delayed_items_are_gone() -> None:
     inside, outside = queue.parked("get_in_block", True, 1, 1, 0), queue.parked("get", True, 2)
     queue.clear()
     assert (inside.waits, outside.waits) == (False, True)
+
+
+def test_getter_inside_block_is_refused_at_a_shutdown_although_another_block_has_ended_before() -> None:
+    queue = attach(bench_of(MACHINE_VERSION).open(), EDITS, "Queue", 0, False)
+    for block in (1, 2):
+        queue.put(False, b"job")
+        queue.get_many(False, block, 1, block)
+    inside = queue.parked("get_in_block", True, 1, 1, 0)
+    queue.end_block(2, 0, True)
+    queue.shutdown(False)
+    with pytest.raises(ShutDown):
+        inside.outcome()

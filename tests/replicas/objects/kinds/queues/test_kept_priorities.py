@@ -126,3 +126,10 @@ def test_item_without_a_known_priority_is_not_promoted() -> None:
     ready = ReadyItems(Sorted())
     ready.add_to_tail([QueueEntry(UNKNOWN_PRIORITY, 1, b"item")])
     assert not ready.promote(9, lambda _: True)
+
+
+def test_only_eligible_items_are_promoted() -> None:
+    ready, entries = ReadyItems(Sorted()), [QueueEntry(serial, serial, b"item") for serial in (1, 2)]
+    ready.add_to_tail(entries)
+    assert ready.promote(9, lambda entry: entry.serial == 2)
+    assert ready.peek(9) == entries[::-1]

@@ -27,7 +27,7 @@ from tests.replicas.objects.kinds.harness import drain, put, queue_of
 def test_fifo_lifo_and_priority_order(ann: Client) -> None:
     fifo, lifo = ann.attach("Queue", "f", 0, False), ann.attach("LifoQueue", "l", 0, False)
     simple, smallest = ann.attach("SimpleQueue", "s"), ann.attach("PriorityQueue", "p", 0, False)
-    for item, priority in zip("abcd", (3, 1, 2, 1), strict=True):
+    for item, priority in zip("abcd", (3, 1, 1.5, 1), strict=True):
         for queue in (fifo, lifo, simple, smallest):
             queue.put(True, item.encode(), priority)
     assert [drain(queue) for queue in (fifo, lifo, simple, smallest)] == ["abcd", "dcba", "abcd", "bdca"]
@@ -121,6 +121,7 @@ def test_shutdown_refuses_puts_and_allows_draining(ann: Client, bob: Client) -> 
     with pytest.raises(ShutDown):
         queue.get(False)
     assert queue.state() == (0, 1, 1, True)
+    assert ann.bench.object("q").summary()["shut_down"]
     queue.task_done()
     assert queue.join() is True
 
@@ -342,3 +343,10 @@ def test_priority_that_is_nested_too_deeply_is_refused(bench: Bench, ann: Client
     assert contents.check_priority(priority) == priority
     with pytest.raises(Refused):
         contents.check_priority((priority,))
+
+
+def test_empty_queue_stays_shut_down_without_attachments(ann: Client, bob: Client) -> None:
+    queue_of(ann).shutdown(False)
+    ann.close()
+    with pytest.raises(ShutDown):
+        queue_of(bob).put(False, b"a")

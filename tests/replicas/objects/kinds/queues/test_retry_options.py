@@ -227,3 +227,47 @@ def test_session_from_before_the_change_does_not_change_them_back_although_its_s
     deployment.open("new", 5)
     deployment.bench.do(Attach(early.id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, 3), 0, True))
     assert deployment.in_force == (5,)
+
+
+def test_client_of_release_0_3_does_not_change_them_for_an_unnamed_queue() -> None:
+    """It sends no note, and its defaults look like arguments that the program has given."""
+    deployment = Deployment()
+    deployment.open("new", 3, flags=0, lifetime=Lifetime.AUTOMATIC)
+    with pytest.raises(ObjectMismatch):
+        deployment.bench.open().attach("Queue", "x", 0, False, lifetime=Lifetime.AUTOMATIC).qsize()
+    assert deployment.in_force == (3,)
+
+
+@pytest.mark.parametrize(
+    ("given", "is_attached", "expected"),
+    [((None, 5.0), False, (1, 5.0)), ((), True, (1,))],
+    ids=["set", "in use"],
+)
+def test_retry_does_not_restore_a_delay_that_another_program_has_chosen(given, is_attached, expected) -> None:
+    deployment = Deployment()
+    worker = deployment.open("worker", 1, 2.0)
+    fail_one(worker)
+    worker.client.close()
+    other = deployment.open("other", *given, flags=EDITS | left_out(2))
+    script = deployment.open("script", flags=BY_NAME)
+    if not is_attached:
+        other.detach()
+    assert script.retry_failed(-1) == 1
+    assert deployment.in_force == expected
+
+
+@pytest.mark.parametrize(("later_s", "in_force"), [(-1, (5,)), (0, (3,))])
+def test_process_counts_as_old_only_if_it_began_before_the_change(later_s: int, in_force: tuple[int]) -> None:
+    deployment = Deployment()
+    deployment.open("old", 3)
+    deployment.open("new", 5)
+    deployment.began_s["other"] = deployment.now_s + later_s
+    deployment.open("other", 3)
+    assert deployment.in_force == in_force
+
+
+def test_retry_restores_no_options_for_items_that_were_only_put_among_the_failed_ones() -> None:
+    deployment = Deployment()
+    deployment.bench.open().attach("Queue", "x.failed", 0, False).put(False, b"job")
+    assert deployment.open("script", flags=BY_NAME).retry_failed(-1) == 1
+    assert deployment.in_force == ()

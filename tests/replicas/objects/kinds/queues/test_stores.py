@@ -59,3 +59,13 @@ def test_runs_restore_entries(sizes: list[int]) -> None:
 def test_runs_hold_many_small_items_and_few_large_ones() -> None:
     assert len(list(filled([100] * (8 * ROW_ENTRIES_MAX)).dump_runs())) == 8
     assert max(len(pack_state(row)) for row in filled([50_000] * 20).dump_runs()) <= ROW_BYTES_MAX
+
+
+@pytest.mark.parametrize(("older", "is_found"), [(2, True), (3, False)])
+def test_take_out_searches_past_a_limited_number_of_older_entries(
+    older: int, is_found: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stores, "OLDER_MAX", 2)
+    store = filled([0] * older)
+    store.put_back([QueueEntry(None, 9, b"item")])
+    assert (store.take_out(None, 9) is not None) == is_found
