@@ -72,6 +72,11 @@ def test_in_flight_counts_up_to_two(slots):
     assert counts == [0, 1, 2, 2]
 
 
+def test_slot_whose_call_is_not_published_yet_is_not_in_flight(slots):
+    slots.borrow()
+    assert (slots.in_flight(), slots.is_waiting()) == (0, False)
+
+
 def test_undo_is_in_flight_after_its_call_is_answered(slots):
     slot = borrow_for_call(slots)
     slot.call.completed = True

@@ -297,6 +297,17 @@ def test_call_begun_while_disconnected_is_sent_on_reconnect() -> None:
     assert call.sent
 
 
+def test_resumption_read_after_disconnect_sends_nothing() -> None:
+    """A change that counts as sent would have an unknown outcome if the session ended."""
+    script = opened()
+    script.connect()
+    script.sent()
+    call = script.call(target(), "put", policy=PUT)
+    script.session.disconnected()
+    script.receive(Resumed(7))
+    assert (script.session.ready, call.sent, script.sent()) == (False, False, [])
+
+
 def test_outbox_of_old_connection_gets_no_new_calls() -> None:
     script = opened()
     former = script.outbox
@@ -322,6 +333,16 @@ def test_withdraw_waits_for_outcome() -> None:
     assert not call.completed
     script.receive(Reply(0, 1, Status.OK, 12))
     assert call.value == 12, "granted after all"
+
+
+def test_timeout_after_answer_or_undo_changes_nothing() -> None:
+    script = opened()
+    granted, undone = completed_call(script, target(), 0, 1), script.call(target())
+    script.session.abandon(undone)
+    script.sent()
+    for call in granted, undone:
+        script.session.withdraw(call)
+    assert (script.sent(), granted.value, granted.withdrawn) == ([], 1, False)
 
 
 def test_guarded_call_withdrawn_from_worker_returns_false() -> None:
@@ -480,7 +501,7 @@ def test_abandon_ignores_call_slot_already_reused() -> None:
     script.sent()
     script.session.reclaim(former)
     script.session.abandon(former)
-    assert script.sent() == []
+    assert (script.sent(), script.session.lent()) == ([], 1)
     script.receive(Reply(0, 2, Status.OK, 1))
     assert present.completed
 
@@ -528,6 +549,8 @@ def test_jeopardy_starts_at_half_lease_and_ends_on_ack() -> None:
     script.now += 0.001
     script.session.tick(script.now)
     assert script.session.state is State.JEOPARDY
+    script.receive(Alive(7, 1))
+    assert script.session.state is State.JEOPARDY, "a duplicate renews nothing"
     script.receive(Alive(7, 2))
     assert script.session.state is State.CONNECTED
 
@@ -594,6 +617,7 @@ def test_call_after_session_end_is_lost_unsent() -> None:
     call = script.call(orders)
     assert call.lost
     assert not call.sent
+    assert (call.call_slot, script.session.lent()) == (None, 0)
     assert script.sent() == []
 
 
@@ -702,6 +726,14 @@ def test_reply_confirming_attachment_is_left_to_service_thread() -> None:
     script.receive(Reply(0, 1, Status.OK, 1))
     assert call.completed
     assert not any(isinstance(message, Attach) for message in script.reconnect())
+
+
+def test_reading_caller_takes_its_reply_while_another_attachment_is_unconfirmed() -> None:
+    script, orders = opened(), target()
+    proved(script, orders)
+    call = script.call(orders)
+    script.call(target("new"))
+    assert answered(script, call, Reply(0, 2, Status.OK, 1))
 
 
 def test_reading_caller_ignores_reply_after_lease_expiry() -> None:

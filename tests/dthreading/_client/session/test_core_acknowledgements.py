@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from dthreading._client.session.calls import GET, READ
-from dthreading.wire.messages import Acknowledge, Alive, Keepalive, Reply, Status
+from dthreading.wire.messages import Acknowledge, Alive, Close, Keepalive, Reply, Status
 from tests.dthreading._client.session.test_core import TTL_S, completed_call, opened, target
 
 
@@ -43,7 +43,8 @@ def test_reused_call_slot_needs_no_acknowledgement() -> None:
     script.sent()
     script.now += TTL_S / 3
     script.session.tick(script.now)
-    assert script.sent() == [Keepalive(7, 2)]
+    script.session.close()
+    assert script.sent() == [Keepalive(7, 2), Close(7)]
 
 
 def test_item_of_abandoned_get_is_not_acknowledged() -> None:
@@ -53,6 +54,7 @@ def test_item_of_abandoned_get_is_not_acknowledged() -> None:
     script.session.reclaim(call)
     script.session.abandon(call)
     script.sent()
+    script.session.received(call)
     script.now += TTL_S / 3
     script.session.tick(script.now)
     assert script.sent() == [Keepalive(7, 2)]
@@ -74,3 +76,13 @@ def test_received_reports_possible_duplicate_reply_after_resend() -> None:
     script.reconnect()
     script.receive(Alive(7, 3))
     assert not script.session.received(call)
+
+
+def test_received_reports_the_reply_that_another_call_awaits() -> None:
+    script = opened()
+    script.receive(Alive(7, 1))
+    get = completed_call(script, target("jobs"), 0, 1, GET)
+    script.call(target())
+    assert script.session.received(get)
+    script.receive(Reply(1, 1, Status.OK, 1))
+    assert not script.session.received(get)

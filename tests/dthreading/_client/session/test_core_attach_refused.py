@@ -20,6 +20,7 @@ def test_attach_refused_for_capacity_is_retried_with_new_handle() -> None:
     script.receive(Reply(call.call_slot.index, call.number, Status.ERROR, ("limit", "full", (handle,))))  # type: ignore[union-attr]
     script.session.finish(call)
     assert orders not in script.session.handles
+    assert not resent_handles(script), "nothing would ever detach it"
     script.call(orders)
     assert script.session.handles[orders] > handle
 
@@ -69,4 +70,7 @@ def test_object_outside_the_grant_gets_a_new_handle_only_on_the_next_connection(
     assert script.session.handles[orders] == handle
     script.reconnect()
     script.call(orders)
-    assert script.session.handles[orders] > handle
+    successor = script.session.handles[orders]
+    assert successor > handle
+    script.reconnect()
+    assert script.session.handles[orders] == successor, "only a refused handle is dropped"

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -21,6 +22,13 @@ def released(script: Script) -> PendingCall:
     assert (call.completed, call.status, call.value) == (True, Status.OK, None)
     script.sent()
     return call
+
+
+def releasing(script: Script) -> PendingCall:
+    """A release whose replies its caller may read."""
+    lock = target()
+    script.session.finish(completed_call(script, lock, 0, 1))
+    return script.call(lock, "release", 1, policy=RELEASE)
 
 
 @pytest.mark.parametrize("leaves", ["finish", "abandon"])
@@ -66,9 +74,8 @@ def test_final_reply_racing_with_early_reply_frees_call_slot(
     """This happens on the next connection, as when a signal handler makes a call. A leaked call slot would delay the
     exit by a lease.
     """
-    script, lock = opened(), target()
-    script.session.finish(completed_call(script, lock, 0, 1))
-    call = script.call(lock, "release", 1, policy=RELEASE)
+    script = opened()
+    call = releasing(script)
 
     def late(*arguments: Any) -> Any:
         monkeypatch.undo()
@@ -84,10 +91,46 @@ def test_final_reply_racing_with_early_reply_frees_call_slot(
     assert (script.session.lent(), script.session.unconfirmed) == (0, [])
 
 
+def test_early_reply_that_two_threads_handle_at_once_is_awaited_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log's answer would confirm only one of two copies, and the exit would wait for the other."""
+    script = opened()
+    call = releasing(script)
+
+    def late(call: PendingCall) -> PendingCall:
+        monkeypatch.undo()
+        with patch.object(PendingCall, "record"):  # the service thread has not got that far yet
+            script.receive(EARLY)
+        return call.copy()
+
+    monkeypatch.setattr(PendingCall, "copy", late)
+    assert script.session.try_reply(call, EARLY, script.now)
+    script.receive(DONE)
+    assert (script.session.lent(), script.session.unconfirmed) == (0, [])
+
+
+def test_release_that_is_interrupted_during_its_early_reply_completes_without_an_undo() -> None:
+    script = opened()
+    call = releasing(script)
+    script.sent()
+    with patch.object(PendingCall, "record", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        script.session.try_reply(call, EARLY, script.now)
+    script.session.abandon(call)
+    assert (call.completed, script.session.in_flight(), script.sent()) == (True, 0, [])
+
+
+def test_interrupt_after_the_final_reply_to_an_early_release_leaves_its_call_slot_free() -> None:
+    script = opened()
+    call = released(script)
+    script.receive(Reply(0, 1, Status.OK, None))
+    script.session.reclaim(call)
+    script.session.abandon(call)
+    assert (script.session.lent(), script.sent()) == (0, [])
+
+
 def test_early_release_is_unconfirmed_until_its_final_answer() -> None:
     script = opened()
     script.session.finish(released(script))
-    assert [call.operation for call in script.session.unconfirmed] == ["release"]
+    assert [(call.operation, call.session) for call in script.session.unconfirmed] == [("release", script.session)]
 
 
 def test_early_releases_are_resent_ahead_of_a_later_call_on_a_lower_call_slot() -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -54,6 +55,10 @@ class Party:
         self.session.disconnected()
         self.connect()
         self.session.step(Resumed(7), 1000.0)
+
+    def reconnect_and_close(self) -> None:
+        self.reconnect()
+        self.session.close()
 
     def ask(self, target: Target) -> PendingCall:
         """Begins a call as any thread does, or else submits it as the service thread does."""
@@ -159,3 +164,29 @@ def test_call_at_any_line_of_reconnect_is_sent() -> None:
 def test_call_at_any_line_of_close_is_refused_or_lost() -> None:
     """A call that begins between two lines of `close` is refused at once, or lost with all the others."""
     assert at_every_line(lambda party: party.session.close(), lambda party: party.asks_at_once(party.known)) > 10
+
+
+def test_call_that_was_resent_before_its_session_closed_is_not_submitted_again() -> None:
+    """`begin` refuses only a call that the group cannot have."""
+    outcomes = set()
+    for line in range(1, LINES_MAX):
+        party = Party()
+        call = PendingCall(party.known, "acquire", (True, 1), ACQUIRE)
+        is_begun, reached = between(line, partial(party.session.begin, call), party.reconnect_and_close)
+        if not reached:
+            break
+        outcomes.add((is_begun, call.sent))
+    assert outcomes == {(False, False), (True, True)}
+
+
+def test_reply_is_not_taken_while_session_is_closing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The session is over before its calls are completed, and its grants are worthless from then on."""
+    party, taken = Party(), []
+    call = party.ask(party.known)
+
+    def reads() -> None:
+        taken.append(party.session.try_reply(call, Reply(0, 2, Status.OK, 1), 1000.0))
+
+    monkeypatch.setattr(party.session, "disconnected", reads)
+    party.session.close()
+    assert (taken, call.lost) == ([False], True)

@@ -8,7 +8,7 @@ import pytest
 from dthreading._client.session.calls import CHANGE, PUT, READ, RELEASE, WAIT_BARRIER, CallPolicy, PendingCall
 from dthreading._client.session.core import ClientSession
 from dthreading._system.nonces import FIXED_BYTES, make_nonce, marked
-from dthreading.wire.messages import Alive, Call, Ended, Opened
+from dthreading.wire.messages import Alive, Call, Ended, Opened, Resumed
 from tests.dthreading._client.session.harness import TTL_S, Script, target
 
 JOBS = target("jobs")
@@ -128,3 +128,34 @@ def test_renewal_after_one_pause_does_not_count_for_the_next() -> None:
     script.now += 2 * TTL_S
     keep_back(script, new_call())
     assert operations_sent(script) == []
+
+
+def test_keepalive_from_before_a_second_pause_sends_nothing() -> None:
+    script = paused()
+    script.session.tick(script.now)
+    script.now += 2 * TTL_S
+    keep_back(script, new_call())
+    script.receive(Alive(7, 2))
+    assert operations_sent(script) == []
+    script.receive(Alive(7, 3))
+    assert operations_sent(script) == ["put"]
+
+
+def test_calls_are_left_to_the_next_session_if_this_one_ends_just_after_its_renewal() -> None:
+    script, call = paused(), new_call()
+    keep_back(script, call)
+    assert operations_sent(script) == []
+    script.receive(Alive(7, 2))
+    script.session.end_after_restore()
+    assert operations_sent(script) == []
+    assert (list(script.session.kept_back), call.completed) == ([call], False)
+
+
+def test_call_keeps_its_due_time_across_a_reconnection() -> None:
+    script, call = paused(), new_call(policy=CHANGE)
+    call.due = script.now + 1
+    keep_back(script, call)
+    script.connect()
+    script.receive(Resumed(7))
+    script.session.tick(call.due)
+    assert call.expired

@@ -149,12 +149,20 @@ def test_call_with_a_due_time_expires_only_if_it_cannot_be_sent(is_connected: bo
     assert call.expired != is_connected
 
 
+def test_due_time_no_longer_applies_once_the_call_is_sent() -> None:
+    script = opened()
+    script.session.disconnected()
+    call = submitted(script, GET, due=script.now + 1)
+    script.reconnect()
+    assert script.session.next_at(script.now) > call.due
+
+
 def test_caller_that_asked_for_it_is_woken_once_when_its_call_is_parked() -> None:
     script = opened()
     call, _ = script.call(target(), tell=True), script.call(target())
     for call_slot in 0, 0, 1:
         script.receive(Reply(call_slot, 1, Status.PARKED, None))
-    assert script.session.news == [call]
+        assert script.session.news == [call]
 
 
 def test_exiting_process_waits_for_the_log_although_a_release_is_answered_early() -> None:
@@ -220,6 +228,20 @@ def test_session_that_is_over_ignores_the_group() -> None:
     assert script.session.state is State.CLOSED
 
 
+def test_closed_session_is_not_lost_when_its_lease_runs_out() -> None:
+    script = opened()
+    script.session.close()
+    script.session.tick(script.now + TTL_S)
+    assert (script.session.state, script.session.why_over) == (State.CLOSED, "this client closed it")
+
+
+def test_session_that_is_closed_before_it_opens_loses_its_calls() -> None:
+    script = Script()
+    call = script.call(target())
+    script.session.close()
+    assert (call.lost, script.session.pending) == (True, [])
+
+
 def test_discarded_nonce_is_not_used_again() -> None:
     script = Script()
     script.connect()
@@ -260,6 +282,8 @@ def test_forced_release_concerns_the_holds_up_to_its_number(reader: str) -> None
         (PUT, Status.ERROR, ("full", "", ()), True),
         (PUT, Status.PARKED, None, False),
         (GET, Status.OK, b"item", False),
+        (PUT._replace(outlasts=lambda _: False), Status.OK, None, False),
+        (PUT._replace(outlasts=lambda _: False), Status.ERROR, ("full", "", ()), True),
         (calls.WAIT_BARRIER, Status.OK, (0, False), True),
         (calls.WAIT_BARRIER, Status.OK, (0, True), False),
         (calls.WAIT_BARRIER, Status.OK, False, True),
@@ -474,7 +498,7 @@ def test_call_whose_caller_has_the_answer_is_not_undone(is_finished: bool) -> No
         get.is_received = True
     script.sent()
     script.session.abandon(get)
-    assert script.sent() == []
+    assert (script.sent(), script.session.lent()) == ([], 0 if is_finished else 1)
 
 
 def test_call_that_its_caller_has_given_up_neither_waits_nor_counts_as_sent() -> None:
@@ -501,7 +525,8 @@ def test_lease_that_was_given_up_is_invalid_for_a_thread_that_read_the_clock_ear
 
 
 def test_session_is_not_relied_on_before_it_opens() -> None:
-    assert not Script().session.settle_lease(0.0)
+    session = Script().session
+    assert (session.runs(0.0), session.settle_lease(0.0)) == (False, False)
 
 
 def test_change_is_not_kept_back_by_a_session_that_is_over() -> None:
@@ -519,8 +544,9 @@ def test_malformed_early_answer_is_a_protocol_error(value: Any) -> None:
     assert not call.completed
 
 
-def waiting_for_signal(script: Script) -> PendingCall:
-    call = script.call(target(), ACQUIRE_PERMITS, True, 1, 1, SIGNAL, policy=ACQUIRE_SIGNAL)
+def waiting_for_signal(script: Script, *, confirms_late: bool = False) -> PendingCall:
+    policy = ACQUIRE_SIGNAL._replace(confirms_late=confirms_late)
+    call = script.call(target(), ACQUIRE_PERMITS, True, 1, 1, SIGNAL, policy=policy)
     script.sent()
     return call
 
@@ -530,6 +556,44 @@ def test_wait_for_a_signal_that_gets_none_returns_false() -> None:
     call = waiting_for_signal(script)
     script.receive(Reply(0, 1, Status.OK, False))
     assert (call.completed, call.value, script.sent()) == (True, False, [])
+
+
+def test_error_is_not_taken_for_a_signal() -> None:
+    script = opened()
+    call = waiting_for_signal(script)
+    script.receive(Reply(0, 1, Status.ERROR, ("gone", "deleted", ())))
+    assert (call.completed, call.status, script.sent()) == (True, Status.ERROR, [])
+
+
+def test_signal_that_is_there_already_is_confirmed_without_its_task() -> None:
+    """A task that polls in a busy loop would never confirm it in time."""
+    script = opened()
+    waiting_for_signal(script, confirms_late=True)
+    script.receive(Reply(0, 1, Status.OK, (1, SIGNAL)))
+    assert script.sent() == [Withdraw(7, 0, 2, undo=False)]
+
+
+@pytest.mark.parametrize(("is_granted", "number"), [(False, 1), (True, 2)])
+def test_withdrawal_of_a_parked_task_is_a_confirmation_only_after_a_grant(is_granted: bool, number: int) -> None:
+    script = opened()
+    call = waiting_for_signal(script, confirms_late=True)
+    script.receive(Reply(0, 1, Status.PARKED, None))
+    if is_granted:
+        script.receive(Reply(0, 1, Status.OK, (1, SIGNAL)))
+    script.session.withdraw(call)
+    assert script.sent() == [Withdraw(7, 0, number, undo=False)]
+
+
+def test_grant_of_a_lock_needs_no_confirmation() -> None:
+    assert not completed_call(opened(), target(), 0, 1).has_late_grant
+
+
+def test_signal_that_is_being_confirmed_is_released_before_its_session_closes() -> None:
+    script = opened()
+    waiting_for_signal(script)
+    script.receive(Reply(0, 1, Status.OK, (1, SIGNAL)))
+    script.session.close()
+    assert script.sent() == [Withdraw(7, 0, 2, undo=False), Call(7, 0, 3, 1, "release", (1,), False), Close(7)]
 
 
 def test_signal_is_not_confirmed_for_a_caller_that_has_given_up() -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from dthreading._client.session.frames import acknowledge_frame
-from dthreading._client.session.keepalives import BACKLOG_BYTES, Keepalives
+from dthreading._client.session.keepalives import BACKLOG_BYTES, Keepalives, has_backlog
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Call, Keepalive
@@ -97,3 +97,7 @@ def test_keepalive_behind_a_small_call_does_not_keep_the_next_from_overtaking_an
     outbox.append(UPLOAD)
     keepalives.send(third)
     assert list(outbox) == [third, small, KEEPALIVE, UPLOAD]
+
+
+def test_backlog_begins_above_its_limit() -> None:
+    assert [has_backlog(deque([bytes(BACKLOG_BYTES), bytes(more)])) for more in (0, 1)] == [False, True]

@@ -9,7 +9,7 @@ import pytest
 
 from dthreading._client.session.calls import ACQUIRE, PendingCall, Target
 from dthreading._client.session.core import ClientSession
-from dthreading._client.session.lease import STALLS_MAX
+from dthreading._client.session.lease import STALLS_MAX, Lease
 from dthreading._system.nonces import marked
 from dthreading.wire import messages as wire
 
@@ -100,3 +100,30 @@ def test_loss_in_an_outage_does_not_name_an_earlier_pause(session: ClientSession
     for now in range(61, 71):
         session.tick(now)
     assert session.why_over == "no keepalive was acknowledged for a whole lease"
+
+
+def test_doubt_begins_exactly_at_the_deadline(session: ClientSession) -> None:
+    deadline = session.lease_deadline
+    assert (session.runs(deadline), session.in_doubt(deadline)) == (False, True)
+
+
+def test_lease_without_a_grace_period_is_never_in_doubt() -> None:
+    assert not Lease(10.0, since=0.0).in_doubt(60.0)
+
+
+def test_process_that_runs_throughout_an_outage_gets_no_extra_time() -> None:
+    lease = Lease(10.0, since=0.0, doubt_s=60.0)
+    for now in range(11):
+        lease.tick(now)
+    assert lease.is_expired
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+def test_acknowledgement_does_not_renew_a_lease_that_is_due_or_given_up(is_given_up: bool) -> None:
+    """Another thread may give it up after the serving thread has read the clock."""
+    lease = Lease(10.0, since=0.0)
+    beat = lease.record_keepalive(3.0)
+    if is_given_up:
+        lease.expire_if_due(10.0)
+    assert not lease.renew(beat, 9.0 if is_given_up else 10.0)
+    assert (lease.is_expired, lease.is_acknowledged(beat)) == (True, False)

@@ -10,6 +10,7 @@ import pytest
 
 from dthreading._client.calls.client import Client
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
+from dthreading._client.session.replies import lost_handle
 from dthreading._client.settings.config import Settings
 from dthreading.wire import messages as wire
 from tests.dthreading._client.fake_replica import SECRET, Fake
@@ -61,3 +62,8 @@ def test_call_succeeds_after_invalid_server_message(invalid: Any, tmp_path: Path
     finally:
         client.close()
         fake.stop()
+
+
+@pytest.mark.parametrize(("details", "handle"), [((3,), 3), ((), 0), ((3, 4), 0), (("orders",), 0), ((True,), 0)])
+def test_error_names_a_handle_only_by_a_single_integer(details: tuple[object, ...], handle: int) -> None:
+    assert lost_handle(wire.Reply(0, 1, wire.Status.ERROR, ("gone", "lost", details))) == handle

@@ -113,3 +113,13 @@ def test_news_of_another_session_does_not_count_for_the_predecessor() -> None:
     for message in Resumed(6), Ended(6):
         script.receive(message)
     assert script.sent() == []
+
+
+def test_news_of_the_predecessor_is_ignored_after_a_disconnect() -> None:
+    script = follows(opened())
+    script.sent()
+    script.session.disconnected()
+    script.receive(Ended(7))
+    assert script.sent() == []
+    script.connect()
+    assert script.sent() == [Resume(7, b"n" * 16)]

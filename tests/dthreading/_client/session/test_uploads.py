@@ -3,9 +3,16 @@
 
 import pytest
 
-from dthreading._client.session.calls import CALL, GET, GIVE_BACK, PUT, READ, PendingCall
+from dthreading._client.session.calls import CALL, GET, GIVE_BACK, PUT, READ, CallSlot, PendingCall
 from dthreading._client.session.keepalives import BACKLOG_BYTES
-from dthreading._client.session.uploads import LARGE_CALL_BYTES, SMALL_CALLS_BYTES_MAX
+from dthreading._client.session.uploads import (
+    CHECKED_CALLS_MAX,
+    LARGE_CALL_BYTES,
+    SMALL_CALLS_BYTES_MAX,
+    has_uploads,
+    may_have_uploads,
+)
+from dthreading.wire.codec import encode
 from dthreading.wire.messages import Alive, Call, Reply, Status
 from tests.dthreading._client.session.harness import Script, completed_call, opened, target
 
@@ -118,7 +125,8 @@ def test_confirmed_item_stays_confirmed_while_other_frames_are_not() -> None:
     assert not script.session.may_be_behind_uploads()
 
 
-def test_keepalive_does_not_confirm_an_acknowledgement_that_it_overtakes() -> None:
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_keepalive_does_not_confirm_an_acknowledgement_that_it_overtakes(reconnects: bool) -> None:
     script = with_item()
     script.call(JOBS, "qsize", policy=READ)
     upload(script, 1_000_000)
@@ -126,6 +134,8 @@ def test_keepalive_does_not_confirm_an_acknowledgement_that_it_overtakes() -> No
     script.session.received(get)
     script.session.finish(get)
     script.receive(send_keepalive(script))
+    if reconnects:
+        script.reconnect()
     assert script.session.may_be_behind_uploads()
     script.receive(send_keepalive(script))
     assert not script.session.may_be_behind_uploads()
@@ -200,3 +210,26 @@ def test_upload_that_is_being_undone_is_still_in_the_way() -> None:
     script.session.abandon(upload(script))
     script.sent()
     assert script.session.may_be_behind_uploads()
+
+
+@pytest.mark.parametrize(("size", "is_upload"), [(LARGE_CALL_BYTES - 1, False), (LARGE_CALL_BYTES, True)])
+def test_upload_begins_at_the_size_at_which_a_replica_may_pause(size: int, is_upload: bool) -> None:
+    script = opened()
+    overhead = len(encode(Call(7, 0, 1, 1, "put", (bytes(size),), False))) - size
+    put = upload(script, size - overhead)
+    assert (script.sent()[-1].tell, has_uploads([put.call_slot])) == (is_upload, is_upload)
+
+
+@pytest.mark.parametrize(("more", "is_upload"), [(0, False), (1, True)])
+def test_small_changes_are_an_upload_only_above_their_limit(more: int, is_upload: bool) -> None:
+    script = opened()
+    puts = [upload(script, 0) for _ in range(16)]
+    for put in puts:
+        put.frame = bytes(SMALL_CALLS_BYTES_MAX // len(puts))
+    puts[0].frame += bytes(more)
+    assert has_uploads(put.call_slot for put in puts) == is_upload
+
+
+def test_calls_that_are_too_many_to_check_may_be_uploads() -> None:
+    call_slots = [CallSlot(index) for index in range(CHECKED_CALLS_MAX + 1)]
+    assert (may_have_uploads(call_slots[1:]), may_have_uploads(call_slots)) == (False, True)
