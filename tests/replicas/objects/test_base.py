@@ -130,3 +130,11 @@ def test_operation_is_followed_and_subject_to_quotas_only_if_it_says_so() -> Non
 
     look, wait = Shelf.operations["look"], Shelf.operations["wait"]
     assert [(look.followed, look.takes), (wait.followed, wait.takes)] == [(True, False), (False, True)]
+
+
+def test_operation_has_the_name_that_it_is_given_and_is_followed_if_it_can_be_undone() -> None:
+    class Shelf(Counter):
+        @operation(undo=True, name="borrow")
+        def lend(self, call: Caller) -> None: ...
+
+    assert Shelf.operations["borrow"].followed

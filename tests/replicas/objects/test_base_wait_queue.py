@@ -42,6 +42,7 @@ def test_waiter_that_leaves_and_returns_goes_to_the_end(queue: WaitQueue) -> Non
     first, second, third = (park(queue, session) for session in (1, 2, 3))
     second.leave()
     assert list(queue) == [first, third]
+    assert queue.removals == 1
     queue.park(second)
     assert list(queue) == [first, third, second]
 

@@ -38,3 +38,19 @@ def test_reading_without_a_recorded_time_has_an_age_only_if_it_has_set_the_clock
     clock.set(Time(90, *follower, 1, 1, is_leaders=False), 2)
     assert [clock.age_us(host.boot, host) for host in (leader, follower)] == [0, None]
     assert clock.age_us(5, leader._replace(boot=5)) is None
+
+
+def test_reading_is_as_old_as_the_time_that_has_passed_since() -> None:
+    clock, host = GroupClock(), HostClocks(3, 0, 4, 70)
+    clock.set(Time(100, 1, 0, 2, 0, 1, 1, is_leaders=True), 1)
+    clock.note_reading(Time(90, *host, 1, 1, is_leaders=False))
+    assert clock.age_us(host.boot, host) == 10
+
+
+def test_restored_clock_keeps_the_offsets_at_the_next_reading_of_the_same_leader() -> None:
+    clock, restored = GroupClock(), GroupClock()
+    clock.set(Time(100, 1, 0, 2, 0, 1, 1, is_leaders=True), 1)
+    clock.set(Time(100, 3, 0, 4, 0, 1, 1, is_leaders=False), 2)
+    restored.load(clock.dump())
+    restored.set(Time(110, 1, 10, 2, 10, 1, 1, is_leaders=True), 3)
+    assert list(restored.offsets) == [1, 2, 3, 4]

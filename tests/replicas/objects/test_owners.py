@@ -62,3 +62,13 @@ def test_only_the_latest_losses_and_discards_are_remembered(monkeypatch: pytest.
     assert len(owners.losses) == 2
     assert (PROCESS, "n", "c") in owners.losses
     assert list(owners.discards) == [("n", "a"), ("n", "c")]
+
+
+def test_finished_owner_is_forgotten_with_its_last_object() -> None:
+    owners, obj = Owners(), event("set")
+    owners.join(RUN, slot=7)
+    owners[RUN].objects[obj.number] = obj
+    owners.leave(RUN)
+    owners.finished[RUN] = 0
+    owners.disown(RUN, obj)
+    assert not owners.has_overdue(UNUSED_US_MAX)

@@ -11,7 +11,7 @@ import pytest
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import MACHINE_VERSION, REVISED_SINCE
 from replicas.machine.core import Machine
 from replicas.objects.rate_limits import ACCEPTED_MAX, rate_in_answer, rate_in_arguments
 from tests.replicas.classes.harness import Led
@@ -98,9 +98,10 @@ def test_new_rate_is_in_force_at_once_in_a_worker_that_has_loaded_the_limiter() 
     assert admitted(led, attached(led, 5)) == 3
 
 
+@pytest.mark.parametrize("version", [REVISED_SINCE, MACHINE_VERSION])
 @pytest.mark.parametrize("is_restored", [False, True])
-def test_old_rate_is_refused_after_a_new_one_has_taken_over(is_restored: bool) -> None:
-    bench, data = bench_of(MACHINE_VERSION), DataCodec({})
+def test_old_rate_is_refused_after_a_new_one_has_taken_over(version: int, is_restored: bool) -> None:
+    bench, data = bench_of(version), DataCodec({})
     old, new = (data.dumps([[calls, 600], {}]) for calls in (2, 5))
     for arguments in old, new:
         bench.open().attach("Object", "api", RATE_LIMITER, arguments, 1, TAKES_OVER)
@@ -120,3 +121,18 @@ def test_operator_attaches_to_a_limiter_by_its_class_alone() -> None:
     program = attached(led, 2)
     led.say(led.open().attach("Object", "api", RATE_LIMITER), "resize", 3, None)
     assert admitted(led, program) == 3
+
+
+def test_long_input_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
+    encoded = DataCodec({}).dumps([[2, 600], {}])
+    for most, rate in (len(encoded), (2, 600)), (len(encoded) - 1, None):
+        monkeypatch.setattr("replicas.objects.rate_limits.ENCODED_BYTES_MAX", most)
+        assert rate_in_arguments(encoded) == rate
+
+
+def test_reset_returns_to_the_rate_of_the_program() -> None:
+    led = Led()
+    handle = attached(led, 2)
+    led.say(handle, "resize", 5, None)
+    handle.reset()
+    assert admitted(led, handle) == 2

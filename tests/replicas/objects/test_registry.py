@@ -16,6 +16,7 @@ from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, prechecks
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
+from replicas.objects.owners import process_key, run_key
 from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
 from tests.replicas.machine.random_log import check
 from tests.replicas.machine.test_lifetimes import Process
@@ -55,6 +56,8 @@ def test_attach_with_invalid_kind_or_arguments_creates_nothing(
 def test_attach_rejects_long_name_and_invalid_lifetime(bench: Bench, ann: Client) -> None:
     with pytest.raises(LimitExceeded, match="name_bytes_max"):
         ann.attach("Lock", "x" * 2000).locked()
+    with pytest.raises(LimitExceeded, match="name_bytes_max"):
+        ann.attach("Lock", "x", namespace="n" * 2000).locked()
     with pytest.raises(ValueError, match="lifetime"):
         ann.attach("Lock", "x", lifetime=3).locked()
     assert not bench.machine.registry.objects
@@ -525,3 +528,39 @@ def test_object_that_is_used_again_before_the_sweep_is_kept(bench: Bench, ann: C
     bench.machine.pin(bench.object("e"))
     bench.machine.registry.sweep()
     assert event.is_set() is False
+
+
+def test_deleted_queue_leaves_no_bytes_and_no_alarm() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    ann = bench.open()
+    ann.attach("Event", "stays")
+    ann.attach("Queue", "q", 0, False).put_later(False, b"item", None, 1, 10)
+    bench.do(log_commands.Delete("n", "q"))
+    assert (bench.object("stays").usage.bytes, bench.machine.clock.alarms.due) == (0, {})
+
+
+def test_unnamed_object_stays_with_its_namespace_while_it_has_waiters() -> None:
+    """Their sessions have not joined the run, which could therefore end under them."""
+    bench = bench_of(MACHINE_VERSION)
+    event = bench.open().attach("Event", "app.ready", lifetime=Lifetime.AUTOMATIC)
+    event.parked("wait")
+    event.detach()
+    bench.machine.registry.owners.join(run_key("n", "app"), bench.machine.applied)
+    bench.machine.registry.move_to_run("n", "app.ready")
+    assert bench.object("app.ready").run == "n"
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "reason", "is_recorded"),
+    [(Lifetime.PRIVATE, "why", True), (Lifetime.PRIVATE, "", False), (Lifetime.NAMED, "why", False)],
+)
+def test_end_of_a_process_is_recorded_as_a_loss_only_with_a_reason_and_never_for_a_named_object(
+    lifetime: Lifetime, reason: str, is_recorded: bool
+) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    registry, process = bench.machine.registry, process_key("token")
+    bench.open().attach("Event", "e", lifetime=lifetime).set()
+    registry.owners.join(process, bench.machine.applied)
+    registry.keep(process, bench.object("e"))
+    registry.end_owner(process, reason)
+    assert bool(registry.owners.losses) == is_recorded

@@ -256,6 +256,7 @@ def test_acknowledged_notify_does_not_pass_on(bench: Bench, ann: Client, bob: Cl
         ann.acknowledge(waiting.call)
     else:
         first.client.call(first.condition.number, "waiters", call_slot=waiting.call[0])
+    assert bench.object("c").is_initial()
     bench.expire(ann)
     assert survivor.outcome() is PARKED
 
@@ -295,3 +296,9 @@ def test_condition_refuses_a_lock_of_its_name_but_of_another_kind(ann: Client) -
     lock.acquire(True, 1)
     with pytest.raises(ObjectMismatch):
         condition.notify(lock.number, 1, 1, None)
+
+
+def test_condition_refuses_an_object_that_is_no_lock(ann: Client) -> None:
+    event, condition = ann.attach("Event", "e"), ann.attach("Condition", "c", "n", "e", "Event")
+    with pytest.raises(ObjectMismatch):
+        condition.notify(event.number, 1, 1, None)

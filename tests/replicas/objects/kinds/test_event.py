@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from dthreading.wire.messages import Lifetime
 from tests.replicas.machine.harness import Client
 
 
@@ -18,3 +21,18 @@ def test_event_set_wakes_waiters_despite_immediate_clear(ann: Client, bob: Clien
     event.set()
     assert other.wait() is True
     assert other.is_set() is True
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "is_temporary", "is_recorded"),
+    [(Lifetime.AUTOMATIC, False, True), (Lifetime.AUTOMATIC, True, False), (Lifetime.NAMED, False, False)],
+)
+def test_only_an_unnamed_event_records_the_session_that_has_set_it_first(
+    ann: Client, bob: Client, lifetime: Lifetime, is_temporary: bool, is_recorded: bool
+) -> None:
+    handles = [client.attach("Event", "e", lifetime=lifetime) for client in (ann, bob)]
+    event = ann.bench.object("e")
+    event.is_temporary = is_temporary
+    for handle in handles:
+        handle.set()
+    assert event.setter == (ann.nonce if is_recorded else b"")

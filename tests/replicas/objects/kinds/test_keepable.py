@@ -175,6 +175,10 @@ def test_permit_that_is_undone_while_the_semaphore_is_kept_returns_with_it(
         bench.machine = Machine.restore([bench.machine.dump()])
     permits.give_back(TOKEN, 2)
     assert permits.value() == 1
+    permits.release(1)
+    assert permits.keep(TOKEN + 1) == TOKEN + 1
+    permits.give_back(TOKEN + 1, 2)
+    assert permits.value() == 0, "the permit returns only once"
 
 
 @pytest.mark.parametrize("kind", [("Lock",), ("Semaphore", 1)], ids=["Lock", "Semaphore"])
@@ -322,3 +326,13 @@ def test_waiting_keep_is_blocked_by_the_holders_of_permits(ann: Client) -> None:
     permits.parked("keep", TOKEN)
     semaphore = ann.bench.object("s")
     assert [*map(semaphore.blockers, semaphore.waiting)] == [Blockers(takers={ann.id: 1}, one_will_do=True)]
+
+
+@pytest.mark.no_twins
+def test_deleting_a_lock_that_broke_while_it_was_being_kept_sends_recall(bench: Bench, ann: Client) -> None:
+    """So does a replica that has loaded it from a snapshot."""
+    ann.attach("Lock", "a").keep(TOKEN)
+    bench.object("a").kept = 0
+    bench.mark_broken("a")
+    bench.do(log_commands.Delete("n", "a"))
+    assert Recall(TOKEN) in ann.heard

@@ -235,3 +235,45 @@ def test_reference_without_parts_is_not_put_back() -> None:
     with pytest.raises(OutcomeUnknown, match="was not put"):
         queue.put_back(1, (item_ref_of(bytes(16)),), (None,))
     assert queue.qsize() == 0
+
+
+def test_only_the_getter_of_an_item_reads_or_confirms_it() -> None:
+    bench = bench_of(3)
+    ann, bob = (bench.open().attach("Queue", "q", 0, False) for _ in range(2))
+    item_ref = send(ann, 1)
+    with pytest.raises(LockLost):
+        ann.part(item_ref, 0)
+    ann.put(True, item_ref)
+    bob.get(False)
+    with pytest.raises(LockLost):
+        ann.arrived(item_ref)
+    assert bob.part(item_ref, 0) == b"0 of " + item_ref
+
+
+def test_parts_end_with_their_session_after_a_restore() -> None:
+    bench = bench_of(3)
+    queue = bench.open().attach("Queue", "q", 0, False)
+    send(queue, 1)
+    bench.machine = Machine.restore([bench.machine.dump()])
+    check(bench.machine)
+    queue.client.close()
+    assert bench.object("q") is None
+
+
+def test_queue_that_redelivers_drops_the_copy_of_an_item_that_is_put_back() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = bench.open().attach("Queue", "q", 0, True)
+    queue.put(True, item_ref := send(queue, 1))
+    queue.arrived(queue.get(False, 1))
+    queue.put_back(1, (send(queue, 2),), (None,))
+    assert list(bench.object("q").contents.large_items) == [item_ref]
+
+
+def test_item_that_returns_after_an_immediate_shutdown_leaves_no_parts() -> None:
+    bench = bench_of(3)
+    queue = bench.open().attach("Queue", "q", 0, False)
+    queue.put(True, item_ref := send(queue, 1))
+    queue.get(False)
+    queue.shutdown(True)
+    queue.give_up(item_ref)
+    assert not bench.object("q").contents.large_items

@@ -144,3 +144,23 @@ def test_reset_after_the_upgrade_discards_the_rows_of_that_version(bench: Bench,
 def test_reset_is_recorded_as_the_first_event(bench: Bench, cart: Handle) -> None:
     cart.reset()
     assert tags(bench) == [Tag.CLASS, Tag.RESET]
+
+
+def test_object_with_a_journal_outlasts_its_attachments(bench: Bench, cart: Handle) -> None:
+    call(cart)
+    cart.client.close()
+    assert tags(bench) == [Tag.CLASS, Tag.TIME, Tag.CALL, Tag.GONE, Tag.LEFT]
+
+
+def test_journal_begins_with_the_calls_that_waited_at_guards(bench: Bench, cart: Handle) -> None:
+    pending = cart.parked("look", "total", b"")
+    (waiter,) = bench.object("cart").waiting
+    waiter.amend(("total", b""))  # as a replica of that version has stored it
+    with pytest.raises(OutcomeUnknown):
+        pending.withdraw()
+    assert tags(bench) == [Tag.WAITING, Tag.CLASS, Tag.GONE]
+
+
+def test_state_of_that_version_is_loaded_without_a_digest(bench: Bench, cart: Handle) -> None:
+    bench.object("cart").load((2, False, (), None, "", ()))
+    assert bench.object("cart").written_by == (2, "")

@@ -223,3 +223,34 @@ def test_lock_matches_model(steps: list[tuple[str, int, int]], reentrant: bool) 
         assert state == (None if holder is None else (handles[holder[0]].client.id, holder[1]))
         assert lock.count == depth
         assert [(w.session, w.thread) for w in lock.waiting] == [(handles[c].client.id, t) for c, t in line]
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock"])
+@pytest.mark.parametrize("is_held_again", [False, True])
+def test_undo_of_an_acquire_whose_hold_has_ended_changes_nothing(ann: Client, kind: str, is_held_again: bool) -> None:
+    lock = ann.attach(kind, "a")
+    lock.acquire(True, 1)
+    acquiring = ann.last
+    lock.release(*((None, 1) if kind == "RLock" else (None,)))
+    if is_held_again:
+        lock.acquire(True, 2)
+    before = ann.bench.object("a").dump()
+    with pytest.raises(RuntimeError, match="withdrawn"):
+        ann.withdraw(acquiring, undo=True)
+    assert ann.bench.object("a").dump() == before
+    assert (ann.bench.object("a").hold_id() is not None) == is_held_again
+
+
+def test_undo_of_a_failed_acquire_leaves_the_rlock_to_the_other_thread(ann: Client) -> None:
+    rlock = ann.attach("RLock", "a")
+    fence, _ = rlock.acquire(True, 1)
+    assert rlock.acquire(False, 2) is False
+    with pytest.raises(RuntimeError, match="withdrawn"):
+        ann.withdraw(ann.last, undo=True)
+    assert rlock.holder() == (ann.id, 1, fence, 1)
+
+
+def test_acquire_of_an_rlock_is_not_answered_early_as_a_release(ann: Client) -> None:
+    """The first fence equals True, the first argument of an acquire."""
+    assert ann.attach("RLock", "a").acquire(True, 7) == (1, 1)
+    assert ann.bench.object("a").predict_answer(ann.id, "acquire", (True, 7)) is None

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LimitExceeded, LockLost
-from dthreading.wire.messages import Close, Withdraw
+from dthreading.wire.messages import Call, Close, Withdraw
 from replicas.machine.core import Machine
 from replicas.objects.kinds import read_write_lock
 from tests.replicas.machine.harness import Handle, client_of
@@ -139,3 +139,9 @@ def test_lock_without_attachments_lasts_as_long_as_its_holds() -> None:
     assert ann.bench.object("x").holders() == (ann.id,)
     ann.close()
     assert ann.bench.object("x") is None
+
+
+def test_leader_does_not_delay_an_acquire_of_a_free_lock() -> None:
+    lock, _ = locks_of_two_sessions()
+    call = Call(lock.client.id, 0, 1, lock.number, "acquire", (True, 1, READS), False)
+    assert not lock.client.bench.machine.would_park(call)

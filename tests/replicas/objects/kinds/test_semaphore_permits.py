@@ -211,3 +211,10 @@ def test_permits_that_were_taken_before_it_became_a_counter_do_not_return(ann: C
     assert not ann.bench.object("s").holders()
     ann.close()
     assert bobs.value() == 2
+
+
+def test_request_waits_at_a_bounded_semaphore_that_is_paused(ann: Client) -> None:
+    (semaphore,) = attach(2, ann, kind="BoundedSemaphore")
+    semaphore.resize(0)
+    assert wait(semaphore, 2).waits
+    assert ann.bench.object("s").hold_id() is None, "no holder blocks it"

@@ -11,7 +11,7 @@ from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.kinds.transactions import APPEND, EXPECT, FINISH, INCREMENT, PUT, SET, pack_numbers
-from dthreading.wire.limits import KEY_BYTES_MAX
+from dthreading.wire.limits import DELAY_US_MAX, KEY_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
 from dthreading.wire.versions import FAIR_TRANSACTIONS_SINCE, MACHINE_VERSION, TRANSACTIONS_SINCE
 from replicas.machine.core import Machine
@@ -96,6 +96,8 @@ def test_invalid_arguments_are_refused(objects):
     for handles in b"", b"odd", pack_numbers([1, 1]), pack_numbers([2]), pack_numbers([1, lock.number]):
         with pytest.raises(ValueError, match="invalid"):
             objects.data.transact(handles, pack([WRITE]), b"", False, 0)
+    with pytest.raises(ValueError, match="invalid"):
+        objects.log.transact(pack_numbers([1]), pack([WRITE]), b"", False, 0)
     for packed in b"", b"\xc1", pack(5):
         with pytest.raises(ValueError, match="invalid"):
             objects.data.transact(pack_numbers([1]), packed, b"", False, 0)
@@ -339,3 +341,31 @@ def test_error_other_than_a_type_error_has_no_version_among_its_details(objects)
         objects.transact((DATA, APPEND, b"x"))
     _code, _message, details = objects.client.heard[-1].value
     assert details == ()
+
+
+def test_longest_time_to_live_and_delay_are_accepted():
+    assert Objects(MACHINE_VERSION).transact(increment(DELAY_US_MAX), (OUT, PUT, b"item", None, DELAY_US_MAX)) is True
+
+
+def test_transaction_of_the_greatest_size_is_accepted(objects):
+    limits = Limits(machine_version=TRANSACTIONS_SINCE, item_bytes_max=len(pack([WRITE])))
+    objects.bench.machine.set_limits(limits.to_settings())
+    assert objects.transact(WRITE) is True
+
+
+def test_difference_of_the_greatest_size_is_answered(objects, monkeypatch):
+    monkeypatch.setattr("replicas.objects.kinds.transactions.ITEM_BYTES_MAX", len(b"value"))
+    objects.transact(WRITE)
+    assert objects.transact((DATA, EXPECT, b"key", b"x")) == (verbs.DIFFERS, ((0, b"value"),))
+
+
+def test_step_is_not_refused_for_a_value_that_a_busy_container_may_still_change(objects):
+    objects.transact((DATA, SET, b"count", b"no number", None))
+    objects.data.whole_turn(1000, 0)
+    assert objects.transact(increment(None), PUT_OUT) == (verbs.WAIT_AT, DATA)
+
+
+def test_steps_bring_the_next_snapshot_closer(objects):
+    before = objects.bench.machine.elements
+    objects.transact(WRITE, PUT_OUT)
+    assert objects.bench.machine.elements - before == 2

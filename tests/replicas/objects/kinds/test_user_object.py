@@ -16,6 +16,7 @@ from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
 from dthreading.wire.versions import (
     EQUAL_ARGUMENTS_SINCE,
+    FORMER_CLASSES_SINCE,
     GUARD_TIMEOUTS_SINCE,
     MACHINE_VERSION,
     REVISED_SINCE,
@@ -252,6 +253,8 @@ def test_claim_shows_its_last_successful_taker_also_after_a_restore(bench: Bench
     for label, answer in ("ann", pack_value(1)), ("bob", pack_value(None)), ("cid", ("ValueError", (), "", 0)):
         pending = bench.open(label).attach("Object", "cart", CLAIM, b"").parked("call", "take", b"")
         ran(bench, step(CallOutcome.ANSWERED, pending, answer), due_ms=5_000)
+    pending = bench.open("dan").attach("Object", "cart", CLAIM, b"").parked("call", "other", b"")
+    ran(bench, step(CallOutcome.ANSWERED, pending, pack_value(1)), due_ms=5_000)
     summary = Machine.restore([bench.machine.dump()]).find("n", "cart").summary()
     assert (summary["taken_by"], summary["taken_until"]) == ("ann", 5)
     ran(bench, due_ms=None)
@@ -289,7 +292,8 @@ def test_error_of_a_timer_is_no_failure_to_load(bench: Bench, cart: Handle) -> N
 
 def test_restored_tables_count_for_the_total_quota(bench: Bench, cart: Handle) -> None:
     ran(bench, change=change((0, 0, b"state"), tables={1: {0: bytes(1000)}}))
-    assert Machine.restore([bench.machine.dump()]).registry.total.bytes == bench.machine.registry.total.bytes > 1000
+    assert Machine.restore([bench.machine.dump()]).registry.total.bytes == bench.machine.registry.total.bytes
+    assert bench.object("cart").footprint > type(bench.object("cart")).footprint + 1000
 
 
 @pytest.mark.parametrize(("who", "leader"), [("42", 42), ("", None)])
@@ -305,8 +309,11 @@ def test_worker_is_told_of_a_withdrawn_call(bench: Bench, cart: Handle) -> None:
     assert (bench.object("cart"), Tag.GONE, (cart.client.id, *pending.call)) in bench.last.news
 
 
-def test_new_class_clears_the_error_of_the_former(bench: Bench, cart: Handle) -> None:
-    call(cart)
+@pytest.mark.parametrize("version", [FORMER_CLASSES_SINCE, MACHINE_VERSION])
+def test_new_class_clears_the_error_of_the_former(version: int) -> None:
+    bench = bench_of(version)
+    bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
+    call(bench.open().attach("Object", "cart", CLASS, b""))
     ran(bench, change=change((0, 0, b"state")), last_error="its timer failed")
     bench.do(Define("n", 3, Program(CLASS, ()).encode(), replaces=False))
     assert not bench.object("cart").has_failed_to_load
@@ -414,3 +421,22 @@ def test_served_class_may_run_an_object_of_a_later_version_only_after_a_reset(be
     assert not bench.object("cart").may_stay_with_served_class
     cart.reset_as(3)
     assert bench.object("cart").may_stay_with_served_class
+
+
+def test_worker_gets_the_former_class_that_has_written_the_state(bench: Bench, cart: Handle) -> None:
+    former = definition(1)
+    bench.machine.classes.load(former_namespace("n", former.writer), former.version, former.data)
+    ran(bench, change=pack(Change(former.writer, False, [(0, 0, b"state")], {})))
+    assert bench.object("cart").for_worker().writer == former.data
+
+
+def test_class_without_a_left_method_records_no_callers(bench: Bench, cart: Handle) -> None:
+    ran(bench, step(CallOutcome.ANSWERED, call(cart)))
+    assert not bench.object("cart").holders()
+
+
+def test_object_that_is_as_it_was_made_stays_fresh_in_older_logs() -> None:
+    bench = bench_of(REVISED_SINCE - 1)
+    bench.open().attach("Object", "cart", CLAIM, b"")
+    ran(bench, change=pack(Change((1, ""), True, [(0, 0, b"state")], {})))
+    assert bench.object("cart").is_initial()

@@ -16,7 +16,7 @@ from dthreading.wire.kinds.containers import (
     unpack_strings,
 )
 from dthreading.wire.kinds.item_refs import item_ref_of
-from dthreading.wire.limits import KEY_BYTES_MAX
+from dthreading.wire.limits import DELAY_US_MAX, KEY_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
@@ -25,6 +25,7 @@ from replicas.objects.kinds.containers.entries import ENTRY_BYTES
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
 from tests.replicas.machine.random_log import check
+from tests.replicas.machine.restored_twin import different_fields
 from tests.replicas.objects.kinds.containers.test_entries import at, pairs
 
 ITEM_REF = item_ref_of(bytes(16))
@@ -321,6 +322,9 @@ def test_key_of_the_greatest_length_is_accepted(mapping: Handle) -> None:
     key = b"k" * KEY_BYTES_MAX
     mapping.store(key, b"value", None)
     assert mapping.entry(key, True)[1] == b"value"
+    mapping.update(pairs(key), False)
+    with pytest.raises(LimitExceeded, match="KEY_BYTES_MAX"):
+        mapping.update(pairs(key, key + b"k"), False)
 
 
 def test_empty_container_without_attachments_keeps_the_parts_that_a_session_is_sending(ann: Client) -> None:
@@ -339,6 +343,8 @@ def test_full_mapping_accepts_the_removal_of_missing_keys_but_no_empty_value(
     assert mapping.discard(pack_strings([b"missing", b""]), None)
     with pytest.raises(LimitExceeded):
         mapping.update(pack_strings([b"missing", b""]), False)
+    with pytest.raises(LimitExceeded):
+        mapping.revise(pairs(b"missing"), None)
 
 
 def test_wait_that_has_ended_leaves_no_record_of_its_key(bench: Bench, mapping: Handle) -> None:
@@ -379,3 +385,54 @@ def test_discard_takes_a_staged_batch(mapping: Handle) -> None:
     mapping.stage(ITEM_REF, 0, pack_strings([b"b", b""]))
     assert mapping.discard(ITEM_REF, None)
     assert values_in(mapping) == b"ac"
+
+
+def test_splice_takes_a_staged_batch(sequence: Handle) -> None:
+    sequence.stage(ITEM_REF, 0, pack_strings([b"x"]))
+    assert sequence.splice(1, 2, ITEM_REF, None)
+    assert values_in(sequence) == b"axc"
+
+
+@pytest.mark.parametrize("ttl_us", [0, DELAY_US_MAX])
+def test_shortest_and_longest_time_to_live_are_accepted(mapping: Handle, ttl_us: int) -> None:
+    assert mapping.touch(b"a", ttl_us)
+
+
+def test_append_wakes_a_waiter_for_the_sequence(sequence: Handle) -> None:
+    waiting = sequence.parked("changed", None, version_of(sequence), 1)
+    sequence.update(pack_strings([b"d"]), False)
+    assert waiting.outcome() is True
+
+
+@pytest.mark.parametrize(("with_values", "value"), [(True, b"a"), (False, b"")])
+def test_page_has_values_up_to_the_greatest_size_if_they_are_asked_for(
+    mapping: Handle, monkeypatch: pytest.MonkeyPatch, with_values: bool, value: bytes
+) -> None:
+    monkeypatch.setattr(pages, "ITEM_BYTES_MAX", 1)
+    assert unpack_strings(mapping.rows(0, 1, 0, with_values)[2], 2) == [b"a", value]
+
+
+def test_large_clear_removes_the_times_to_live(bench: Bench, mapping: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batches, "AT_ONCE", 2)
+    mapping.touch(b"a", 10)
+    mapping.cut(None, None)
+    for now_us in 0, 10:
+        at(bench, now_us)
+    assert mapping.size() == 0
+
+
+def test_empty_initial_content_does_not_keep_a_container(bench: Bench, ann: Client) -> None:
+    ann.attach("Dict", "x", (pairs(),)).detach()
+    assert bench.object("x") is None
+
+
+def test_container_keeps_no_copy_of_its_initial_content(bench: Bench, mapping: Handle) -> None:
+    assert not different_fields(bench.machine, Machine.restore([bench.machine.dump()]))
+
+
+def test_parts_end_with_their_session_although_that_has_dropped_others(bench: Bench, mapping: Handle) -> None:
+    for item_ref in ITEM_REF, item_ref_of(b"1" * 16):
+        mapping.stage(item_ref, 0, b"part")
+    mapping.unstage(ITEM_REF)
+    mapping.client.close()
+    assert not bench.object("x").staged

@@ -13,6 +13,7 @@ import pytest
 from dthreading.errors import ObjectGone
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.kinds.transactions import APPEND, SET, WAIT_AT, pack_numbers
 from dthreading.wire.versions import FAIR_TRANSACTIONS_SINCE
 from replicas.machine import alarms, log_commands
@@ -255,3 +256,27 @@ def test_turn_overtakes_a_deferred_call_only_in_earlier_version(version: int) ->
     program.call("a", "store", b"key", b"x", None)
     program.call("a", "end_turn", None)
     assert program.call("a", "whole_turn", 1000, 0).waits == (version == FAIR_TRANSACTIONS_SINCE)
+
+
+def test_waiting_transaction_holds_back_a_staged_batch() -> None:
+    _, program, _ = behind_turn()
+    program.call("a", "stage", item_ref := item_ref_of(bytes(16)), 0, batch(5))
+    assert program.call("a", "update", item_ref, False).waits
+
+
+def test_slice_with_a_step_of_zero_is_refused_beside_a_waiting_transaction() -> None:
+    _, program, _ = behind_turn()
+    with pytest.raises(ValueError, match="step 0"):
+        program.call("c", "thin", None, None, 0, None)
+
+
+def test_transaction_counts_for_the_container_that_was_called_although_another_has_checked_it() -> None:
+    bench = bench_of(FAIR_TRANSACTIONS_SINCE)
+    program = Program(bench)
+    for name in "ab":
+        program.call(name, "whole_turn", 1000, 0)
+    program.transact("ab")
+    program.call("b", "end_turn", None)
+    tick(bench)
+    bench.do(log_commands.Move("n", "a", "other"))
+    assert {name: usage.waiters for name, usage in bench.machine.registry.usages.items()} == {"n": 0, "other": 1}

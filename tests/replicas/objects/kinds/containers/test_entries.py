@@ -63,6 +63,7 @@ def test_expired_entries_are_invisible_while_they_are_removed_in_parts(
     assert bench.object("x").order.size == 9
     assert (shared.size(), shared.entry(b"9", True), shared.touch(b"9", 10)) == (1, None, False)
     assert shared.remove(b"9", True, None) is None
+    assert not bench.object("x").entries_after(None, b"lasting", 9)
     assert shared.store(b"9", b"again", 0)[0]
     assert decode_item(shared.increment(b"8", encode_item(1), None)) == 1
     rows, last = shared.parked("rows", None, None, 0, False), shared.parked("entry", -1, False)
@@ -81,6 +82,7 @@ def test_expired_entries_are_invisible_while_they_are_removed_in_parts(
         b"m\xc1",
         b"m\xd4\x09\x00",
         b"p\x80",
+        b"\x01",
         *map(encode_item, ("1", None, True, [1], 1 << 600, float("nan"))),
     ],
 )

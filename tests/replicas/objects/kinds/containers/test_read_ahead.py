@@ -33,3 +33,8 @@ def test_number_of_entries_is_limited(key, most, count):
 def test_size_of_the_answer_is_limited():
     mapping = filled([b"a", b"b", b"c", b"d"], bytes(READ_AHEAD_BYTES_MAX // 3))
     assert len(mapping.entries_after(b"a", 9)) == 2
+
+
+def test_sequence_has_no_entries_to_read_ahead():
+    sequence = bench_of(READ_AHEAD_SINCE).open().attach("List", "l", (pack_strings([b"a", b"b"]),))
+    assert sequence.entries_after(sequence.entry(0, False)[0], 9) == ()

@@ -46,7 +46,7 @@ def test_turn_for_a_key_passes_to_one_rival_in_order(served_version: int, ending
 def test_turn_for_the_whole_defers_other_writes_but_no_reads(served_version: int, ending: str) -> None:
     bench = bench_of(served_version)
     sorter, writer = (bench.open().attach("List", "x") for _ in range(2))
-    sorter.whole_turn(1000, 1)
+    assert sorter.whole_turn(1000, 1) is True
     append = writer.parked("update", pack_strings([b"last"]), False)
     writer.end_turn(None)
     tick(bench, 1000 // TICK_MS + 2)
@@ -179,3 +179,26 @@ def test_restored_container_knows_the_sessions_whose_end_concerns_it(served_vers
     sender.stage(item_ref_of(bytes(16)), 0, b"part")
     rewriter.whole_turn(1000, 1)
     assert Machine.restore([bench.machine.dump()]).find("n", "x").holders() == (sender.client.id, rewriter.client.id)
+
+
+def test_turn_for_the_whole_ends_when_an_entry_expires(served_version: int) -> None:
+    """The version has changed, so the write of its holder would fail."""
+    bench = bench_of(served_version)
+    shared = bench.open().attach("Dict", "x")
+    shared.store_for(b"brief", 10, b"value", None)
+    shared.whole_turn(1000, 1)
+    waiting = shared.parked("store", b"key", b"value", None)
+    for now_us in 0, 10:
+        at(bench, now_us)
+    assert not waiting.waits
+
+
+def test_turn_is_not_shortened_by_other_timed_work(served_version: int) -> None:
+    bench = bench_of(served_version)
+    shared = bench.open().attach("Dict", "x")
+    shared.key_turn(b"key", 1)
+    rival = shared.parked("key_turn", b"key", 2)
+    for now_us in range(KEY_TURN_TICKS + 1):
+        shared.store_for(b"brief", 10, b"value", None)
+        at(bench, now_us)
+    assert rival.waits

@@ -238,3 +238,7 @@ def test_batches_that_fall_due_together_share_the_work_of_one_entry(
     for expected in "abcd", "efgh", "i":
         advance(bench, 10)
         assert take(jobs) == expected
+
+
+def test_longest_delay_is_accepted(served_version: int) -> None:
+    assert put(bench_of(served_version).open().attach("Queue", "q", 0, False), "a", DELAY_US_MAX) == (1, "")

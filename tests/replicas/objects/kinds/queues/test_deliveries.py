@@ -208,7 +208,7 @@ def test_returned_items_go_to_waiting_getters_in_the_order_of_their_first_delive
 def test_task_done_of_another_thread_ends_an_unacknowledged_delivery(ann: Client, redeliver: bool) -> None:
     queue = queue_of(ann, 0, redeliver)
     put(queue, "a")
-    queue.get(False, 1)
+    queue.get(False, 1, call_slot=0)
     queue.task_done(2)
     assert ann.bench.object("q").is_initial()
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import LimitExceeded, ObjectMismatch, ShutDown
+from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -15,10 +16,12 @@ from dthreading.wire.messages import Lifetime
 from dthreading.wire.versions import FAILURES_SINCE, MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.clock import WORK_AT_ONCE, Time
+from replicas.objects.machine_limits import Limits
 from replicas.replica.admin.operator_commands import plan_delete
 from tests.replicas.machine.harness import Bench, Handle, bench_of
 from tests.replicas.machine.random_log import check
 from tests.replicas.objects.kinds.queues.test_queue_batches import BLOCK, THREAD, batch, put
+from tests.replicas.objects.test_resizable_arguments import attach
 
 WALL_US = 1_700_000_000_000_000
 
@@ -214,6 +217,7 @@ def test_long_retries_share_the_items_and_count_only_those_that_moved(taken: int
     read_clock(bench)
     assert [retry.outcome() for retry in retries] == [5 - taken, 3]
     assert queue.qsize() == 8 - taken
+    assert not bench.machine.clock.alarms.due
 
 
 def test_retry_is_refused_after_a_shutdown() -> None:
@@ -401,3 +405,56 @@ def test_snapshot_keeps_the_kind_and_options_of_the_queue_in_which_items_have_fa
     fail_many(bench, 1)
     restored = Machine.restore([bench.machine.dump()])
     assert restored.find("n", "q.failed").contents.origin == ("Queue", (0, False, 1))
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_long_retry_goes_on_at_each_reading_of_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.machine.alarms.WORK_AT_ONCE", 2)
+    bench = bench_of(MACHINE_VERSION)
+    queue = fail_many(bench, 6)
+    read_clock(bench)
+    retry = queue.parked("retry_failed", -1)
+    for _ in range(2):
+        read_clock(bench)
+    assert retry.outcome() == 6
+
+
+def test_failed_item_that_goes_to_a_waiting_getter_leaves_no_record() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    waiting = bench.open().attach("Queue", "q.failed", 0, False).parked("get", True)
+    fail_many(bench, 1)
+    assert (waiting.outcome(), bench.object("q.failed").contents.history.failures) == (b"0", {})
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_failed_items_of_a_temporary_queue_are_temporary_unless_their_queue_exists(exists: bool) -> None:
+    bench = bench_of(MACHINE_VERSION)
+    if exists:
+        bench.open().attach("Queue", "x.failed", 0, False)
+    queue = attach(bench.open(), TEMPORARY, "Queue", 0, False, 1)
+    put(queue, "a")
+    queue.get_many(False, THREAD, 1, BLOCK)
+    queue.fail_block(BLOCK, 0, "why")
+    assert bench.object("x.failed").is_temporary == (not exists)
+
+
+def test_private_queue_with_a_limit_of_deliveries_is_dropped_with_its_items() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    queue = bench.open().attach("Queue", "q", 0, False, 1, lifetime=Lifetime.PRIVATE)
+    put(queue, "a")
+    queue.detach()
+    assert bench.object("q") is None
+
+
+def test_queue_without_a_limit_of_deliveries_reserves_no_name() -> None:
+    client = bench_of(MACHINE_VERSION).open()
+    client.attach("Queue", "q", 0, False)
+    assert client.attach("Lock", "q.failed").locked() is False
+
+
+def test_objects_whose_names_conflicted_before_an_upgrade_remain_usable() -> None:
+    bench = bench_of(FAILURES_SINCE - 1)
+    for version in FAILURES_SINCE - 1, FAILURES_SINCE:
+        bench.machine.set_limits(Limits(machine_version=version).to_settings())
+        assert bench.open().attach("Lock", "q.failed").locked() is False
+        assert bench.open().attach("Queue", "q", 0, False, 1).qsize() == 0

@@ -9,7 +9,7 @@ import pytest
 
 from dthreading.errors import ShutDown
 from dthreading.wire.handles import EDITS
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import FAILURES_SINCE, MACHINE_VERSION
 from replicas.objects.kinds.queues.getters import Getters
 from tests.replicas.machine.harness import bench_of
 from tests.replicas.objects.test_resizable_arguments import attach
@@ -74,3 +74,19 @@ def test_getter_inside_block_is_refused_at_a_shutdown_although_another_block_has
     queue.shutdown(False)
     with pytest.raises(ShutDown):
         inside.outcome()
+
+
+@pytest.mark.parametrize("version", [FAILURES_SINCE, MACHINE_VERSION])
+def test_getter_waits_for_an_open_block_until_the_shutdown_is_immediate(version: int) -> None:
+    """Its own session, of release 0.3.0, has a task but no block."""
+    bench = bench_of(version)
+    worker, other = (bench.open().attach("Queue", "x", 0, False) for _ in range(2))
+    for _ in range(2):
+        worker.put(False, b"job")
+    worker.get_many(False, 1, 1, 1)
+    other.get(False)
+    other.shutdown(False)
+    waiting = other.parked("get", True)
+    other.shutdown(True)
+    with pytest.raises(ShutDown):
+        waiting.outcome()

@@ -133,3 +133,7 @@ def test_only_eligible_items_are_promoted() -> None:
     ready.add_to_tail(entries)
     assert ready.promote(9, lambda entry: entry.serial == 2)
     assert ready.peek(9) == entries[::-1]
+
+
+def test_sorted_insertion_counts_as_more_work() -> None:
+    assert ReadyItems(Sorted()).items_for(2 * SORTED_WEIGHT) == 2

@@ -36,6 +36,8 @@ def bench() -> Bench:
         ("Queue", ("get_many", False, THREAD, 0, 0), LimitExceeded),
         ("Queue", ("get_many", False, THREAD, BATCH_ITEMS_MAX + 1, 0), LimitExceeded),
         ("SimpleQueue", ("get_many", False, THREAD, 1, BLOCK), TypeError),
+        ("Queue", ("get_first", pack_numbers([1]), False, THREAD, 0, False), ValueError),
+        ("Queue", ("tasks_done", THREAD, 0, 0), ValueError),
         ("Queue", ("add_part", b"no reference", 0, b"part"), ValueError),
         ("Queue", ("add_part", ITEM_REF, 1, b"part"), OutcomeUnknown),
     ],

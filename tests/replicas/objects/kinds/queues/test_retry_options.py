@@ -106,7 +106,14 @@ def fail_one(queue: Handle) -> None:
 
 @pytest.mark.parametrize(
     ("version", "flags", "given", "expected"),
-    [(6, BY_NAME, (), (1, 2.0)), (6, EDITS, (), ()), (6, EDITS, (4,), (4,)), (5, BY_NAME, (), ())],
+    [
+        (6, BY_NAME, (), (1, 2.0)),
+        (6, EDITS, (), ()),
+        (6, BY_NAME - left_out(2), (), ()),
+        (6, EDITS, (4,), (4,)),
+        (6, BY_NAME, (4,), (4,)),
+        (5, BY_NAME, (), ()),
+    ],
 )
 def test_retry_restores_the_options_that_are_left_out(version, flags, given, expected) -> None:
     deployment = Deployment(version)
@@ -271,3 +278,21 @@ def test_retry_restores_no_options_for_items_that_were_only_put_among_the_failed
     deployment.bench.open().attach("Queue", "x.failed", 0, False).put(False, b"job")
     assert deployment.open("script", flags=BY_NAME).retry_failed(-1) == 1
     assert deployment.in_force == ()
+
+
+def test_retry_does_not_restore_maxsize() -> None:
+    deployment = Deployment()
+    worker = deployment.bench.open().attach("Queue", "x", 5, False, 1)
+    fail_one(worker)
+    worker.client.close()
+    assert deployment.open("script", flags=BY_NAME).retry_failed(-1) == 1
+    assert deployment.bench.object("x").arguments == (0, False, 1)
+
+
+def test_queue_in_quarantine_keeps_them() -> None:
+    deployment = Deployment()
+    deployment.open("old", 3)
+    bench = deployment.bench
+    bench.mark_broken("x")
+    bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, 5), 0, True))
+    assert deployment.in_force == (3,)

@@ -119,13 +119,18 @@ def test_large_priorities_are_split_over_rows_of_limited_size(monkeypatch: pytes
     assert b"".join(jobs.get(False) for _ in range(6)) == b"abcdef"
 
 
-@pytest.mark.parametrize("filled_by", ["extend", "reinsert", "snapshot"])
+@pytest.mark.parametrize("filled_by", ["append", "extend", "reinsert", "snapshot"])
 def test_returned_entry_keeps_its_place_among_equal_priorities_in_a_packed_block(
     filled_by: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sorted_store, "BLOCK_MAX", 8)
     store, entries = Sorted(), [QueueEntry(0, serial, b"item") for serial in range(1, 31)]
-    (store.reinsert if filled_by == "reinsert" else store.extend)(entries[:13] + entries[14:])
+    others = entries[:13] + entries[14:]
+    if filled_by == "append":
+        for entry in others:
+            store.append(entry)
+    else:
+        (store.reinsert if filled_by == "reinsert" else store.extend)(others)
     if filled_by == "snapshot":
         store = from_runs(store)
     store.reinsert([entries[13]])
