@@ -92,3 +92,17 @@ def test_connection_that_gets_another_session_forgets_its_first_and_the_handles_
     table.link(7).new_handles.add(Attach(1, 1, "test", "x", "Lock", (), 0, True))
     table.bind(7, 2)
     assert (table.sessions, table.link(7).new_handles.attaches) == ((2,), {})
+
+
+def test_session_that_is_bound_to_its_connection_again_has_no_former_one() -> None:
+    """Otherwise a copy of its `Resume` would end that connection."""
+    table = ClientTable()
+    assert [table.bind(1, 7), table.bind(1, 7)] == [None, None]
+
+
+def test_table_is_empty_only_without_connections_and_commands() -> None:
+    table = ClientTable()
+    assert table.is_empty
+    table.add(b"call", 1)
+    table.remove_connection(1)
+    assert not table.is_empty

@@ -351,3 +351,45 @@ def test_release_gets_no_early_reply_from_a_leader_that_does_not_serve_yet() -> 
     two.held = set()
     two.deliver_all()
     assert two.heard(BOB, two.call_slots) == [DONE]
+
+
+def test_final_reply_is_due_after_its_delay() -> None:
+    two, _ = handed_on()
+    two.core.tick(two.now_ms + LATE_MS - 1)
+    two.deliver_all()
+    assert not two.core.due
+    two.core.tick(two.now_ms + LATE_MS)
+    assert two.core.due
+
+
+def test_release_of_a_client_that_has_gone_hands_the_lock_on() -> None:
+    two = Two()
+    two.call(BOB, "acquire", True, 1)
+    two.pass_ms(HOLD_MS, step_ms=1)
+    two.held = {Accept}
+    assert two.release() == [EARLY]
+    two.core.client_gone(ANN)
+    two.held = set()
+    two.deliver_all()
+    assert (two.replies(BOB)[-1].value, two.core.clients.connections) == (two.fence + 1, (BOB,))
+
+
+def test_replica_is_due_while_a_query_waits_for_a_release() -> None:
+    """The end of the wait may cause no other work."""
+    two = Two()
+    two.release()
+    two.isolate(two.leader_id)
+    two.send(two.leader_id, 9, wire.Query(1, "locks", ()))
+    assert two.core.due
+
+
+def test_former_leader_sleeps_although_it_was_holding_a_release() -> None:
+    two = Two()
+    two.release()
+    two.isolate(two.leader_id)
+    two.core.paxos.hand_over()
+    two.core.check_leader()
+    two.deliver_all()
+    assert not two.core.paxos.leads
+    assert two.core.wake_ms == two.core.paxos.wake_ms
+    assert not two.core.due, "the release is left to the next leader"

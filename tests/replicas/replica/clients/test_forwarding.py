@@ -9,6 +9,8 @@ import random
 import pytest
 
 from dthreading.wire.limits import FRAME_BYTES_MAX
+from dthreading.wire.messages import Close
+from replicas.paxos.messages import Accepted
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.forwarding import FORWARD_BODIES_MAX, FORWARD_BYTES_MAX, RETRY_MS, Forwarding, Streams
 from replicas.replica.peer_messages import Forward, Missed, codec
@@ -166,3 +168,29 @@ def test_follower_drops_a_command_that_was_forwarded_to_it() -> None:
     follower = group.replicas[other_than(leader)]
     follower.on_peer_message(leader, Forward(1, 0, (b"a command",)))
     assert not follower.due
+
+
+def test_time_without_commands_does_not_count_as_a_stall() -> None:
+    client_table, forwarding = passing([])
+    forwarding.retry(5 * RETRY_MS)
+    client_table.add(b"one", 1)
+    forwarding.add(b"one")
+    forwarding.retry(6 * RETRY_MS)
+    assert forwarding.take() == [Forward(1, 0, (b"one",))]
+    forwarding.retry(7 * RETRY_MS - 1)
+    assert not forwarding.unsent
+
+
+@pytest.mark.parametrize("was_follower", [False, True])
+def test_leader_has_nothing_to_forward(was_follower: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its own commands may be pending for long, or may date from before its election."""
+    monkeypatch.setattr("replicas.replica.clients.forwarding.RETRY_MS", 20)
+    group = Group()
+    replica = group.replicas[1]
+    if not was_follower:
+        group.leader()
+        group.held = {Accepted}
+    replica.submit_own(Close(999))
+    assert group.leader() == 1
+    group.pass_ms(100)
+    assert not replica.due

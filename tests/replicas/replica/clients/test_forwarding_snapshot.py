@@ -17,5 +17,7 @@ def test_skipped_command_is_forwarded_again_although_others_progress(is_applied_
     forwarding.pop_applied(b"new", RETRY_MS - 1)
     if is_applied_later:
         forwarding.pop_applied(b"old", RETRY_MS - 1)
+    forwarding.retry(RETRY_MS - 1)
+    assert not forwarding.unsent, "the log may yet bring it"
     forwarding.retry(RETRY_MS)
     assert [forward.bodies for forward in forwarding.take()] == ([] if is_applied_later else [(b"old",)])

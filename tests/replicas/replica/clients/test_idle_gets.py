@@ -16,7 +16,7 @@ from replicas.machine.log_commands import Delete
 from replicas.paxos.messages import Accept
 from replicas.replica import core
 from replicas.replica.clients.early_releases import HOLD_MS
-from replicas.replica.clients.idle_gets import GET_HOLD_MS
+from replicas.replica.clients.idle_gets import GET_HOLD_MS, TaskEnds
 from tests.replicas.replica.harness import Group
 
 WORKER, PRODUCER = 7, 8
@@ -306,3 +306,22 @@ def test_get_on_a_handle_that_is_no_queue_is_refused_at_once(is_attached: bool) 
     if is_attached:
         jobs.send(jobs.at, WORKER, wire.Attach(jobs.sessions[WORKER], 2, "test", "y", "Lock", (), 0, True))
     assert jobs.status(WORKER, jobs.call(WORKER, GET, handle=2)) == Status.ERROR
+
+
+def test_get_is_held_in_a_call_slot_that_has_nothing_to_acknowledge() -> None:
+    jobs = Jobs()
+    refused = jobs.call(WORKER, ("get", False, THREAD))
+    jobs.call(WORKER, GET, call_slot=refused.call_slot)
+    assert jobs.unlogged == 1
+
+
+@pytest.mark.parametrize(
+    ("handle", "thread", "is_followed"), [(1, THREAD, True), (2, THREAD, False), (1, THREAD + 1, False)]
+)
+def test_end_of_one_of_several_workers_is_followed_only_by_its_own_get(
+    handle: int, thread: int, is_followed: bool
+) -> None:
+    ends = TaskEnds()
+    ends.without_get = 2
+    end = wire.Call(1, 1, 1, 1, "task_done", (THREAD, 0), False)
+    assert ends.is_followed_by(end, wire.Call(1, 2, 1, handle, "get", (True, thread), False)) == is_followed

@@ -9,8 +9,9 @@ import pytest
 
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.transactions import FINISH, PUT
-from dthreading.wire.messages import Resume
+from dthreading.wire.messages import Attach, Resume
 from dthreading.wire.versions import MACHINE_VERSION
+from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
 
 NEW = 9
@@ -93,3 +94,13 @@ def test_interrupted_get_puts_its_item_back_at_quota(quota: str) -> None:
     item = two.call(ANN, 1, 1, "get", True, 1)
     assert two.call(ANN, 1, 1, "put_back", 1, (item,), (None,)) is None
     assert two.call(ANN, 1, 1, "get", True, 1) == b"first"
+
+
+@pytest.mark.parametrize("room", [0, 1])
+def test_total_refuses_from_exactly_its_limit_on(two: Two, room: int) -> None:
+    two.call(ANN, 1, 1, "put", True, b"x")
+    assert two.core.clients.link(ANN).unchecked_calls
+    two.core.quotas.limits = QuotaLimits(total_bytes_max=two.core.machine.registry.total.bytes + room)
+    attach = Attach(two.sessions[ANN], 16, "test", "new", "Dict", (b"content",), 0, True)
+    assert (two.core.quotas.check_attach(two.core.machine, attach, two.group.now_ms) is None) == bool(room)
+    assert (two.call(ANN, 1, 1, "put", True, b"x") is None) == bool(room)

@@ -13,6 +13,7 @@ from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
+from replicas.replica.clients.client_table import Denial
 from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.replica.harness import TTL_MS, Group
 
@@ -153,8 +154,10 @@ def test_open_beyond_the_limit_of_sessions_is_refused_and_counted() -> None:
 
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_attach_in_the_name_of_another_session_ends_the_connection(has_ended: bool) -> None:
-    group, leader, _ = opened()
+    group, leader, session = opened()
     other = group.open(leader, 1)
+    group.send(leader, CONNECTION, wire.Keepalive(session, 1))
+    group.replicas[leader].quotas.limits = QuotaLimits(objects_per_session_max=0)  # no reason to let it off
     if has_ended:
         group.send(leader, 1, wire.Close(other))
     group.send(leader, CONNECTION, attach(other, 1, "test"))
@@ -200,3 +203,12 @@ def test_refused_deletion_still_acknowledges_previous_item() -> None:
     _, got, refused = group.replies(CONNECTION)
     assert (got.value, refused.value[0]) == (b"item", "not_allowed")
     assert not any(queue.summary()["size"] for queue in replica.machine.registry.objects.values())
+
+
+def test_refused_note_does_not_stand_in_the_way_of_a_deletion() -> None:
+    """Neither has a handle."""
+    group = Group(1, version=MACHINE_VERSION)
+    session = group.open(group.leader(), CONNECTION)
+    group.replicas[1].clients.link(CONNECTION).forbidden[NO_HANDLE] = Denial("limit", "no room", (NO_HANDLE,))
+    group.send(1, CONNECTION, wire.Call(session, 0, 1, NO_HANDLE, DELETE, tuple(Deletion("test", "x")), False))
+    assert [reply.status for reply in group.replies(CONNECTION)] == [wire.Status.OK]

@@ -77,3 +77,10 @@ def test_leases_match_dict_model(steps: list[tuple[int, int, int, str]]) -> None
             for other in found:
                 del plain[other]
         assert leases._deadlines.keys() == plain.keys()
+
+
+def test_renewed_lease_expires_at_its_new_deadline() -> None:
+    leases: Leases[int] = Leases()
+    for heard_ms in 0, 50:
+        leases.renew(1, heard_ms, term_ms=100)
+    assert [leases.pop_due(now_ms, ALL) for now_ms in (100, 150)] == [[], [1]]

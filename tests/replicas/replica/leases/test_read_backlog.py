@@ -117,13 +117,16 @@ def test_waiting_reads_survive_change_of_leader_unless_withdrawn() -> None:
 
 
 def test_client_with_too_many_waiting_reads_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reads, "PENDING_PER_CONNECTION_MAX", BURST - 1)
+    monkeypatch.setattr(reads, "PENDING_PER_CONNECTION_MAX", BURST)
     group = Readers()
     group.core.set_client_full(1, is_full=True)
     group.read(1)
+    assert not group.disconnected
+    group.read(1, 1)
     assert "reads wait" in group.disconnected[1]
     group.core.client_gone(1)
     assert not group.core.due
+    assert not group.core._reads.backlog.full
 
 
 def test_reads_that_need_the_log_are_answered_although_they_were_put_off() -> None:
@@ -153,3 +156,13 @@ def test_objects_of_one_connection_take_turns(monkeypatch: pytest.MonkeyPatch) -
     group.core.set_client_full(1, is_full=False)
     group.settle()
     assert [reply.call_slot for reply in group.replies(1)] == [0, 9, 1, 2, 3, 4]
+
+
+def test_replica_wants_no_further_iteration_once_its_reads_are_answered() -> None:
+    group = Readers()
+    group.core.set_client_full(1, is_full=True)
+    group.read(1, 1)
+    group.core.set_client_full(1, is_full=False)
+    for _ in range(2):
+        group.core.take()
+    assert not group.core.wants_iteration
