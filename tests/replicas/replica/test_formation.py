@@ -381,3 +381,39 @@ def test_healthy_formation_gives_the_operator_no_advice() -> None:
     simulation.start()
     simulation.run()
     assert (len(simulation.formed), simulation.notices) == (3, {1: [], 2: [], 3: []})
+
+
+def test_replicas_fall_silent_once_all_are_formed() -> None:
+    simulation = Simulation()
+    simulation.start()
+    simulation.run()
+    assert simulation.flight == []
+
+
+def test_group_forms_without_waiting_for_a_repeated_status() -> None:
+    simulation = Simulation()
+    simulation.start()
+    simulation.run(STATUS_MS)
+    assert len(simulation.formed) == 3
+
+
+def test_prepared_replica_is_formed_by_one_formed_member() -> None:
+    """The third may be down, and these two are a majority."""
+    simulation = Simulation()
+    simulation.start()
+    simulation.run()
+    simulation.directories[2].formation = bytes([Phase.PREPARED]) + simulation.directories[2].formation[1:]
+    del simulation.replicas[3], simulation.formed[2]
+    simulation.start(2)
+    simulation.run()
+    assert 2 in simulation.formed
+
+
+def test_replica_whose_id_the_group_lacks_is_refused() -> None:
+    """Its address was added to the list after the group was formed."""
+    smaller, simulation = Simulation(2), Simulation(3)
+    smaller.start()
+    smaller.run()
+    simulation.start(3)
+    simulation.replicas[3].step(1, smaller.replicas[1]._status())
+    assert "exists already" in simulation.replicas[3].take().refused

@@ -3,17 +3,21 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from dthreading.wire import messages as wire
+from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine import log_commands
-from replicas.machine.audit import FORM, HEAD
+from replicas.machine.audit import FORM, HEAD, PART_BYTES
 from replicas.objects.base import Replicated
 from replicas.replica.audits import schedule
 from replicas.replica.audits.auditor import ACCOUNT_TIMEOUT_MS, AUDITS_KEPT, compare
-from replicas.replica.audits.divergence import LEAVE_MS, Divergence
+from replicas.replica.audits.divergence import LAST_DIGESTS_MS, LEAVE_MS, Divergence
 from replicas.replica.audits.schedule import AUDIT_ENTRIES, AUDIT_MS
-from replicas.replica.peer_messages import AuditDigests
+from replicas.replica.audits.texts import names_of
+from replicas.replica.peer_messages import AuditDigests, MemberQuery
 from tests.replicas.replica.harness import Group
 from tests.replicas.replica.test_core_snapshot_install import install_snapshot, state_of
 
@@ -411,3 +415,42 @@ def test_accounts_are_kept_only_for_the_newest_audits() -> None:
     for slot in range(1, AUDITS_KEPT + 3):
         auditor.on_account(2, AuditDigests(slot, FORM, b""))
     assert list(auditor._comparisons) == list(range(3, AUDITS_KEPT + 3))
+
+
+@pytest.mark.parametrize("last", ["is audited", "is deleted"])
+def test_diverged_replica_stays_until_no_object_is_left_to_audit(last: str) -> None:
+    group = AuditedGroup()
+    replica = group.replicas[group.leader_id]
+    first, second = replica.machine.registry.numbers
+    divergence = replica._auditor.divergence = Divergence("it differs", group.now_ms)
+    (body,) = replica._auditor.take_due(replica.machine, group.now_ms + AUDIT_MS)
+    audit = log_commands.codec.decode(body)
+    replica._auditor.begin(replica.machine, audit._replace(objects=(first,)))
+    assert divergence.exit_ms == group.now_ms + schedule.HUNT_MS
+    if last == "is deleted":
+        del replica.machine.registry.numbers[second]
+    replica._auditor.begin(replica.machine, audit._replace(objects=(second,) if last == "is audited" else ()))
+    assert divergence.exit_ms == group.now_ms + LAST_DIGESTS_MS
+
+
+def test_accounts_that_differ_are_not_judged_before_the_replicas_own() -> None:
+    auditor = Group(2).replicas[1]._auditor
+    for source in 1, 2:
+        auditor.on_account(source, AuditDigests(5, FORM, bytes([source]) * PART_BYTES))
+    assert (auditor.busy, auditor.divergence) == (False, None)
+
+
+@pytest.mark.parametrize(("version", "accounts"), [(CLASSES_SINCE - 1, 6), (CLASSES_SINCE, 0)])
+def test_audit_is_skipped_in_the_version_whose_states_may_differ(version: int, accounts: int) -> None:
+    group = Group(version=version)
+    group.held = {MemberQuery}  # so that it stays at that version
+    leader = group.replicas[group.leader()]
+    (audit,) = leader._auditor.take_due(leader.machine, group.now_ms + AUDIT_MS)
+    leader.submit_own(log_commands.codec.decode(audit))
+    group.pass_ms(300)
+    assert sent(group) == accounts
+
+
+@pytest.mark.parametrize(("parts", "text"), [([1, 2, 3], "1, 2, 3"), ([1, 2, 3, 4], "1, 2, 3 and 1 more")])
+def test_message_names_three_parts_and_counts_the_rest(parts: list[int], text: str) -> None:
+    assert names_of(parts, SimpleNamespace(name=str)) == text

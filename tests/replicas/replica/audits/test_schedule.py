@@ -59,3 +59,8 @@ def test_only_member_is_audited_once_it_has_a_learner() -> None:
     assert schedule.take_due(replica.machine, AUDIT_MS) == []
     group.join("r2")
     assert schedule.take_due(replica.machine, 2 * AUDIT_MS) != []
+
+
+def test_audit_is_due_once_after_many_entries(replica: Replica) -> None:
+    schedule = AuditSchedule(replica.paxos, AUDIT_MS, now_ms=0)
+    assert audited(schedule, replica, 1, 2, 3, 4, entries=AUDIT_ENTRIES // 2) == [2, 4]

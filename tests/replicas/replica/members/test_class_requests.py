@@ -10,8 +10,9 @@ import pytest
 from dthreading.objects.bundling.bundler import pack
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Origin
 from dthreading.wire.limits import NAME_BYTES_MAX
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import MACHINE_VERSION, WORKERS_SINCE
 from replicas.objects.class_catalogue import former_namespace
+from replicas.replica.peer_messages import MemberQuery
 from tests.replicas.classes.harness import module_of
 from tests.replicas.machine.test_class_commands import SERVING_1
 from tests.replicas.objects.test_class_catalogue import OLD, program
@@ -101,3 +102,9 @@ def test_former_class_cannot_be_removed_from_its_reserved_namespace() -> None:
     (former,) = [key for key in definitions if key[0] != "n"]
     until_done(group, 1, "remove", *former)
     assert former in definitions
+
+
+def test_class_is_added_to_a_group_of_the_first_version_with_workers() -> None:
+    group = Group(version=WORKERS_SINCE)
+    group.held = {MemberQuery}  # so that it stays at that version
+    assert until_done(group, group.leader(), "add", "n", 1, OLD, False)["done"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from replicas.machine.core import Machine
 from replicas.paxos import log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accepted, Chosen
@@ -157,3 +158,26 @@ def test_learner_is_let_in_only_with_the_directory_that_was_admitted() -> None:
     core = made.replicas[leader]
     assert core.known_peers.refusal_reason(2, b"r2", core.machine) is None
     assert core.known_peers.refusal_reason(2, b"other", core.machine).code == "wrong_group"
+
+
+def test_introduction_of_a_member_changes_no_link() -> None:
+    made, leader = group(3)
+    core = made.replicas[leader]
+    core.known_peers.met(other_than(leader), "elsewhere", core.machine)
+    assert core.known_peers.links(core.machine)[other_than(leader)] == f"r{other_than(leader)}"
+
+
+def test_member_is_let_in_only_with_its_own_directory_before_the_state_has_it() -> None:
+    """Consensus knows a configuration before its entry is applied."""
+    made, leader = group(1)
+    core = made.replicas[leader]
+    before = Machine.restore([core.machine.dump()])
+    made.join("r2")
+    made.until_done(leader, "add", "r2", b"r2")
+    assert core.known_peers.refusal_reason(2, b"other", before).code == "wrong_group"
+
+
+def test_entry_of_a_new_leader_is_not_taken_for_a_change_of_members() -> None:
+    """Otherwise a removed replica would not be told so until yet another entry is chosen."""
+    made, leader = group(1)
+    assert made.replicas[leader].known_peers.configuration_slot == 0

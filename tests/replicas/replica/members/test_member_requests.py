@@ -7,6 +7,7 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
+from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
 from replicas.machine.log_commands import Admit
 from replicas.paxos.messages import Accept
@@ -20,7 +21,7 @@ from tests.replicas.replica.members.harness import group
 
 def test_malformed_member_query_raises_protocol_error() -> None:
     made, leader = group(1)
-    for query, arguments in (("list", (1,)), ("add", ("r2",)), ("add", ("r2", b"")), ("vanish", ())):
+    for query, arguments in (("list", (1,)), ("add", ("r2",)), ("add", ("r2", b"")), ("vanish", ()), ("remove", (1,))):
         with pytest.raises(ProtocolError):
             made.ask(leader, query, *arguments)
 
@@ -64,6 +65,7 @@ def test_overlong_id_is_not_taken_for_its_first_digits() -> None:
     said = made.ask(leader, "remove", str(follower).zfill(DIGITS_MAX) + "7")
     assert "there is no replica" in said["say"]
     assert made.members(leader) == (1, 2, 3)
+    assert made.ask(leader, "transfer", str(leader).zfill(DIGITS_MAX), 0)["done"]
 
 
 def test_new_leader_defers_remove_until_reachability_is_known() -> None:
@@ -266,6 +268,7 @@ def test_list_shows_whom_a_newcomer_replaces() -> None:
     made.ask(leader, "replace", "1", "r2", b"r2")
     made.ask(leader, "add", "r3", b"r3")
     assert [row.get("replaces") for row in made.ask(leader, "list")["members"]] == [None, 1, None]
+    assert [row["state"] for row in made.ask(leader, "list")["members"]] == ["up", "not reached", "not reached"]
 
 
 def test_new_directory_at_a_running_learners_address_waits() -> None:
@@ -403,3 +406,22 @@ def test_member_at_a_reused_address_can_be_replaced_by_that_address() -> None:
     made.until_done(leader, "replace", address, address, address.encode())
     made.ask(leader, "replace", address, "r9", b"r9")
     assert [learner.replaces for learner in made.replicas[leader].machine.roster.learners.values()] == [successor]
+
+
+@pytest.mark.parametrize("excess", [0, 1])
+def test_address_is_refused_only_beyond_the_longest_name(excess: int) -> None:
+    made, leader = group(1)
+    assert made.ask(leader, "add", "r" * (NAME_BYTES_MAX + excess), b"r2").get("refused", False) == bool(excess)
+
+
+def test_removal_of_the_only_member_is_refused_at_once_by_a_new_leader() -> None:
+    made = Group(1)
+    assert made.ask(made.leader(), "remove", "1")["refused"]
+
+
+def test_replacement_goes_on_if_the_old_member_is_removed_meanwhile() -> None:
+    made, leader = group(3)
+    request = "replace", str(other_than(leader)), "new", b"new"
+    made.ask(leader, *request)
+    made.until_done(leader, "remove", str(other_than(leader)))
+    assert made.ask(leader, *request)["say"] == "replica 4 at new is not reached: is its process running?"

@@ -13,7 +13,7 @@ from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.learner_progress import NEAR_ENTRIES, NEAR_MS, LearnerProgress
-from replicas.replica.members.learner_reporter import LOG_MS, LearnerReporter
+from replicas.replica.members.learner_reporter import LOG_MS, REPORT_MS, LearnerReporter
 from replicas.replica.members.reconfiguration import ABSENT_MS, PARTNER_MS, SILENT_MS, Reconfiguration
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import Learning
@@ -360,3 +360,32 @@ def test_learner_is_promoted_while_a_command_of_a_client_is_in_flight() -> None:
     assert (core.paxos.last_proposed, core.paxos.changing) == (core.machine.applied + 1, False)
     core.tick(made.now_ms + 20)
     assert core.paxos.changing
+
+
+def test_replacement_in_an_even_group_waits_for_no_partner() -> None:
+    made, leader = group(2)
+    made.ask(leader, "add", "absent", b"absent")
+    new = made.join("new", replaces=str(3 - leader))
+    made.pass_ms(PARTNER_MS // 4)
+    assert made.members(leader) == (leader, new)
+
+
+@pytest.mark.parametrize("is_reachable", [False, True])
+def test_learner_that_has_joined_by_itself_is_awaited_only_while_it_reports(is_reachable: bool) -> None:
+    made, leader = group(1)
+    made.ask(leader, "join", "slow", b"slow", "", 0)
+    if is_reachable:
+        made.replicas[leader].on_peer_message(2, Learning(0, 0))
+    new = made.join("new")
+    made.ask(leader, "add", "new", b"new")
+    made.pass_ms(SILENT_MS // 3)
+    assert (new in made.members(leader)) != is_reachable
+
+
+def test_learner_reports_and_logs_its_progress_at_intervals() -> None:
+    reporter = LearnerReporter(Mock(known_chosen=0), Mock(links=lambda _: [1]), applied=0)
+    output = ReplicaOutput()
+    for now_ms in 0, REPORT_MS - 1, REPORT_MS, LOG_MS:
+        reporter.report(Mock(applied=0), now_ms, (1 + now_ms, 10**6), output)
+    assert [learning.snapshot_bytes - 1 for _, learning in output.send_now] == [0, REPORT_MS, LOG_MS]
+    assert ["fetches a snapshot" in notice for notice in output.notices] == [True, True]
