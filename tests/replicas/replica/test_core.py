@@ -577,3 +577,10 @@ def test_leader_wants_an_iteration_while_commands_wait_to_be_proposed() -> None:
     assert not leader.wants_iteration
     leader.submit_own(wire.Close(999))
     assert leader.wants_iteration
+
+
+def test_own_command_belongs_to_no_connection() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica.submit_own(wire.Close(999))
+    assert replica.clients.connections == ()

@@ -53,3 +53,15 @@ def test_snapshot_includes_postponed_entries() -> None:
     (begun,) = group.follower.take().snapshot
     assert isinstance(begun, BeginSnapshot)
     assert begun.slot == group.follower.paxos.chosen
+
+
+def test_catching_up_leaves_entries_that_may_wait() -> None:
+    group = Behind()
+    assert not group.follower.catch_up()
+    assert group.postponed
+
+
+def test_query_sees_postponed_entries() -> None:
+    group = Behind()
+    group.send(group.follower_id, 2, wire.Query(1, "status", ()))
+    assert group.received[2][0].value["applied"] == group.follower.paxos.chosen

@@ -8,11 +8,14 @@ import pytest
 from dthreading.wire import messages as wire
 from dthreading.wire.limits import KEEPALIVES_PER_LEASE
 from replicas.machine import log_commands
+from replicas.machine.garbage import FREED_AT_ONCE
 from replicas.objects.clock import HostClocks
+from replicas.paxos.messages import Accepted
 from replicas.replica.admin.ages import SAMPLE_MS
 from replicas.replica.audits.schedule import AUDIT_MS
-from replicas.replica.core import Replica
-from replicas.replica.peer_messages import AuditDigests
+from replicas.replica.core import PERIODIC_TASKS_MS, Replica
+from replicas.replica.output import ServeSnapshot
+from replicas.replica.peer_messages import AuditDigests, SnapshotRequest
 from tests.replicas.replica.harness import TTL_MS, Group
 
 
@@ -96,6 +99,9 @@ def test_replica_samples_the_ages_of_its_entries() -> None:
     replica = group.replicas[group.leader()]
     group.pass_ms(2 * SAMPLE_MS, step_ms=100)
     assert group.now_ms < replica._ages.due_ms
+    due_ms = replica._ages.due_ms
+    group.pass_ms(PERIODIC_TASKS_MS)
+    assert replica._ages.due_ms == due_ms, "no sample is taken early"
 
 
 def test_connection_of_a_process_that_has_exited_is_not_paused() -> None:
@@ -113,3 +119,33 @@ def test_leader_wants_an_iteration_for_commands_that_it_has_yet_to_propose() -> 
     assert replica.wants_iteration
     group.deliver_all()
     assert not replica.wants_iteration
+
+
+def test_request_for_a_snapshot_is_left_to_the_shell() -> None:
+    replica, request = Group().replicas[1], SnapshotRequest(slot=5, offset=100)
+    replica.on_peer_message(2, request)
+    assert replica.take().snapshot == [ServeSnapshot(2, request)]
+
+
+def test_periodic_tasks_free_what_the_state_no_longer_needs() -> None:
+    group, dropped = Group(1), dict.fromkeys(range(FREED_AT_ONCE + 1))
+    group.replicas[1].machine.garbage.add(dropped)
+    group.pass_ms(PERIODIC_TASKS_MS)
+    assert len(dropped) == 1
+
+
+def test_replica_wakes_up_for_the_next_slice_of_a_scan_for_deadlocks() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica.deadlocks.scan = iter(())
+    assert replica.wake_ms <= group.now_ms + PERIODIC_TASKS_MS < replica.paxos.wake_ms
+
+
+def test_ages_are_not_sampled_before_the_leaders_own_entry_is_applied() -> None:
+    """The entries of its predecessors would look new."""
+    group = Group()
+    group.held = {Accepted}
+    while not any(replica.paxos.leads for replica in group.replicas.values()):
+        group.pass_ms(20)
+    group.pass_ms(40)
+    assert [replica._ages.due_ms for replica in group.replicas.values()] == [0, 0, 0]

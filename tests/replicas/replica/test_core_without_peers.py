@@ -48,3 +48,20 @@ def test_change_of_members_is_refused(group: Group) -> None:
     answer = group.ask(group.leader(), "add", "r4", b"4")
     assert answer["refused"]
     assert "a database keeps this group's log" in answer["say"]
+
+
+def test_follower_answers_a_query_that_needs_no_leader(group: Group) -> None:
+    group.send(other_than(group.leader()), 1, wire.Query(1, "status", ()))
+    assert ([type(said) for said in group.received[1]], group.disconnected) == ([wire.QueryAnswer], {})
+
+
+def test_replicas_ask_for_no_links(group: Group) -> None:
+    group.leader()
+    assert not any(output.links for outputs in group.outputs.values() for output in outputs)
+
+
+def test_follower_is_never_behind(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It stores nothing for the group."""
+    follower = group.replicas[other_than(group.leader())]
+    monkeypatch.setattr(Paxos, "leader_commit", 100)
+    assert follower.why_behind() == ""

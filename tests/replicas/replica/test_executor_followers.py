@@ -127,7 +127,9 @@ def test_follower_that_reconnects_is_counted_once_and_answered(box: Followed, at
     at = box.at if at_leader else other_than(box.at)
     box.core.client_gone(FOLLOWER)
     box.send(at, 3, wire.Resume(box.follower, b"nonce %d" % FOLLOWER))
+    before = box.core.machine.applied
     box.follow(0, at=at, connection=3)
+    assert (box.core.machine.applied == before) == at_leader
     assert box.waiting() == 1
     box.put()
     box.pass_ms(200)
@@ -172,6 +174,7 @@ def test_followers_of_two_objects_with_same_number_are_both_forgotten(box: Follo
     arguments = "all", DATA.dumps([]), digest_of(DATA.dumps([]))
     box.send(box.at, FOLLOWER, wire.Call(box.follower, 0, 1, 2, FOLLOW, arguments, False))
     box.run()
+    assert box.core.machine.sessions[box.follower].call_slots[0].number == 1, "the second is left to the log"
     box.send(box.at, FOLLOWER, wire.Close(box.follower))
     box.put()
     assert box.waiting() == 0

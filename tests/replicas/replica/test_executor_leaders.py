@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from dthreading.wire import messages as wire
 from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine import log_commands
@@ -100,3 +102,31 @@ def test_leader_of_version_2_logs_a_call_after_its_time_and_starts_no_worker() -
     logged = [log_commands.codec.decode(entry.value) for entry in leader.paxos.entries_after(before)]
     assert [type(command) for command in logged] == [log_commands.Tick, wire.Call]
     assert not any(output.to_workers for output in group.outputs[1])
+
+
+def test_leader_that_leads_again_does_not_check_whether_its_former_objects_are_idle(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.replica.executor.IDLE_MS", 400)
+    boxes = Boxes(tmp_path)
+    boxes.send(boxes.at, 1, wire.Attach(boxes.session, 2, "test", "y", "Object", boxes.made_of, 0, True))
+    boxes.call(0, "call", "put", "a")
+    boxes.run()
+    for successor in other_than(boxes.at), boxes.at:
+        boxes.replicas[boxes.leader()].paxos.hand_over(successor)
+        boxes.pass_ms(100)
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 2, "look", ("all", DATA.dumps([])), False))
+    boxes.pass_ms(400)
+    boxes.run()
+    assert boxes.answers()[1] == []
+
+
+def test_next_leader_runs_a_timer_although_the_group_has_no_session(tmp_path: Path) -> None:
+    """No command follows its election."""
+    boxes = Boxes(tmp_path, TIMED)
+    boxes.call(0, "call", "ring_in", 0.2)
+    boxes.run()
+    boxes.send(boxes.at, 1, wire.Close(boxes.session))
+    boxes.replicas[boxes.at].paxos.hand_over()
+    run_for(boxes, 500)
+    assert boxes.replicas[boxes.leader()].machine.find("test", "x").due_ms is None

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,10 @@ from dthreading.wire.classes.options import ClassOptions
 from dthreading.wire.classes.program import Program
 from replicas.classes.worker_messages import AT, LEFT, MAKING, Key, Stored, Tag, WorkerFailed
 from replicas.machine.log_commands import Define, Forget
+from replicas.objects.base import Refused
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.messages import Accepted
+from replicas.replica.executor import CARRIED_BYTES_MAX
 from replicas.replica.worker_requests import StartWorker, StopWorker
 from tests.replicas.replica.test_executor import DATA, SEATS, Boxes
 from tests.replicas.replica.test_executor_timers import TIMED, loaded, run_for
@@ -143,6 +146,7 @@ class Upgraded(Boxes):
 def test_served_version_takes_the_calls_if_the_upgrade_ends_its_worker(tmp_path: Path) -> None:
     boxes = Upgraded(tmp_path)
     kill_worker(boxes, MAKING)
+    assert "its upgrade has run out of memory" in box_of(boxes).last_error, "before the next worker reports"
     boxes.run()
     assert boxes.answers()[1] == ["a"]
     assert "its upgrade has run out of memory" in box_of(boxes).last_error
@@ -347,3 +351,99 @@ def test_request_to_upgrade_an_object_does_not_load_it_twice(tmp_path: Path, is_
     leader._load_instance(box_of(boxes))
     boxes.deliver_all()
     assert len(sent(boxes, Tag.LOAD)) == 1
+
+
+def test_object_that_has_left_its_worker_is_not_checked_for_being_idle(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.replica.executor.IDLE_MS", 100)
+    boxes = Boxes(tmp_path)
+    boxes.send(boxes.at, 1, wire.Attach(boxes.session, 2, "test", "y", "Object", boxes.made_of, 0, True))
+    boxes.call(0, "call", "put", "a")
+    boxes.run()
+    kill_idle_worker(boxes)
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 2, "look", ("all", DATA.dumps([])), False))
+    boxes.pass_ms(200)
+    assert list(loaded(boxes)) == ["y"]
+
+
+def test_change_that_exactly_fills_its_entry_is_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    ((_, worker),) = boxes.hand()
+    done = boxes.workers[boxes.at, worker].take()
+    monkeypatch.setattr("replicas.replica.executor_entries.PART_BYTES", len(done.change))
+    boxes.replicas[boxes.at].on_worker_message(worker, done)
+    boxes.deliver_all()
+    assert list(boxes.answers()) == [0]
+
+
+def test_request_to_upgrade_an_object_loads_it(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.replicas[boxes.at]._load_instance(box_of(boxes))
+    assert list(loaded(boxes)) == ["x"]
+
+
+def test_object_is_loaded_with_a_floor_of_fences_if_the_group_has_one(tmp_path: Path) -> None:
+    """The group was restored from a backup, and its elections may have given out later fences."""
+    boxes = Boxes(tmp_path)
+    machine = boxes.replicas[boxes.at].machine
+    machine.limits = replace(machine.limits, fence_floor=10**13)
+    boxes.call(0, "call", "put", "a")
+    ((_, fields),) = sent(boxes, Tag.LOAD)
+    assert Stored(*fields).fence_floor > 0
+
+
+def test_call_that_is_logged_while_it_is_in_a_worker_is_sent_to_the_next_only_once(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    leader = boxes.replicas[boxes.at]
+    boxes.call(0, "call", "put", "a")
+    leader._to_propose.extend(leader.clients.pending)  # a copy that an earlier leader has proposed
+    boxes.deliver_all()
+    kill_idle_worker(boxes)
+    assert (len(sent(boxes, Tag.LOAD)), len(sent(boxes, Tag.CALL))) == (2, 1)
+
+
+def test_call_that_has_ended_a_worker_is_not_run_again_if_its_refusal_is_rejected(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", bytes(CARRIED_BYTES_MAX))
+    boxes.held = {Accepted}
+    add_version(boxes, 2)
+    kill_worker(boxes, (boxes.session, 0, 1))
+    boxes.held = set()
+    boxes.deliver_all()
+    boxes.run()
+    assert boxes.answers()[0] == "limit"
+
+
+@pytest.mark.parametrize("has_former_writer", [False, True])
+def test_read_is_not_logged_unless_it_has_shown_an_upgrade_to_fail(tmp_path: Path, has_former_writer: bool) -> None:
+    boxes = Upgraded(tmp_path)
+    if not has_former_writer:
+        boxes.run()
+        boxes.call(2, "look", "all")
+    ((_, worker),) = boxes.hand()
+    done = (
+        boxes.workers[boxes.at, worker].take()._replace(change=b"", last_error="" if has_former_writer else "an error")
+    )
+    boxes.replicas[boxes.at].on_worker_message(worker, done)
+    assert boxes.replicas[boxes.at].unapplied_result_bytes == 0
+
+
+def test_worker_is_told_once_to_evaluate_its_guards_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.replica.executor.RECHECK_MS", 20)
+    boxes = Boxes(tmp_path, TIMED)
+    boxes.call(0, "call", "sleep", 10**10)
+    boxes.run()
+    boxes.pass_ms(100)
+    assert [fields for _, fields in sent(boxes, Tag.RING)] == [(False,)]
+
+
+def test_object_in_quarantine_is_not_loaded_again_for_its_pending_call(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", "a")
+    boxes.pass_ms(200)  # the followers apply the attachment
+    for replica in boxes.replicas.values():
+        replica.machine.find("test", "x").fault = Refused("internal", "it broke")
+    kill_idle_worker(boxes)
+    assert (loaded(boxes), boxes.answers()) == ({}, {0: "internal"})

@@ -136,3 +136,11 @@ def test_follower_that_was_paused_is_behind_before_its_periodic_tasks_run(monkey
     assert follower.why_behind() == ""
     follower._now_ms += PAUSE_MS + 1
     assert follower.why_behind() == "it has 5 log entries to catch up with"
+
+
+def test_follower_that_was_paused_and_lacks_nothing_is_not_behind() -> None:
+    group = Group()
+    follower = group.replicas[other_than(group.leader())]
+    group.pass_ms(200)
+    follower._now_ms += PAUSE_MS + 1
+    assert follower.why_behind() == ""

@@ -196,3 +196,34 @@ def test_changed_elements_count_once_toward_a_snapshot() -> None:
     for connection in range(3):
         group.open(1, connection)
     assert not any(output.snapshot for output in group.outputs[1])
+
+
+def test_bytes_of_applied_entries_make_a_snapshot_due(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_policy, "LOG_BYTES", 1000)
+    group = Group(1)
+    session = group.open(group.leader(), 7)
+    group.attach(1, 7, session, "SimpleQueue")
+    for number in 1, 2:
+        group.send(1, 7, wire.Call(session, 0, number, 1, "put", (False, bytes(500)), False))
+        assert any(output.snapshot for output in group.outputs[1]) == (number == 2)
+
+
+def test_quiet_replica_takes_its_snapshot_sooner() -> None:
+    group = Group(1)
+    replica = group.replicas[group.leader()]
+    replica._snapshots.restart(0, size=2 * LOG_BYTES)
+    replica._snapshots.count_applied(LOG_BYTES)
+    assert not replica.wants_iteration
+    group.pass_ms(2 * snapshot_policy.QUIET_MS, step_ms=100)
+    assert any(output.snapshot for output in group.outputs[1])
+
+
+def test_snapshot_that_is_requested_during_another_follows_it() -> None:
+    """A backup waits for it."""
+    replica, taker, works = Group(1).replicas[1], SnapshotTaker(0), []
+    for _ in range(2):
+        taker.want()
+        works += taker.work(replica.machine, replica.paxos)
+    while taker.busy:
+        works += taker.work(replica.machine, replica.paxos)
+    assert sum(isinstance(work, FinishSnapshot) for work in works) == 2

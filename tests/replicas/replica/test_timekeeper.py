@@ -395,3 +395,22 @@ def test_leader_does_not_wake_up_for_an_alarm_while_its_time_is_in_flight() -> N
     group.pass_ms(10, step_ms=10)
     leader = group.replicas[group.at]
     assert (group.left(), leader.wake_ms) == (1, leader.paxos.wake_ms)
+
+
+def test_follower_offers_its_reading_once_to_each_leader() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    keeper, offers = Timekeeper(lambda: HostClocks(2, SECOND, -2, HOUR), lambda _: None), []
+    for round in 2, 3:
+        bench.leads(round)
+        at(bench, round * SECOND, round=round)
+        offers += [len(keeper.follow(bench.machine, (round, 1))) for _ in range(2)]
+    assert offers == [1, 0, 1, 0]
+
+
+def test_first_time_of_a_new_leader_is_later_than_the_applied_one() -> None:
+    """Otherwise it would not count as being in flight."""
+    bench, proposed = bench_of(MACHINE_VERSION), []
+    delayed(bench, "x", HOUR, 1)
+    at(bench, SECOND)
+    Timekeeper(lambda: HostClocks(2, SECOND, -2, HOUR), proposed.append).start_leading(bench.machine)
+    assert [codec.decode(body).now_us for body in proposed] == [SECOND + 1]
