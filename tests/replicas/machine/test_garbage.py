@@ -41,3 +41,14 @@ def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(
     while snapshot.step(1000):
         pass
     assert [len(shard) for batch in bench.machine.garbage._batches for shard in batch] == [3]
+
+
+@pytest.mark.no_twins
+def test_entries_of_a_dropped_container_are_freed_in_parts(
+    served_version: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.machine.garbage.FREED_AT_ONCE", 2)
+    bench = bench_of(served_version)
+    bench.open().attach("List", "x").update(pack_strings([b"a", b"b", b"c"]), False)
+    bench.object("x").dropped()
+    assert [len(shard) for batch in bench.machine.garbage._batches for shard in batch] == [3]
