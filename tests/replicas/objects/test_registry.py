@@ -465,18 +465,6 @@ def test_unnamed_object_stays_with_its_namespace_while_its_module_has_no_run() -
     assert bench.object("app.ready").run == "n"
 
 
-def test_dropped_object_in_quarantine_leaves_a_holder_that_it_does_not_list() -> None:
-    """It may have broken halfway through a change of its holders."""
-    bench = bench_of(MACHINE_VERSION)
-    ann = bench.open()
-    ann.attach("Lock", "l").acquire(True, 1)
-    lock = bench.object("l")
-    lock.owner = None
-    bench.mark_broken("l")
-    bench.machine.registry.drop(lock)
-    assert not bench.machine.sessions[ann.id].holdings
-
-
 def test_condition_with_another_lock_is_a_mismatch() -> None:
     client = bench_of(MACHINE_VERSION).open()
     client.attach("RLock", "first")

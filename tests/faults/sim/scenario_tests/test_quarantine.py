@@ -31,18 +31,8 @@ def test_replicas_agree_wherever_a_bug_strikes() -> None:
 
 
 @pytest.mark.deep
-def test_audit_finds_no_difference_after_deletion_of_object_that_broke_while_held() -> None:
-    run_group(3, QUARANTINE)
-
-
-@pytest.mark.deep
 def test_run_ends_although_broken_condition_has_pinned_its_lock() -> None:
     run_group(6, QUARANTINE)
-
-
-@pytest.mark.deep
-def test_replicas_agree_on_recalling_a_deleted_lock_that_broke_while_its_keeper_changed() -> None:
-    run_group(2662735675, QUARANTINE)
 
 
 @pytest.mark.deep

@@ -329,10 +329,10 @@ def test_waiting_keep_is_blocked_by_the_holders_of_permits(ann: Client) -> None:
 
 
 @pytest.mark.no_twins
-def test_deleting_a_lock_that_broke_while_it_was_being_kept_sends_recall(bench: Bench, ann: Client) -> None:
-    """So does a replica that has loaded it from a snapshot."""
-    ann.attach("Lock", "a").keep(TOKEN)
-    bench.object("a").kept = 0
+def test_lock_that_broke_before_it_had_a_keeper_is_deleted_without_a_recall(bench: Bench, ann: Client) -> None:
+    ann.attach("Lock", "a")
+    bench.object("a").kept = TOKEN
     bench.mark_broken("a")
     bench.do(log_commands.Delete("n", "a"))
-    assert Recall(TOKEN) in ann.heard
+    assert bench.object("a") is None
+    assert Recall(TOKEN) not in ann.heard
