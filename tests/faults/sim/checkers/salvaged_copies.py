@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
 from replicas.daemon.disk.salvaged_state import Salvaged, salvage_directory
+from replicas.daemon.process.exits import FatalError
 from replicas.machine.core import Effects, Machine
 from replicas.machine.logged_objects import calls_of, commands_in
 from replicas.machine.snapshot_images import image_of_object
@@ -29,6 +30,7 @@ from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.values import COMMAND, NO_BALLOT, Configuration, Entry, Member
 from replicas.storage import Storage
+from replicas.storage.identity_file import IDENTITY_NAME
 from replicas.storage.salvage import read_remains
 from tests.faults.sim.group.replica import SEGMENT_BYTES
 from tests.faults.sim.group.simulation import Simulation
@@ -172,6 +174,12 @@ def _salvage(files: Files) -> Salvaged:
     with TemporaryDirectory() as folder:
         for name, data in files.items():
             Path(folder, name).write_bytes(data)
+        try:
+            return salvage_directory(Path(folder), "r1")
+        except FatalError as error:  # a damaged version number cannot be told from that of a later release
+            if "its identity file is damaged: move that file elsewhere" not in str(error):
+                raise
+        Path(folder, IDENTITY_NAME).unlink()
         return salvage_directory(Path(folder), "r1")
 
 
