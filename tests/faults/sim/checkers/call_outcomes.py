@@ -215,7 +215,10 @@ class CallChecker:
         elif decided is None and call.status == Status.ERROR and self._is_handle_refused(ask, session, value):
             return False
         elif decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
-            self._read(ask, value, since)
+            # The model has checked the log's own answer. It has no view of that, if the entry also dropped the object.
+            is_logged_answer = decided is not None and decided.slot > since and decided.value == value
+            if not is_logged_answer:
+                self._read(ask, value, since)
             return False
         outcome = decided.status, decided.value
         if call.withdrawn and ask.operation == "call" and value is False and outcome == (Status.ERROR, "runtime"):

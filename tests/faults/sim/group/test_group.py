@@ -27,3 +27,8 @@ def test_lost_session_may_last_while_its_successor_resumes_it_without_hearing_th
 @pytest.mark.deep
 def test_late_answer_to_relayed_query_does_not_reach_another_operator_after_restart() -> None:
     run_group(770853368)
+
+
+@pytest.mark.deep
+def test_logged_read_may_be_answered_by_the_entry_that_drops_its_object() -> None:
+    run_group(2381494174)
