@@ -120,9 +120,8 @@ class CallChecker:
                 assert undone, f"call {name} was answered {former}, and at {slot} {(status, value)}"
                 self.undone.add(name)
         for key in self.reference.touched:
-            model = self.reference.objects.get(key)
             slots, seen = self.views.setdefault(key, ([], []))
-            for view in model.views() if model is not None else [()]:
+            for view in self.reference.views(key):
                 if not seen or seen[-1] != view:
                     slots.append(slot)
                     seen.append(view)
@@ -215,10 +214,7 @@ class CallChecker:
         elif decided is None and call.status == Status.ERROR and self._is_handle_refused(ask, session, value):
             return False
         elif decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
-            # The model has checked the log's own answer. It has no view of that, if the entry also dropped the object.
-            is_logged_answer = decided is not None and decided.slot > since and decided.value == value
-            if not is_logged_answer:
-                self._read(ask, value, since)
+            self._read(ask, value, since)
             return False
         outcome = decided.status, decided.value
         if call.withdrawn and ask.operation == "call" and value is False and outcome == (Status.ERROR, "runtime"):
