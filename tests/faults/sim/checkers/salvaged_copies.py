@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import accumulate
 from pathlib import Path
@@ -148,7 +148,7 @@ def check_copy(simulation: Simulation, rng: random.Random) -> None:
         damages = rng.choices(DAMAGES, k=rng.choice((1, 1, 2, 3)) if trial else 0)
         for damage in damages:
             damage(files, durable.entries, rng)
-        salvaged = _salvage(files)
+        salvaged = _salvage(files, seen)
         simulation.kernel.tell(f"salvage after {[damage.__name__ for damage in damages]}: {salvaged.report}")
         machine, losses = salvaged.contents.machine, Losses.reported_in(salvaged.report)
         if len(damages) <= 1 and set(damages) <= set(BAD_BYTES):
@@ -170,7 +170,7 @@ def check_copy(simulation: Simulation, rng: random.Random) -> None:
         _check_use(machine, whole.fence)
 
 
-def _salvage(files: Files) -> Salvaged:
+def _salvage(files: Files, seen: Counter[str]) -> Salvaged:
     with TemporaryDirectory() as folder:
         for name, data in files.items():
             Path(folder, name).write_bytes(data)
@@ -179,6 +179,7 @@ def _salvage(files: Files) -> Salvaged:
         except FatalError as error:  # a damaged version number cannot be told from that of a later release
             if "its identity file is damaged: move that file elsewhere" not in str(error):
                 raise
+        seen["salvage: the identity file had to be moved away"] += 1
         Path(folder, IDENTITY_NAME).unlink()
         return salvage_directory(Path(folder), "r1")
 

@@ -49,4 +49,4 @@ def test_entry_that_was_never_chosen_returns_if_the_snapshot_that_replaced_it_is
 
 @pytest.mark.deep
 def test_identity_file_whose_version_is_damaged_can_be_moved_away_as_advised() -> None:
-    run_group(2381494112, SALVAGE)
+    assert run_group(2381494112, SALVAGE).kernel.seen["salvage: the identity file had to be moved away"]
