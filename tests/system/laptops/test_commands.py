@@ -2,11 +2,13 @@
 """The commands, groups of servers, the pytest plugin and the demo."""
 
 import contextlib
+import subprocess
 import sys
 
 import psutil
 import pytest
 
+from dthreading._system.advice import shell_line
 from dthreading.testing.groups.sites import PortableLoopback
 from tests.system.laptops.laptop import ROOT, TIMEOUT_S, is_running, kill
 from tests.system.programs import until
@@ -96,3 +98,10 @@ def test_simulated_machines_are_skipped_with_reason(laptop):
 def test_demo_succeeds(laptop):
     demo = laptop.start(str(ROOT / "examples/demo.py"))
     assert "Traceback" not in demo.finish(timeout_s=3 * TIMEOUT_S)  # it runs its program three times
+
+
+@pytest.mark.parametrize("name", ["my jobs", 'say "hi"', 'a"&b', "D:\\", 'a\\"b', "it's", ""])
+def test_advised_word_passes_through_the_shell_unchanged(laptop, name):
+    line = shell_line(sys.executable, laptop.write("print(sys.argv[1:])"), name, "--namespace", "shop")
+    shown = subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True, capture_output=True)
+    assert shown.stdout.decode().strip() == str([name, "--namespace", "shop"])
