@@ -79,5 +79,7 @@ def shell_line(*words: object) -> str:
 def quoted(word: str) -> str:
     """A word as it is typed into this system's shell."""
     if sys.platform == "win32" and shlex.quote(word) != word:
-        return f'"{word}"'
+        # Backslashes are escapes only before a quote. Unlike a backslash, a second quote keeps cmd.exe in the string.
+        escaped = re.sub(r'\\+(?="|\Z)', lambda backslashes: backslashes[0] * 2, word).replace('"', '""')
+        return f'"{escaped}"'
     return shlex.quote(word)
