@@ -2,6 +2,7 @@
 """Programs that have nothing configured: their objects, their failures, and who can reach their group."""
 
 import contextlib
+import re
 import socket
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import venv
 import psutil
 import pytest
 
+from dthreading._system.advice import shell_line
 from tests.system.laptops.laptop import ROOT, TIMEOUT_S, is_running, kill
 from tests.system.programs import until
 
@@ -323,3 +325,20 @@ def test_line_of_shell_in_error_recovers_damaged_group(laptop):
     _, line, _ = laptop.start(read).finish(code=1).splitlines()[-1].split("`")
     subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True)
     assert laptop.start(read).finish() == "value"
+
+
+@pytest.mark.parametrize("folder", ["my apps", "R&D"])
+def test_advised_namespace_leads_to_the_data_of_an_earlier_release(laptop, folder):
+    programs = []
+    for release in ("v1", "v2"):
+        project = laptop.project / folder / release
+        project.mkdir(parents=True)
+        (project / "pyproject.toml").touch()
+        source = "sys.stderr.reconfigure(encoding='utf-8')\njobs = dthreading.queue.Queue(name='jobs')\njobs.put(1)"
+        programs.append(laptop.write(f"{source}\nprint('size', jobs.qsize())", f"{folder}/{release}/app.py"))
+    laptop.start(programs[0]).finish()
+    (setting,) = re.findall(r"program, set (.*) for all releases", laptop.start(programs[1]).finish())
+    start = f"set {setting}&& " if sys.platform == "win32" else f"{setting} "
+    line = start + shell_line(sys.executable, programs[1])
+    shown = subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True, capture_output=True)
+    assert shown.stdout.strip() == b"size 2"
