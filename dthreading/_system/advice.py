@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
-__all__ = ["Options", "command_line", "option_words", "quoted", "shell_line", "with_options"]
+__all__ = ["Options", "assignment", "command_line", "option_words", "quoted", "shell_line", "with_options"]
 
 Options: TypeAlias = Sequence[tuple[str, str]]
 """Each option with its value, as `("--namespace", "shop")`."""
@@ -74,6 +74,14 @@ def option_words(options: Options) -> list[str]:
 def shell_line(*words: object) -> str:
     """A command as it is typed into this system's shell."""
     return " ".join(quoted(str(word)) for word in words)
+
+
+def assignment(variable: str, value: str) -> str:
+    """`VARIABLE=value` as it is typed into this system's shell. The `set` of cmd.exe keeps quotes around a value."""
+    if sys.platform != "win32":
+        return f"{variable}={quoted(value)}"
+    has_operator = any(character in value for character in "&|<>^")
+    return f'"{variable}={value}"' if has_operator else f"{variable}={value}"
 
 
 def quoted(word: str) -> str:
