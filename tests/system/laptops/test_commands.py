@@ -105,3 +105,19 @@ def test_advised_word_passes_through_the_shell_unchanged(laptop, name):
     line = shell_line(sys.executable, laptop.write("print(sys.argv[1:])"), name, "--namespace", "shop")
     shown = subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True, capture_output=True)
     assert shown.stdout.decode().strip() == str([name, "--namespace", "shop"])
+
+
+@pytest.mark.skipif(sys.platform != "win32", reason="concerns Windows")
+def test_lock_command_writes_any_letter_to_a_console(laptop):
+    screen = laptop.write("""
+        import ctypes, msvcrt, subprocess
+        console = os.open("CONOUT$", os.O_RDWR)
+        subprocess.run([sys.executable, "-m", "dthreading", "lock", "--local", "x", "--", sys.argv[1]], stderr=console)
+        handle, text = ctypes.c_void_p(msvcrt.get_osfhandle(console)), ctypes.create_unicode_buffer(2000)
+        ctypes.windll.kernel32.ReadConsoleOutputCharacterW(handle, text, 1999, 0, ctypes.byref(ctypes.c_ulong()))
+        sys.stdout.buffer.write(text.value.encode())
+    """)
+    missing = "pr\u00fcfen-\u0436"
+    options = {"env": laptop.environment, "creationflags": subprocess.CREATE_NO_WINDOW, "timeout": TIMEOUT_S}
+    shown = subprocess.run([sys.executable, screen, missing], input=b"", capture_output=True, check=True, **options)
+    assert missing in shown.stdout.decode()

@@ -342,3 +342,21 @@ def test_advised_namespace_leads_to_the_data_of_an_earlier_release(laptop, folde
     line = start + shell_line(sys.executable, programs[1])
     shown = subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True, capture_output=True)
     assert shown.stdout.strip() == b"size 2"
+
+
+def test_advised_deletion_reaches_the_embedded_group_from_a_shell_that_names_servers(laptop):
+    laptop.environment["DTHREADING_NAMESPACE"] = "shop"
+    put = laptop.write("sys.stderr.reconfigure(encoding='utf-8')\ndthreading.queue.Queue(name='jobs').put(1)")
+    laptop.run("dthreading.queue.Queue(name='jobs').shutdown()")
+    (command,) = re.findall("`(dthreading delete .*?)`", laptop.start(put).finish(code=1))
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        environment = laptop.environment | {"DTHREADING_SERVERS": f"127.0.0.1:{unused.getsockname()[1]}"}
+        line = f"{shell_line(sys.executable)} -m {command}"
+        subprocess.run(line, shell=True, env=environment, timeout=TIMEOUT_S, check=True)
+    laptop.start(put).finish()
+
+
+def test_command_that_names_the_stopped_embedded_group_says_that_it_does_not_run(laptop):
+    refusal = laptop.command("why", "jobs", "--servers", f"unix:{laptop.state / 'socket'}").finish(code=1)
+    assert "the embedded local group does not run now" in refusal
