@@ -10,6 +10,7 @@ from __future__ import annotations
 import atexit
 import functools
 import os
+import sys
 import threading
 from queue import SimpleQueue
 from typing import Final, TextIO
@@ -86,7 +87,7 @@ class LineWriter:
             error = None
             try:
                 while rest:
-                    written = os.write(self._descriptor, rest)
+                    written = _write(self._descriptor, rest)
                     rest = rest[written:]
             except OSError as failure:
                 error = failure
@@ -94,6 +95,14 @@ class LineWriter:
                 self._waiting -= 1
                 self._error = error
                 self._changed.notify_all()
+
+
+def _write(descriptor: int, data: bytes) -> int:
+    """Like `os.write`, whose bytes a Windows console would read in its own code page. A file object converts them."""
+    if sys.platform == "win32":
+        with open(descriptor, "wb", buffering=0, closefd=False) as file:
+            return file.write(data)
+    return os.write(descriptor, data)
 
 
 _shared_writer: Final = functools.cache(LineWriter)
