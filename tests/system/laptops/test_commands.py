@@ -2,6 +2,7 @@
 """The commands, groups of servers, the pytest plugin and the demo."""
 
 import contextlib
+import os
 import subprocess
 import sys
 
@@ -105,6 +106,12 @@ def test_advised_word_passes_through_the_shell_unchanged(laptop, name):
     line = shell_line(sys.executable, laptop.write("print(sys.argv[1:])"), name, "--namespace", "shop")
     shown = subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True, capture_output=True)
     assert shown.stdout.decode().strip() == str([name, "--namespace", "shop"])
+
+
+def test_lock_command_ends_its_lines_as_the_system_does(laptop):
+    command = [sys.executable, "-m", "dthreading", "lock", "--local", "deploy", "--", "no-such-program"]
+    shown = subprocess.run(command, env=laptop.environment, timeout=TIMEOUT_S, check=False, capture_output=True)
+    assert shown.stderr.endswith(os.linesep.encode())
 
 
 @pytest.mark.skipif(sys.platform != "win32", reason="concerns Windows")
