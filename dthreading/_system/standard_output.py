@@ -18,8 +18,10 @@ class _LossyStream(io.TextIOWrapper):
 
     def write(self, text: str) -> int:
         with contextlib.suppress(OSError):
-            write = super().write if self.writer is None else self.writer.write
-            write(text)
+            if self.writer is None:
+                super().write(text)
+            else:
+                self.writer.write(text.replace("\n", os.linesep))
         return len(text)
 
 
