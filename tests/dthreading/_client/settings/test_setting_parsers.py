@@ -71,7 +71,7 @@ def test_certificates_need_the_certificate_file():
 def test_comma_in_the_name_of_an_existing_folder_does_not_separate_servers(tmp_path):
     (tmp_path / "Doe, J").mkdir()
     in_home, other = f"unix:{tmp_path}/Doe, J/socket", f"unix:{tmp_path}/socket"
-    assert parse.servers("X", in_home) == (in_home,)
+    assert parse.servers("X", in_home) == parse.servers("X", f' "{in_home}"') == (in_home,)
     assert parse.servers("X", f"{other},{other}") == (other, other)
     assert parse.servers("X", f"{other},a:1") == (other, "a:1")
 
