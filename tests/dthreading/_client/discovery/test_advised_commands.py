@@ -39,12 +39,18 @@ def test_embedded_group_is_named_unless_the_namespace_is_a_project():
     assert advised("delete", "jobs", namespace="shop").endswith(f" --servers {embedded.server_name()}")
 
 
+def test_only_its_own_socket_is_the_embedded_groups_address():
+    assert embedded.is_at(embedded.server_name())
+    assert not embedded.is_at("unix:/run/socket")
+
+
 def test_advice_is_built_for_a_user_without_a_home(monkeypatch):
     def lack_home():
         raise GroupUnreachable("this user has no home")
 
     monkeypatch.setattr(embedded, "directory", lack_home)
     assert advised("delete", "jobs", namespace="shop") == "dthreading delete jobs --namespace shop"
+    assert not embedded.is_at("unix:/run/socket")
 
 
 @pytest.mark.parametrize(
