@@ -45,7 +45,7 @@ def test_waiting_getters_outlast_shutdown_until_the_last_item(placement):
         getters, began = [pool.submit(jobs.get) for _ in range(2)], time.monotonic()
         jobs.put(1, delay=BRIEF_S)
         jobs.shutdown()
-    assert time.monotonic() - began >= BRIEF_S
+    assert time.monotonic() >= began + BRIEF_S
     assert {type(getter.exception() or getter.result()) for getter in getters} == {int, ShutDown}
 
 
