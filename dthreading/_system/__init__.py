@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operating system and the interpreter, as both clients and replicas use them."""
 
-VERSION = "0.13.0"
+VERSION = "0.14.0"
 """`dthreading.__version__`, for the modules that may not import the top of the package."""
