@@ -53,3 +53,23 @@ def test_executor_with_time_limit_gives_right_results_after_an_install(
         site.install(tree_of(installed))
         program.tell()
         program.ends(says=("True",))
+
+
+RUNNER_CHANGES = {
+    "format": ("SERVED_FORMATS: Final = (1,)", "SERVED_FORMATS: Final = (2,)"),
+    "greeting": ('FORMATS: Final = b"f"', 'FORMATS: Final = b"F"'),
+    "message": ('STARTED: Final = b"s"', 'STARTED: Final = b"S"'),
+    "entry point": ("def main(", "def serve("),
+}
+
+
+@pytest.mark.parametrize("change", RUNNER_CHANGES)
+def test_executor_says_to_restart_if_it_does_not_know_its_runner(group: Group, tmp_path: Path, change: str) -> None:
+    site = Site(tmp_path / "site", ROOT)
+    with Programs(group.environment(), tmp_path) as start:
+        program = start(SQUARES, **site.environment)
+        program.hears("imported")
+        site.raise_version()
+        site.edit("dthreading/futures/_runner_main.py", *RUNNER_CHANGES[change])
+        program.tell()
+        assert RESTART in program.hears()
