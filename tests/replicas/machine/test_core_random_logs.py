@@ -14,6 +14,7 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import encode, pack, unpack
 from replicas.machine.core import Effects, Machine
+from replicas.machine.faults import NewerFormat
 from tests.replicas.machine.random_log import Chaos, check
 
 SEEDS = (*range(15), 53, 95, 104, 184, 264)
@@ -140,9 +141,9 @@ def test_snapshot_of_unknown_format_is_refused() -> None:
         return len(pack(record)).to_bytes(4, "big") + pack(record)
 
     assert Machine.restore([framed((kind, 1, *rest)), whole[4 + length :]]).dump() == whole
-    with pytest.raises(ProtocolError, match="format 99"):
+    with pytest.raises(NewerFormat, match="format 99"):
         Machine.restore([framed((kind, 99, *rest)), whole[4 + length :]])
-    with pytest.raises(ProtocolError, match="unknown kind 77"):
+    with pytest.raises(NewerFormat, match="unknown kind 77"):
         Machine.restore([framed((77, 1)), whole])
 
 

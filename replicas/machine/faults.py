@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells a bug in loading, applying or writing the state from other errors, and describes what the bug has struck.
+
+A *fault* is an object, a record or an entry at which such a bug raises. Every replica has the same state and the same
+code, so the fault comes again on each of them, and recovery has to leave it out. Nothing is left out for an error that
+another host, a repaired installation or a newer release would not have.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple, TypeAlias
+
+from replicas.objects.base import Replicated
+
+__all__ = ["Fault", "Faults", "NewerFormat", "ObjectName", "describe_error", "is_bug"]
+
+ERROR_CHARACTERS_MAX: Final = 200
+"""How much of an error is quoted, since its text may hold a whole value."""
+
+
+class NewerFormat(RuntimeError):
+    """The state is intact, but only a newer release can load it or go on with it."""
+
+
+def is_bug(error: BaseException) -> bool:
+    """Whether an error of loading, applying or writing the state is due to that state and to our code alone."""
+    of_host = MemoryError | OSError
+    of_installation = ImportError | SyntaxError | SystemError
+    return isinstance(error, Exception) and not isinstance(error, of_host | of_installation | NewerFormat)
+
+
+def describe_error(error: BaseException) -> str:
+    """The error's class and arguments, on one short line."""
+    return " ".join(repr(error)[:ERROR_CHARACTERS_MAX].splitlines())
+
+
+class ObjectName(NamedTuple):
+    """How an operator knows an object."""
+
+    namespace: str
+    name: str
+    kind: str
+
+    @classmethod
+    def of(cls, obj: Replicated) -> ObjectName:
+        """The name that `obj` has now."""
+        return cls(obj.namespace, obj.name, obj.kind)
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name!r} in namespace {self.namespace!r}"
+
+
+class Fault(NamedTuple):
+    """What a bug has struck, and its error."""
+
+    subject: ObjectName | str
+    """An object, or the description of a record or an entry."""
+    error: str
+    """See `describe_error`. The exception is not kept, since its frames would keep a whole state alive."""
+
+    def __str__(self) -> str:
+        return f"{self.subject} ({self.error})"
+
+
+Faults: TypeAlias = dict[int | str, Fault]
+"""The faults of one snapshot. An object's key is its number, and that of anything else is its subject."""
