@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The warning for a variable at the top of a file whose object is private after all."""
+
+import runpy
+import warnings
+
+import pytest
+
+from dthreading import PrivateNameWarning
+from dthreading._client.naming import names, warning
+from dthreading._client.process import printed_warnings
+
+pytestmark = [pytest.mark.usefixtures("_no_names_taken"), pytest.mark.filterwarnings("error")]
+
+IMPORTS = "from dthreading import Dict, Lock, asyncio, objects; from dthreading.queue import Queue, SimpleQueue"
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """Runs a source as the file shop.py, in which it begins at line 2."""
+    monkeypatch.setattr(printed_warnings, "_printed", {})
+
+    def run(source, times=1, folder="."):
+        script = tmp_path / folder / "shop.py"
+        script.parent.mkdir(exist_ok=True)
+        script.write_text(f"{IMPORTS}\n{source}")
+        for _ in range(times):
+            runpy.run_path(str(script), run_name="shop")
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("source", "times", "count"),
+    [
+        ("jobs = Queue()", 1, 0),
+        ("jobs = Queue()", 3, 1),
+        ("lock, prices, gate = Lock(), Dict(), asyncio.Event()", 3, 3),
+        ("class Shop: lock = Lock()", 2, 1),
+        ("jobs = Queue(private=True)", 3, 0),
+        ("jobs = Queue(name='jobs')", 3, 0),
+        ("jobs = Queue[int]()", 3, 1),
+        ("jobs = Queue[int](); results = SimpleQueue[int]()", 1, 2),
+        ("jobs = Queue[int](private=True)", 1, 0),
+        ("jobs = Queue[int](name='jobs')", 1, 0),
+        ("jobs = (lambda: Queue[int]())()", 1, 0),
+        ("jobs: Queue[int] = Queue()", 1, 0),
+        ("prices = Dict[str, int]()", 1, 0),
+    ],
+)
+def test_private_variable_is_printed_once_and_not_logged(run, capsys, caplog, source, times, count):
+    run(source, times)
+    assert capsys.readouterr().err.count("shop.py:2: shop.") == count
+    assert not caplog.records
+
+
+def test_variable_is_not_printed_again_after_an_edit_has_moved_it(run, capsys):
+    run("lock = Lock()", times=2)
+    run("\nlock = Lock()")
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "shop.py:2: shop.lock is private" in line
+    assert "pass name='shop.lock'" in line
+
+
+def test_second_file_with_the_same_module_name_is_printed(run, capsys):
+    run("lock = Lock()", folder="first")
+    run("lock = Lock()", folder="second")
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "second" in line.partition(": shop.lock is private")[0]
+
+
+def test_subscripted_subclass_is_printed(run, capsys):
+    run("import typing\nclass Jobs(Queue[typing.TypeVar('T')]): pass\njobs = Jobs[int]()")
+    assert "`jobs: Jobs[int] = Jobs()`" in capsys.readouterr().err
+
+
+def test_object_of_a_replicated_class_is_advised_to_use_named(run, capsys):
+    run("from dthreading.objects.ready import Claim\nexport = Claim()", times=2)
+    said = capsys.readouterr().err
+    assert "named('shop.export', Claim)" in said
+    assert "private=True" not in said
+
+
+def test_naming_mode_auto_prints_nothing(run, capsys, monkeypatch):
+    monkeypatch.setenv("DTHREADING_NAMING", "auto")
+    run("lock = Lock(); jobs = Queue[int]()", times=2)
+    assert not capsys.readouterr().err
+
+
+def test_cell_that_runs_again_prints_nothing(capsys):
+    cell = {"__name__": "__main__"}
+    for _ in range(2):
+        exec(f"{IMPORTS}\njobs = Queue()\nresults = Queue[int]()", cell)
+    assert not capsys.readouterr().err
+
+
+def test_naming_mode_warn_names_each_subscripted_line_once(run, capsys, monkeypatch):
+    monkeypatch.setenv("DTHREADING_NAMING", "warn")
+    warned_sites = set()
+    for module in (names, warning):
+        monkeypatch.setattr(module, "warned_sites", warned_sites)
+    with warnings.catch_warnings(record=True, action="always", category=PrivateNameWarning) as caught:
+        run("jobs = Queue[int]()\nfor _ in range(3): results = Queue[int]()")
+    assert [(one.filename[-len("shop.py") :], one.lineno) for one in caught] == [("shop.py", 2), ("shop.py", 3)]
+    assert not capsys.readouterr().err
