@@ -10,6 +10,8 @@ from types import CodeType, FrameType
 from typing import Final
 
 from dthreading._client.kinds import Family, kinds_of
+from dthreading._client.naming.constructor_frames import subscripting_frame
+from dthreading._client.naming.unshared import warn_if_subscripted
 from dthreading._client.naming.warning import SiteKey
 from dthreading._client.settings.config import is_naming_unconfigured
 from dthreading._system.modules.lazy_import import loading
@@ -38,6 +40,9 @@ def note_private_site(frame: FrameType, kind: str) -> None:
     Only the program's own locks are checked, and only if they get no other warning. The checks end at the first lock
     that looks shared.
     """
+    if (subscripting := subscripting_frame(frame)) is not None:
+        warn_if_subscripted(subscripting, kind)
+        return  # all calls such as `Queue[int]()` have this one site, so remembering it would hide the later ones
     code = frame.f_code
     key = id(code), frame.f_lasti
     if len(known_sites) + len(_object_counts) > SITES_MAX:
