@@ -21,6 +21,7 @@ from replicas.replica.executor import CARRIED_BYTES_MAX
 from replicas.replica.worker_requests import StartWorker, StopWorker
 from tests.replicas.replica.test_executor import DATA, SEATS, Boxes
 from tests.replicas.replica.test_executor_timers import TIMED, loaded, run_for
+from tests.replicas.replica.user_classes import TEXT
 
 
 def box_of(boxes: Boxes) -> UserObject:
@@ -447,3 +448,58 @@ def test_object_in_quarantine_is_not_loaded_again_for_its_pending_call(tmp_path:
         replica.machine.find("test", "x").fault = Refused("internal", "it broke")
     kill_idle_worker(boxes)
     assert (loaded(boxes), boxes.answers()) == ({}, {0: "internal"})
+
+
+def burst(boxes: Boxes, calls: int, size: int) -> None:
+    for call_slot in range(calls):
+        boxes.call(call_slot, "call", "put", bytes(size))
+
+
+def test_calls_too_large_for_one_entry_are_all_refused_when_loading_ends_the_worker(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path)
+    burst(boxes, 300, 60_000)
+    kill_worker(boxes, MAKING)
+    run_for(boxes, 100)
+    assert boxes.answers() == dict.fromkeys(range(300), "limit")
+    boxes.call(300, "call", "all")
+    boxes.run()
+    assert boxes.answers()[300] == []
+
+
+def test_calls_too_many_for_one_entry_are_all_refused_when_loading_ends_the_worker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("replicas.replica.executor_entries.REFUSALS_MAX", 4)
+    boxes = Boxes(tmp_path)
+    burst(boxes, 11, 1)
+    before = boxes.replicas[boxes.at].machine.applied
+    kill_worker(boxes, MAKING)
+    assert boxes.answers() == dict.fromkeys(range(11), "limit")
+    assert boxes.replicas[boxes.at].machine.applied == before + 3  # the constructor's failure is the twelfth
+
+
+def test_calls_too_large_for_one_entry_all_get_the_error_of_their_constructor(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, TEXT.replace("self.items = []", "raise ValueError('no setting')"))
+    burst(boxes, 300, 60_000)
+    boxes.run()
+    replies = [reply for reply in boxes.replies(1) if reply.status != wire.Status.PARKED]
+    assert len(replies) == 300
+    assert all("ValueError" in str(reply.value) for reply in replies)
+
+
+@pytest.mark.parametrize(("failures", "answer"), [(1, [b"x"]), (2, "limit")])
+def test_large_object_that_does_not_fit_beside_others_is_loaded_once_more(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failures: int, answer: object
+) -> None:
+    monkeypatch.setattr("replicas.replica.executor_records.LARGE_STATE_BYTES", 1)
+    boxes = Boxes(tmp_path)
+    boxes.call(0, "call", "put", b"x")
+    boxes.run()
+    kill_idle_worker(boxes)
+    boxes.send(boxes.at, 1, wire.Attach(boxes.session, 2, "test", "y", "Object", boxes.made_of, 0, True))
+    boxes.send(boxes.at, 1, wire.Call(boxes.session, 1, 1, 2, "call", ("all", DATA.dumps([])), False))
+    boxes.call(2, "call", "all")
+    for _ in range(failures):
+        kill_worker(boxes, MAKING)
+    boxes.run()
+    assert (boxes.answers()[1], boxes.answers()[2]) == ([], answer)
