@@ -34,10 +34,18 @@ __all__ = [
     "selectable",
     "set_up_worker",
     "start",
+    "use_memory_reserve",
 ]
 
 MEMORY_SHARE: Final = 4
 """A worker may take a quarter of the machine's memory, since its replica holds another copy of all state."""
+
+RESERVE_SHARE: Final = 0.5
+"""How much a worker on Linux may take beyond its limit while it loads a large object, as a share of that limit.
+
+Loading also holds an index of the stored entries, and a second pickle of the rest of the state. Without a reserve, an
+object that has grown up to the limit could not be loaded again.
+"""
 
 PARENT_POLL_S: Final = 0.5
 """How often a worker on macOS checks that its replica is running."""
@@ -100,11 +108,21 @@ if sys.platform != "win32":
             threading.Thread(target=_exit_with_parent, args=(os.getppid(),), daemon=True).start()
             return
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        bytes_max = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // MEMORY_SHARE
-        with contextlib.suppress(ValueError):  # the hard limit is lower already
-            resource.setrlimit(resource.RLIMIT_DATA, (bytes_max, bytes_max))
+        use_memory_reserve(is_used=False)
         with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
             file.write("1000")  # the kernel kills this process first when memory runs out
+
+    def use_memory_reserve(*, is_used: bool) -> None:
+        """In a worker on Linux: sets the limit on its memory, with or without the reserve."""
+        if sys.platform != "linux":
+            return
+        usual_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // MEMORY_SHARE
+        most_bytes = int(usual_bytes * (1 + RESERVE_SHARE))
+        _, hard_bytes = resource.getrlimit(resource.RLIMIT_DATA)
+        if hard_bytes != resource.RLIM_INFINITY:  # no process can raise it
+            most_bytes = min(most_bytes, hard_bytes)
+        limit_bytes = most_bytes if is_used else min(usual_bytes, most_bytes)
+        resource.setrlimit(resource.RLIMIT_DATA, (limit_bytes, most_bytes))
 
     def _exit_with_parent(parent: int) -> None:
         while os.getppid() == parent:
@@ -164,3 +182,6 @@ else:
     def set_up_worker() -> None:
         """Stops the C library from translating line ends on standard error. The job object sets the limits."""
         msvcrt.setmode(2, os.O_BINARY)
+
+    def use_memory_reserve(*, is_used: bool) -> None:
+        """Does nothing: the limit of a job object is fixed."""

@@ -14,7 +14,10 @@ from replicas.replica.executor_records import RunRecord, StateName
 __all__ = ["encode_results", "refusals_as_results"]
 
 PART_BYTES: Final = 4 * 1024 * 1024
-"""The most bytes of a change of state in one entry. A larger change is split."""
+"""The most bytes of a change of state in one entry, and about the most of refused calls. More are split."""
+
+REFUSALS_MAX: Final = 4096
+"""The most refusals in one entry, so that it is quickly applied, and far below `ELEMENTS_MAX`."""
 
 
 def encode_results(run: RunRecord, done: Done, new_name: Callable[[], tuple[int, int, int]]) -> dict[StateName, bytes]:
@@ -52,10 +55,16 @@ def encode_results(run: RunRecord, done: Done, new_name: Callable[[], tuple[int,
 
 
 def refusals_as_results(run: RunRecord, now_ms: int) -> Done:
-    """Returns the pending refusals in the form of a worker's results, with no change of state."""
+    """Returns as many pending refusals as fit one entry, in the form of a worker's results with no change of state."""
     steps: list[Step] = []
     last_error = run.obj.last_error
+    size = 0
     for key, refusal in run.refusals.items():
+        if len(steps) >= REFUSALS_MAX or size >= PART_BYTES:
+            break
+        size += len(refusal.message)
+        if key in run.calls:  # the entry also carries the call
+            size += len(run.calls[key].body)
         if run.is_own_work(key):  # it has no caller, so the object records the error
             steps.append((CallOutcome.UNCALLED, key, None))
             last_error = refusal.message
