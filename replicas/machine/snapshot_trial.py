@@ -1,0 +1,178 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tries whether a snapshot can be loaded, with little memory, and names what cannot.
+
+A second copy of the state would not fit the documented limits of memory. So every record goes through the real loader,
+but is forgotten as soon as no later record needs it:
+
+- An object is forgotten after its last record. If a call refers to it, a copy without rows stands in.
+- A large object is loaded as a series of *windows*: copies that each get some of its rows. A window begins only at a
+  row that an empty object can load. **So a row may depend only on the rows back to the last such row.**
+- Of sessions' handles and holdings, only the objects' numbers are kept, and of an answer only its status.
+
+What remains grows with the sessions, their calls, the owners and the classes' source. A bug that shows only when all
+rows of a large object are together is not found.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from replicas.machine.core import Machine
+from replicas.machine.faults import Faults, is_bug
+from replicas.machine.lenient_loader import OBJECT_AT, LenientLoader
+from replicas.machine.snapshot_records import NO_OBJECT, ObjectRecord, RecordType, weight
+from replicas.objects.base import Replicated
+
+__all__ = ["faults_in"]
+
+WINDOW_WEIGHT: Final = 1024 * 1024
+"""How much of an object's rows is loaded into one copy, and how much is forgotten between two garbage collections."""
+
+_OBJECT_WEIGHT: Final = 500
+"""What an object without rows counts towards a garbage collection."""
+
+_UNKEPT_HEAD_FIELDS: Final = 1 + len(ObjectRecord._fields) + 1
+"""The fields of an object's first record without its keepers: the type, an `ObjectRecord`, and the run."""
+
+_NUMBERS_PER_PAGE: Final = 1024
+
+
+def faults_in(chunks: Iterable[bytes]) -> Faults:
+    """What a replica could not load of this snapshot.
+
+    Raises:
+        Exception: as `LenientLoader.load`.
+
+    """
+    faults: Faults = {}
+    gc.freeze()  # the caller may hold a whole state, which each of our collections would traverse
+    try:
+        _Trial(Machine(), faults).load(chunks)
+    finally:
+        gc.unfreeze()
+    return faults
+
+
+class _NumberSet:
+    """A set of objects' numbers, which takes a bit for each if they are close together."""
+
+    def __init__(self) -> None:
+        self._pages: defaultdict[int, int] = defaultdict(int)
+
+    def add(self, number: int) -> None:
+        page, bit = divmod(number, _NUMBERS_PER_PAGE)
+        self._pages[page] |= 1 << bit
+
+    def discard(self, number: int) -> None:
+        page, bit = divmod(number, _NUMBERS_PER_PAGE)
+        if page in self._pages:
+            self._pages[page] &= ~(1 << bit)
+
+    def __iter__(self) -> Iterator[int]:
+        for page, bits in self._pages.items():
+            yield from (page * _NUMBERS_PER_PAGE + bit for bit in range(bits.bit_length()) if bits >> bit & 1)
+
+
+class _Trial(LenientLoader):
+    """The loader that forgets. It relies on the order of a snapshot: all sessions come before the objects."""
+
+    def __init__(self, machine: Machine, faults: Faults) -> None:
+        super().__init__(machine, faults)
+        self._called: set[int] = set()
+        """The objects that sessions' calls refer to."""
+        self._awaited = _NumberSet()
+        """The objects that sessions have attached or hold, and that have not come yet."""
+        self._first_queued = 0
+        """Where the last object's calls begin in `_queued`."""
+        self._window_weight = 0
+        self._forgotten_weight = 0
+
+    def load(self, chunks: Iterable[bytes]) -> None:
+        super().load(chunks)
+        for number in self._awaited:
+            if number not in self._faults:
+                self._blame(KeyError(number), "an object that a program has open, but that the snapshot lacks")
+
+    def _take(self, record: tuple[Any, ...], body: bytes) -> None:
+        match record:
+            case RecordType.ROW, row:
+                self._take_row(record, weight((RecordType.ROW, row), body))
+            case (RecordType.HANDLE, _, number, None) | (RecordType.HOLDING, number):
+                self._awaited.add(number)
+            case RecordType.CALL_SLOT, index, call, (status, _), number, operation:
+                self._called.add(number)
+                self.load_record((RecordType.CALL_SLOT, index, call, (status, None), number, operation))
+            case RecordType.WAIT, *_:
+                self._called.add(record[OBJECT_AT[RecordType.WAIT]])
+                self.load_record(record)
+            case _:
+                self.load_record(record)
+
+    # --- windows
+
+    def _take_row(self, record: tuple[Any, ...], row_weight: int) -> None:
+        has_begun_window = self._window_weight >= WINDOW_WEIGHT and self._try_to_begin_window(record)
+        if not has_begun_window:
+            self.load_record(record)
+        self._window_weight += row_weight
+
+    def _try_to_begin_window(self, row_record: tuple[Any, ...]) -> bool:
+        """Goes on with a new copy of the object if that can load the row. Returns whether it could."""
+        full = self._object
+        assert full is not None
+        self._load_empty_copy()
+        try:
+            self.load_record(row_record)
+        except Exception as error:
+            if not is_bug(error):
+                raise
+            self._object = full  # the row needs earlier ones, or has a fault which will show there too
+            return False
+        self._finish_object(full)
+        del full
+        self._end_window()
+        return True
+
+    def _load_empty_copy(self) -> Replicated:
+        """Makes the last object again. The copy replaces it in the registry, and gets the rows that follow."""
+        self.load_record(self._head[:_UNKEPT_HEAD_FIELDS])
+        assert self._object is not None
+        return self._object
+
+    def _end_window(self) -> None:
+        self._forgotten_weight += self._window_weight + _OBJECT_WEIGHT
+        self._window_weight = 0
+        if self._forgotten_weight >= WINDOW_WEIGHT:
+            self._forgotten_weight = 0
+            gc.collect()  # objects have cycles
+
+    # --- forgetting an object
+
+    def _end_object(self) -> None:
+        number = self._head[1]
+        if number == NO_OBJECT:
+            return
+        self._awaited.discard(number)
+        if self._object is not None:  # otherwise its first record could not be loaded
+            self._finish_object(self._object)
+            self._forget(self._object)
+        calls = self._queued[self._first_queued :]
+        if number not in self._faults and (calls or number in self._called):
+            stand_in = self._load_empty_copy()
+            self._queued[self._first_queued :] = [call._replace(obj=stand_in) for call in calls]
+        self._first_queued = len(self._queued)
+        self._object = None
+        self._end_window()
+
+    def _forget(self, obj: Replicated) -> None:
+        """Removes all references to the object and its earlier windows."""
+        registry = self._state.registry
+        del registry.objects[obj.namespace, obj.name], registry.numbers[obj.number]
+        self._state.clock.alarms.set(obj.number, None)
+        keepers = self._head[_UNKEPT_HEAD_FIELDS:]
+        for key in (obj.run, *keepers):
+            if key in registry.owners:
+                registry.owners[key].objects.pop(obj.number, None)

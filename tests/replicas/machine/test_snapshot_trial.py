@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The trial of a snapshot finds what a replica could not load, and nothing else, with little memory."""
+
+from __future__ import annotations
+
+import tracemalloc
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from dthreading.wire.codec import pack_state, unpack_state
+from replicas.machine import snapshot_trial
+from replicas.machine.core import Machine
+from replicas.machine.faults import ObjectName
+from replicas.machine.snapshot_records import RecordType, split_records
+from replicas.machine.snapshot_trial import faults_in
+from replicas.objects import KINDS
+from tests.replicas.machine.harness import Bench
+from tests.replicas.machine.test_lenient_loader import busy_machine, joined, plant
+
+
+@pytest.fixture(params=[1, snapshot_trial.WINDOW_WEIGHT], ids=["a window for each row", "usual windows"])
+def windows(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot_trial, "WINDOW_WEIGHT", request.param)
+
+
+@pytest.mark.usefixtures("windows")
+@pytest.mark.parametrize("seed", range(5))
+def test_snapshot_of_a_random_log_has_no_fault(seed: int) -> None:
+    assert faults_in([busy_machine(seed).dump()]) == {}
+
+
+@pytest.mark.usefixtures("windows")
+@pytest.mark.parametrize("method", ["load", "load_row", "restored"])
+def test_bug_in_one_object_is_blamed_on_that_object_alone(method: str) -> None:
+    whole = busy_machine()
+    snapshot = [whole.dump()]
+    victims = [obj for obj in whole.registry.numbers.values() if method != "load_row" or list(obj.dump_rows())]
+    assert victims
+    for victim in victims:
+        with pytest.MonkeyPatch.context() as patch:
+            plant(patch, victim, method, KeyError("planted"))
+            assert [fault.subject for fault in faults_in(snapshot).values()] == [ObjectName.of(victim)]
+
+
+def test_error_of_the_host_is_no_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    whole = busy_machine()
+    plant(monkeypatch, next(iter(whole.registry.numbers.values())), "load", MemoryError())
+    with pytest.raises(MemoryError):
+        faults_in([whole.dump()])
+
+
+def test_handle_of_a_missing_object_is_a_fault() -> None:
+    bodies = list(split_records([busy_machine().dump()]))
+    at = next(at for at, body in enumerate(bodies) if unpack_state(body)[0] == RecordType.SESSION)
+    bodies.insert(at + 1, pack_state((RecordType.HANDLE, 999, 123_456, None)))
+    with pytest.raises(KeyError):
+        Machine.restore(joined(bodies))
+    assert [fault.error for fault in faults_in(joined(bodies)).values()] == ["KeyError(123456)"]
+
+
+def large_queue(items: int) -> list[bytes]:
+    bench = Bench()
+    queue = bench.open().attach("Queue", "jobs", 0)
+    for number in range(items):
+        queue.put(False, b"%08d" % number + bytes(20_000))
+    writer = bench.machine.snapshot()
+    return list(iter(lambda: writer.step(65_536), b""))
+
+
+def test_bug_in_the_last_row_of_a_large_object_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    snapshot = large_queue(300)
+    load_row = KINDS["Queue"].load_row
+
+    def planted(self: Any, row: Any) -> None:
+        assert b"00000299" not in pack_state(row)
+        load_row(self, row)
+
+    monkeypatch.setattr(KINDS["Queue"], "load_row", planted)
+    assert [fault.subject.name for fault in faults_in(snapshot).values()] == ["jobs"]
+
+
+def test_memory_does_not_grow_with_an_object() -> None:
+    chunks: Iterator[bytes] = iter(large_queue(1500))  # 30 MB
+    tracemalloc.start()
+    try:
+        assert faults_in(chunks) == {}
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 6 * snapshot_trial.WINDOW_WEIGHT
