@@ -37,3 +37,13 @@ class Site:
             path = self.folder / file
             source = path.read_text(encoding="utf-8")
             path.write_text(re.sub(r'= "\d+\.\d+\.\d+"', '= "999.0.0"', source), encoding="utf-8")
+
+    def install_incompatible(self) -> None:
+        """Installs a release none of whose modules can be imported by a process that was started before it."""
+        self.raise_version()
+        for package in PACKAGES:
+            for path in (self.folder / package).rglob("*.py"):
+                source = path.read_text(encoding="utf-8")
+                if path != self.folder / "dthreading/_system/__init__.py":
+                    path.write_text(f"{source}\nfrom dthreading._system import NOVELTY\n", encoding="utf-8")
+        self.edit("dthreading/_system/__init__.py", "VERSION =", "NOVELTY = None\nVERSION =")
