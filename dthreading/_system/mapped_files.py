@@ -13,6 +13,7 @@ import sys
 import weakref
 from typing import Final
 
+from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import BINARY
 
 __all__ = ["map_for_reading"]
@@ -49,9 +50,11 @@ elif sys.version_info >= (3, 13):
         return memoryview(mmap.mmap(descriptor, size, access=mmap.ACCESS_READ, trackfd=False))
 
 else:
-    from ctypes import CDLL, c_int, c_long, c_size_t, c_ssize_t, c_ubyte, c_void_p, get_errno
 
     def _map(descriptor: int, size: int) -> memoryview:
+        with loading():  # `ctypes` is slow to import, and only the embedded group's clients map a file
+            from ctypes import CDLL, c_int, c_long, c_size_t, c_ssize_t, c_ubyte, c_void_p, get_errno  # noqa: PLC0415
+
         libc = CDLL(None, use_errno=True)
         libc.mmap.argtypes = c_void_p, c_size_t, c_int, c_int, c_int, c_long
         libc.mmap.restype = c_ssize_t

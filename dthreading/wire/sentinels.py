@@ -12,7 +12,7 @@ from importlib import import_module
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from dthreading._system.modules.lazy_import import loading
+from dthreading._system.modules.dotted_names import dotted_name
 from dthreading._system.modules.main_module import MainModule, find_loaded
 from dthreading._system.modules.module_names import find_module, module_name
 from dthreading._system.modules.project_root import is_installed
@@ -49,9 +49,6 @@ def name_of(sentinel: object) -> tuple[str, str]:
     cached = _sentinel_names.get(id(sentinel))
     if cached is not None and _lookup(cached.defined_in, cached.name) is sentinel:  # the name may have been rebound
         return cached.defined_in, cached.name
-    with loading():
-        from dthreading._system.modules.dotted_names import dotted_name  # noqa: PLC0415 - few have sentinels
-
     origin = dotted_name(sentinel)
     if origin is None:
         raise TypeError(BARE_OBJECT_MESSAGE)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import functools
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -62,7 +63,7 @@ class ProgramModules:
         if program.parts:
             self._load([_Statement(part.module, _compiled(part.module, part.tree)) for part in program.parts])
         else:  # a built-in class, whose code is not sent
-            self._load([_Statement(READY, _ready_made())])
+            self._load([_Statement(READY, ready_made())])
             self.is_pure = True  # whatever `_import` has concluded from that module's imports
 
     def _load(self, statements: list[_Statement]) -> None:
@@ -133,7 +134,8 @@ def _compiled(module: str, tree: object) -> CodeType:
     return compile(ast.Module([syntax_trees.decode_tree(tree)], []), file, "exec", dont_inherit=True, optimize=0)
 
 
-def _ready_made() -> CodeType:
+@functools.cache
+def ready_made() -> CodeType:
     """The code of the built-in classes, `dthreading.objects.ready`. Importing it would load the whole client."""
     file = os.path.join(sys.modules["dthreading"].__path__[0], "objects", "ready.py")  # noqa: PTH118
     code = SourceFileLoader(READY, file).get_code(READY)

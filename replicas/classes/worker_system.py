@@ -10,7 +10,6 @@ A worker must neither starve its replica of memory nor outlive it. On Windows a 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import select
 import signal
@@ -107,6 +106,8 @@ if sys.platform != "win32":
         if sys.platform != "linux":
             threading.Thread(target=_exit_with_parent, args=(os.getppid(),), daemon=True).start()
             return
+        import ctypes  # noqa: PLC0415 - slow to import, and each replica loads this module at its start
+
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         use_memory_reserve(is_used=False)
         with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts a worker, the process that runs the methods of users' classes, with its pipes and shared memory."""
+"""Starts a worker, the process that runs the methods of users' classes, with its pipes and shared memory.
+
+A running replica of 0.13.0 imports this module at its first worker. So it must work with that release's other modules.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,23 @@ from replicas.classes import worker_system
 from replicas.classes.worker_messages import BOARD
 from replicas.daemon.process.memory_files import memory_file
 
-__all__ = ["LaunchedWorker", "launch"]
+__all__ = ["UNKNOWN_FORMAT", "LaunchedWorker", "launch"]
+
+UNKNOWN_FORMAT: Final = 76
+"""The exit status of a worker that does not serve its leader's format. It is EX_PROTOCOL of sysexits.h."""
 
 WORKER_SOURCE: Final = (
-    "import sys; _, commands, results, board, count, *paths = sys.argv; sys.path[:0] = paths[: int(count)];"
-    " from replicas.classes.worker_process import main; del sys.path[: int(count)];"
+    "import sys; _, pipe_format, commands, results, board, count, *paths = sys.argv;"
+    " sys.path[:0] = paths[: int(count)];"
+    " from replicas.classes import worker_messages; from replicas.classes.worker_process import main;"
+    " is_served = int(pipe_format) in getattr(worker_messages, 'SERVED_FORMATS', [1]);"
+    f" is_served or sys.exit({UNKNOWN_FORMAT}); del sys.path[: int(count)];"
     " main(int(commands), int(results), int(board), paths[int(count) :])"
 )
-"""The worker's program. It imports our code from the first `count` paths, and users' code from the rest."""
+"""The worker's program. It imports our code from the first `count` paths, and users' code from the rest.
+
+It is the leader's part of the worker, and so the place to check that the installed code serves the leader's format.
+"""
 
 
 class LaunchedWorker(NamedTuple):
@@ -44,8 +56,10 @@ class LaunchedWorker(NamedTuple):
     """Closes the board and the pipes."""
 
 
-def launch(environment: tuple[str, ...]) -> LaunchedWorker:
+def launch(environment: tuple[str, ...], pipe_format: int = 1) -> LaunchedWorker:
     """Starts a worker. `environment` is the interpreter to prefer followed by its import paths, or empty.
+
+    `pipe_format` is the leader's `worker_messages.PIPE_FORMAT`. A leader of 0.13.0 passes none.
 
     Raises:
         OSError: the process or its files cannot be created.
@@ -61,7 +75,7 @@ def launch(environment: tuple[str, ...]) -> LaunchedWorker:
         board = ours.enter_context(mmap.mmap(board_file, BOARD.size))
         inherited = [worker_system.inheritable(descriptor) for descriptor in (commands, results, board_file)]
         process, kill_tree = worker_system.start(
-            _command_line(environment, inherited),
+            _command_line(environment, [pipe_format, *inherited]),
             inherited,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -81,8 +95,11 @@ def launch(environment: tuple[str, ...]) -> LaunchedWorker:
         )
 
 
-def _command_line(environment: tuple[str, ...], files: list[int]) -> list[str]:
-    """The command that runs `WORKER_SOURCE`, with our own interpreter if the preferred one is not executable."""
+def _command_line(environment: tuple[str, ...], numbers: list[int]) -> list[str]:
+    """The command that runs `WORKER_SOURCE`, with our own interpreter if the preferred one is not executable.
+
+    `numbers` are the format and the inherited files.
+    """
     python = sys.executable
     user_paths: list[str] = []
     if environment and os.access(environment[0], os.X_OK):
@@ -93,7 +110,7 @@ def _command_line(environment: tuple[str, ...], files: list[int]) -> list[str]:
         own_paths = [path for path in own_paths if not path.startswith(sys.base_prefix)]
     if not user_paths:
         user_paths = own_paths
-    return [python, "-P", "-c", WORKER_SOURCE, *map(str, files), str(len(own_paths)), *own_paths, *user_paths]
+    return [python, "-P", "-c", WORKER_SOURCE, *map(str, numbers), str(len(own_paths)), *own_paths, *user_paths]
 
 
 def _worker_variables() -> dict[str, str]:

@@ -61,6 +61,8 @@ class Finder:
         self._group_check = GroupCheck(settings, wake)
         self._group_names = tuple(dict.fromkeys(filter(resolve.is_group_name, settings.servers)))
         """The configured servers that are DNS names for a whole group, each once."""
+        if self._group_names or settings.nameservers:
+            resolve.name_servers_class()  # imported now, since the client's threads import nothing of ours
         self._lookups = NameLookups(self._group_names, wake)
         self._awaited: _AwaitedLookup | None = None
         """While this is set, `next` polls the lookup instead of going on to another server."""

@@ -4,27 +4,91 @@
 People install first and restart later. Until then, a module that is imported late, and each new child process, is of
 the other release. That often works, so nothing is refused beforehand: only a failure is explained.
 
+Only a user's own call may import one of our modules late, since it can be told of a failure. It does so under
+`explained_imports`, which `lazy_import.loading` includes. A replica and the client's threads cannot pass an error on,
+so their modules are imported at the top of a file, and only other packages' slow modules are left until later.
+
 A process of an earlier release may load this file, so it uses nothing else of ours but `VERSION`.
 """
 
+from importlib import import_module
+from types import ModuleType
+
 from dthreading import _system
 
-__all__ = ["restart_advice"]
+TYPE_CHECKING = False  # `typing` is slow to import, and `import dthreading` loads this module
+if TYPE_CHECKING:
+    from typing import Any
+
+__all__ = ["ReleaseReplaced", "explained_imports", "import_late", "is_replaced", "restart_advice"]
+
+
+class ReleaseReplaced(ImportError):
+    """An import has failed, and the installed release is no longer the one that this process runs."""
+
+
+class _ExplainedImports:
+    """A context manager that raises `ReleaseReplaced` for a failed import, if that is the likely cause."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        # A module of another release may fail in any way while it is executed.
+        if not isinstance(error, Exception) or isinstance(error, ReleaseReplaced) or _lacks_other_package(error):
+            return
+        if advice := restart_advice():
+            raise ReleaseReplaced(f"{advice} (an import has failed: {error})") from error
+
+
+explained_imports = _ExplainedImports()
+
+
+def _lacks_other_package(error: Exception) -> bool:
+    """Whether the error is that of an optional dependency, which a restart would not cure."""
+    if not isinstance(error, ModuleNotFoundError) or error.name is None:
+        return False
+    package, _, _ = error.name.partition(".")
+    return package not in {"dthreading", "replicas"}
+
+
+def import_late(name: str) -> ModuleType:
+    """Imports one of our modules for a user's call."""
+    with explained_imports:
+        return import_module(name)
 
 
 def restart_advice() -> str:
-    """Returns the advice to restart if our files are gone or of another release, and otherwise an empty string."""
-    from importlib.machinery import SourceFileLoader  # noqa: PLC0415 - keeps `import dthreading` light
-
-    loader = getattr(_system.__spec__, "loader", None)
-    if not isinstance(loader, SourceFileLoader):  # a zipapp, or a frozen program
-        return ""
-    try:
-        source = loader.get_data(loader.path)
-    except FileNotFoundError:
-        return f"dthreading {_system.VERSION} was removed or replaced while it was running: restart this process"
-    except OSError:  # no descriptor is free, for example
-        return ""
-    if f'VERSION = "{_system.VERSION}"'.encode() in source:
+    """Returns the advice to restart if `is_replaced`, and otherwise an empty string."""
+    if not is_replaced():
         return ""
     return f"another release of dthreading was installed while {_system.VERSION} was running: restart this process"
+
+
+def is_replaced() -> bool:
+    """Whether our files were installed again, or are gone, as they are in the middle of an install."""
+    if _modified_at_start is None:
+        return False
+    try:
+        # The time reveals another commit with the same version. The text serves a process of an earlier release, which
+        # has loaded this module only after the install.
+        has_version = f'VERSION = "{_system.VERSION}"'.encode() in _loader.get_data(_loader.path)
+        return not has_version or _modified_at() != _modified_at_start
+    except FileNotFoundError:
+        return True
+    except OSError:  # no descriptor is free, for example
+        return False
+
+
+def _modified_at() -> float:
+    return float(_loader.path_stats(_loader.path)["mtime"])
+
+
+_loader: "Any" = getattr(_system.__spec__, "loader", None)
+"""The loader of the file that has `VERSION`. It reads that file even while a test has patched `open` and `os`."""
+
+_modified_at_start: float | None
+try:
+    _modified_at_start = _modified_at()
+except (AttributeError, OSError):  # a zipapp or a frozen program, over which nothing is installed
+    _modified_at_start = None

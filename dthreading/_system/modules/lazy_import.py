@@ -4,6 +4,8 @@
 Such an import may run in one thread while another forks. The child would inherit an import that never ends, and block
 when it needs the module. So a fork waits for imports in progress. It also waits for `getaddrinfo`, which holds locks of
 the C library, for example while it loads the resolver's modules.
+
+Another release may have been installed by then: `installation` says which code may import one of our modules late.
 """
 
 import contextlib
@@ -12,6 +14,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
+from dthreading._system.modules.installation import explained_imports
 from dthreading._system.os_calls import getpid, monotonic
 
 __all__ = ["loading", "looking_up"]
@@ -63,7 +66,8 @@ def loading() -> Iterator[None]:
     lock = _import_lock.lock
     is_held = lock.acquire(timeout=TIMEOUT_S)
     try:
-        yield
+        with explained_imports:
+            yield
     finally:
         if is_held:
             lock.release()

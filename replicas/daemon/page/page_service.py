@@ -16,6 +16,7 @@ from dthreading.wire.admin.overview import PageAddress
 from dthreading.wire.admin.timeouts import KEEPALIVE_INTERVAL_S, query_keepalive
 from dthreading.wire.auth.certificates import NEEDED
 from dthreading.wire.messages import Query, QueryAnswer
+from replicas.daemon.page.certificate import Certificate
 from replicas.daemon.page.overview import Overview, PageQuery
 from replicas.daemon.page.page_keys import PageKeys
 from replicas.daemon.page.page_server import PageServer
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from dthreading.wire.auth.keys import Certificates
     from dthreading.wire.auth.rights import Rights
     from replicas.daemon.health_check import HealthCheck
-    from replicas.daemon.page.certificate import Certificate
     from replicas.daemon.server import Daemon
 
 __all__ = ["PageService"]
@@ -156,8 +156,6 @@ class PageService:
 
 def _load_certificate(address: Address, issued: Certificates | None) -> Certificate:
     """Returns the certificate for the page at `address`. Raises BadOptions if `cryptography` is missing."""
-    from replicas.daemon.page.certificate import Certificate  # noqa: PLC0415 - `ssl` is slow to import
-
     try:
         return Certificate(issued)
     except ImportError:

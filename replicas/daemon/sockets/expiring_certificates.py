@@ -15,7 +15,7 @@ from __future__ import annotations
 import time
 from typing import Final, NamedTuple
 
-from dthreading.wire.admin.problems import ENDS_SOON_S
+from dthreading.wire.auth.expiry import ENDS_SOON_S
 from dthreading.wire.auth.keys import Validity
 from replicas.daemon.process.log_output import log
 

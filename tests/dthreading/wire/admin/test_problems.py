@@ -3,7 +3,8 @@
 
 import pytest
 
-from dthreading.wire.admin.problems import ENDS_SOON_S, ProblemKind, problems_of
+from dthreading.wire.admin.problems import ProblemKind, problems_of
+from dthreading.wire.auth.expiry import ENDS_SOON_S
 from dthreading.wire.auth.keys import joined_secrets_text
 
 NOW_S = 1_800_000_000

@@ -38,7 +38,7 @@ def test_older_group_stores_only_what_older_leaders_count() -> None:
 def test_mutant_of_the_class_is_caught(method: str, fault: tuple[str, str], check: str, monkeypatch) -> None:
     """A worker reads the class from its file, which bypasses the import hook of the other mutants."""
     path, tree = Mutant(method, "rate_limits", check, f"dthreading/objects RateLimiter.{method}", fault).module()
-    monkeypatch.setattr(program_modules, "_ready_made", lambda: compile(tree, path, "exec"))
+    monkeypatch.setattr(program_modules, "ready_made", lambda: compile(tree, path, "exec"))
     with pytest.raises(AssertionError, match=check):
         RateLimitsSimulation(plan_of(0)).run()
 

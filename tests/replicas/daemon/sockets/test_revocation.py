@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.admin.problems import ENDS_SOON_S
+from dthreading.wire.auth.expiry import ENDS_SOON_S
 from dthreading.wire.auth.grants import Grant, moment_of
 from dthreading.wire.auth.keys import Keys, Validity
 from replicas.daemon.sockets import revocation
