@@ -62,7 +62,7 @@ def test_handle_of_a_missing_object_is_a_fault() -> None:
 
 def large_queue(items: int) -> list[bytes]:
     bench = Bench()
-    queue = bench.open().attach("Queue", "jobs", 0)
+    queue = bench.open().attach("Queue", "jobs", 0, False)
     for number in range(items):
         queue.put(False, b"%08d" % number + bytes(20_000))
     writer = bench.machine.snapshot()
