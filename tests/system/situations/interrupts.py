@@ -21,7 +21,7 @@ import dis
 import signal
 import sys
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
@@ -149,7 +149,8 @@ def _may_return_through_c(frame: FrameType) -> bool:
     return opcode == dis.opmap["CALL_FUNCTION_EX"] or (opcode in CALLS and frame.f_code.co_name not in caller.co_names)
 
 
-async def _check_outcome(trial: Trial, interrupt: Interrupt) -> None:
+async def check_outcome(trial: Trial, interrupt: Interrupt) -> None:
+    """The exception has reached the caller, the state is one that the use allows, and the object can still be used."""
     if interrupt.is_before_exit:
         return
     if interrupt.is_discarded:
@@ -165,14 +166,18 @@ async def _check_outcome(trial: Trial, interrupt: Interrupt) -> None:
         await trial.complete()
 
 
-def check_interrupted(subject: Subject, skipped: Iterable[str] = ()) -> list[str]:
-    """The exception reaches the caller, the state is one that the use allows, and the object can still be used.
+def check_interrupted(
+    subject: Subject,
+    skipped: Iterable[str] = (),
+    check: Callable[[Trial, Interrupt], Awaitable[None]] = check_outcome,
+) -> list[str]:
+    """Interrupt each use at each place, each time on a new object, and `check` the outcome.
 
     No interrupt is raised below `BaseClient.call` for the operations in `skipped`.
     """
     explored = set(skipped)
 
-    async def check(subject: Subject, use: Use) -> None:
+    async def check_use(subject: Subject, use: Use) -> None:
         await check_plain(subject, use)  # fills the caches, so that the steps do not depend on earlier tests
         failures = []
         for step in range(1, STEPS_MAX):
@@ -189,7 +194,7 @@ def check_interrupted(subject: Subject, skipped: Iterable[str] = ()) -> list[str
                     assert not failures, "\n".join(dict.fromkeys(failures))
                     return
                 try:
-                    await _check_outcome(trial, interrupt)
+                    await check(trial, interrupt)
                 except Exception as error:
                     failures.append(f"{interrupt}: {error!r}")
                 if not interrupt.passes_handler:
@@ -198,4 +203,4 @@ def check_interrupted(subject: Subject, skipped: Iterable[str] = ()) -> list[str
 
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", ".* never stored")  # which is true of an interrupted change of a nested value
-        return for_each_use(subject, check)
+        return for_each_use(subject, check_use)

@@ -18,6 +18,7 @@ from tests.system.situations import (
     cancellations,
     in_flight,
     interrupts,
+    other_holders,
     pauses,
     pressure,
     processes,
@@ -86,6 +87,10 @@ def why_no_interrupt(subject: Subject) -> str:
     return ""
 
 
+def interrupt_beside_holder(subject: Subject, group: local.LocalGroup) -> list[str]:
+    return other_holders.check_interrupted(other_holders.with_large_item(subject), lambda: group.lose(group.own))
+
+
 def tasks_only(subject: Subject) -> str:
     return "" if subject.row.is_async else "a thread cannot be cancelled"
 
@@ -128,6 +133,7 @@ def stopped(place: in_flight.Place) -> Situation:
 SITUATIONS = [
     Situation("plain", each_use(trials.check_plain)),
     Situation("interrupt", in_process(lambda subject, _: interrupts.check_interrupted(subject)), why_no_interrupt),
+    Situation("interrupt_beside_holder", in_process(interrupt_beside_holder), other_holders.why_no_other_holder),
     Situation("cancel", each_use(cancellations.check_cancelled), tasks_only),
     Situation("cancel_in_loop", each_use(cancellations.check_cancelled_in_loop), tasks_only),
     Situation("cancel_swallowed", each_use(cancellations.check_cancellation_swallowed), tasks_only),

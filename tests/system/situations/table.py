@@ -37,6 +37,7 @@ class Use:
         meanwhile: what another thread or task does, for which `call` waits.
         stopped: its effect if it is interrupted or cancelled. By default that of the row.
         partly: further states that it may leave then.
+        is_alone: whether its result would differ if another thread held a permit or a task of the object.
 
     """
 
@@ -50,6 +51,7 @@ class Use:
     meanwhile: Callable[[Any], Any] | None = None
     stopped: Stopped | None = None
     partly: Sequence[Any] = ()
+    is_alone: bool = False
 
     @property
     def errors(self) -> tuple[type[Exception], ...]:

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-from unittest.mock import patch
+import functools
+import itertools
 
 import pytest
 
@@ -12,6 +12,7 @@ from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Call, Ended, Reply, Status
 from tests.dthreading._client.session.harness import Script, completed_call, opened, target
+from tests.system.situations.interrupts import Interrupt
 
 EARLY, DONE = Reply(0, 2, Status.PARKED, (None,)), Reply(0, 2, Status.OK, None)
 
@@ -66,10 +67,9 @@ def test_early_reply_completes_no_other_kind_of_call() -> None:
         script.receive(Reply(1, 1, Status.PARKED, ()))
 
 
-@pytest.mark.parametrize("step", ["copy", "record"])
 @pytest.mark.parametrize("meanwhile", [[DONE], [EARLY, DONE]])
 def test_final_reply_racing_with_early_reply_frees_call_slot(
-    monkeypatch: pytest.MonkeyPatch, step: str, meanwhile: list[Reply]
+    monkeypatch: pytest.MonkeyPatch, meanwhile: list[Reply]
 ) -> None:
     """This happens on the next connection, as when a signal handler makes a call. A leaked call slot would delay the
     exit by a lease.
@@ -77,14 +77,14 @@ def test_final_reply_racing_with_early_reply_frees_call_slot(
     script = opened()
     call = releasing(script)
 
-    def late(*arguments: Any) -> Any:
+    def late(call: PendingCall) -> PendingCall:
         monkeypatch.undo()
         script.reconnect()
         for reply in meanwhile:
             script.receive(reply)
-        return getattr(PendingCall, step)(*arguments)
+        return call.copy()
 
-    monkeypatch.setattr(PendingCall, step, late)
+    monkeypatch.setattr(PendingCall, "copy", late)
     assert script.session.try_reply(call, EARLY, script.now)
     assert (call.completed, call.status) == (True, Status.OK)
     script.session.finish(call)
@@ -98,8 +98,8 @@ def test_early_reply_that_two_threads_handle_at_once_is_awaited_once(monkeypatch
 
     def late(call: PendingCall) -> PendingCall:
         monkeypatch.undo()
-        with patch.object(PendingCall, "record"):  # the service thread has not got that far yet
-            script.receive(EARLY)
+        script.receive(EARLY)
+        call.completed = False  # the service thread has not got that far yet
         return call.copy()
 
     monkeypatch.setattr(PendingCall, "copy", late)
@@ -108,12 +108,25 @@ def test_early_reply_that_two_threads_handle_at_once_is_awaited_once(monkeypatch
     assert (script.session.lent(), script.session.unconfirmed) == (0, [])
 
 
-def test_release_that_is_interrupted_during_its_early_reply_completes_without_an_undo() -> None:
+def test_release_that_is_interrupted_anywhere_in_its_early_reply_is_completed_by_the_final_reply() -> None:
+    """An interrupted release of permits waits for its outcome, and ignores further interrupts until then."""
+    for step in itertools.count(1):
+        script = opened()
+        call = releasing(script)
+        interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
+        interrupt.call(functools.partial(script.session.try_reply, call, EARLY), script.now)
+        if not interrupt.raised:
+            break
+        script.receive(DONE)
+        assert (call.completed, call.status) == (True, Status.OK), str(interrupt)
+    assert step > 1
+
+
+def test_release_that_is_interrupted_after_its_early_reply_is_not_undone() -> None:
     script = opened()
     call = releasing(script)
     script.sent()
-    with patch.object(PendingCall, "record", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
-        script.session.try_reply(call, EARLY, script.now)
+    assert script.session.try_reply(call, EARLY, script.now)
     script.session.abandon(call)
     assert (call.completed, script.session.in_flight(), script.sent()) == (True, 0, [])
 

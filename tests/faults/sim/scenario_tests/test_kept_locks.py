@@ -25,6 +25,11 @@ def test_kept_lock_or_semaphore_never_has_too_many_holders(seed: int) -> None:
     assert run_group(seed, Options("keeping")).kernel.seen["keeping: a local hold"]
 
 
+@pytest.mark.deep
+def test_interrupted_acquire_takes_no_other_holders_permit_off_the_record() -> None:
+    assert run_group(2749021523, Options("keeping")).kernel.seen["keeping: interrupted"]
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_semaphore_matches_model_on_random_commands(seed: int) -> None:
     """This includes commands that no client would send. Restoring a snapshot at any slot gives the same state."""

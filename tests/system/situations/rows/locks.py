@@ -114,7 +114,7 @@ async def free_permits_of_tasks(semaphore):
 
 
 def semaphore_uses(block, body):
-    return [*acquirable(1, 0, block, body), *contended(block, 1), Use(lambda x: x.resize(3), leaves=3)]
+    return [*acquirable(1, 0, block, body), *contended(block, 1), Use(lambda x: x.resize(3), leaves=3, is_alone=True)]
 
 
 def take_two(semaphore):
@@ -126,7 +126,7 @@ def several_uses(block, body):
     return [
         Use(take_two, returns=True, leaves=1, stopped=UNDONE),
         Use(lambda x: x.acquire(timeout=BRIEF_S, n=2), holding=take_two, returns=False),
-        Use(lambda x: x.acquire(n=4), raises=ValueError),
+        Use(lambda x: x.acquire(n=4), raises=ValueError, is_alone=True),
         Use(lambda x: x.release(2), holding=take_two, returns=ANY, leaves=3),
         Use(lambda x: block(x.within(n=2), fail), raises=KeyError),
         Use(lambda x: block(x.within(0, n=2)), holding=take_two, raises=dthreading.Busy),
@@ -154,7 +154,7 @@ SIGNALS = [
 def semaphore_variants(label, cls, state, block, body, *, is_async):
     """The rows for several permits, for permits without an owner, and for a semaphore that begins at 0."""
     row = functools.partial(Row, is_async=is_async)
-    counter = {"kept": "a counter is never kept"}
+    counter = {"kept": "a counter is never kept", "interrupt_beside_holder": "a counter's permits are never lost"}
     return [
         row(f"{label}.n", cls, state, several_uses(block, body), arguments=[3], hold=lambda x: x.within(n=2)),
         row(
@@ -239,14 +239,14 @@ ROWS = [
         "Semaphore",
         dthreading.Semaphore,
         free_permits,
-        [*SEMAPHORE, Use(lambda x: x.release(2), leaves=3)],
+        [*SEMAPHORE, Use(lambda x: x.release(2), leaves=3, is_alone=True)],
         hold=itself,
     ),
     Row(
         "BoundedSemaphore",
         dthreading.BoundedSemaphore,
         free_permits,
-        [*SEMAPHORE, Use(lambda x: x.release(), raises=ValueError)],
+        [*SEMAPHORE, Use(lambda x: x.release(), raises=ValueError, is_alone=True)],
         hold=itself,
     ),
     *semaphore_variants("Semaphore", dthreading.Semaphore, free_permits, block, zero, is_async=False),

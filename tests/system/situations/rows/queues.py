@@ -46,7 +46,8 @@ def holding_row(label, cls, counts, item_of, **options):
         return unfinished - size
 
     uses = [Use(lambda x: item_of(x.task()), given=put_one, returns=1)]
-    return Row(label, cls, in_hand, uses, hold=put_and_hold, **options)
+    exempt = {"interrupt_beside_holder": "the row `Queue` has the same use"}
+    return Row(label, cls, in_hand, uses, hold=put_and_hold, exempt=exempt, **options)
 
 
 def take_one(jobs):
@@ -97,8 +98,8 @@ def queue_uses(order, block, item_of, empty):
         Use(lambda x: x.get_many(5), given=put_two, returns=order, leaves=(0, 2), stopped=UNDONE),
         Use(lambda x: x.task_done(), holding=take_one, leaves=(0, 0)),
         Use(lambda x: x.task_done(2), holding=take_two, leaves=(0, 0)),
-        Use(lambda x: x.task_done(), raises=ValueError),
-        Use(lambda x: x.join(), holding=take_one, meanwhile=lambda x: x.task_done(), leaves=(0, 0)),
+        Use(lambda x: x.task_done(), raises=ValueError, is_alone=True),
+        Use(lambda x: x.join(), holding=take_one, meanwhile=lambda x: x.task_done(), leaves=(0, 0), is_alone=True),
         Use(lambda x: item_of(x.task()), given=put_one, returns=1, leaves=(0, 0)),
         Use(lambda x: block(x.task(), fail), given=put_one, raises=KeyError),
         Use(lambda x: item_of(x.task(timeout=BRIEF_S)), raises=empty),
@@ -108,7 +109,7 @@ def queue_uses(order, block, item_of, empty):
         Use(lambda x: x.resize(3)),
         Use(lambda x: x.peek(5), given=put_two, returns=order),
         Use(lambda x: x.clear(), given=put_two, returns=2, leaves=(0, 0), partly=[(1, 1)]),
-        Use(lambda x: x.shutdown(immediate=True), given=put_two, leaves=(0, 0)),
+        Use(lambda x: x.shutdown(immediate=True), given=put_two, leaves=(0, 0), is_alone=True),
     ]
 
 
@@ -117,10 +118,11 @@ def thread_row(cls, order):
         *queue_uses(order, block, item_of, queue.Empty),
         Use(lambda x: x.get(timeout=BRIEF_S), raises=queue.Empty),
         Use(lambda x: x.put(3, timeout=BRIEF_S), given=put_two, raises=queue.Full),
-        Use(lambda x: (x.unfinished_tasks, x.is_shutdown), returns=(0, False)),
+        Use(lambda x: (x.unfinished_tasks, x.is_shutdown), returns=(0, False), is_alone=True),
         Use(lambda x: sorted(x.queue), given=put_two, returns=[1, 2]),
     ]
-    return Row(cls.__name__, cls, counts, uses, arguments=[2], hooks=Unique)
+    exempt = {} if cls is queue.Queue else {"interrupt_beside_holder": "it counts its tasks with the code of `Queue`"}
+    return Row(cls.__name__, cls, counts, uses, arguments=[2], hooks=Unique, exempt=exempt)
 
 
 def task_row(cls, order):
@@ -148,7 +150,7 @@ def delaying_uses(block, empty):
         Use(lambda x: x.get_nowait(), given=lambda x: x.put(1, delay=YEAR_S), raises=empty),
         Use(lambda x: x.get(), meanwhile=put_soon, returns=1, leaves=(0, 1), partly=[(1, 1)]),
         Use(lambda x: block(x.task(), fail), given=put_one, raises=KeyError, leaves=(0, 1)),
-        Use(lambda x: x.shutdown(immediate=True), given=lambda x: x.put(1, delay=YEAR_S), leaves=(0, 0)),
+        Use(lambda x: x.shutdown(immediate=True), given=lambda x: x.put(1, delay=YEAR_S), leaves=(0, 0), is_alone=True),
     ]
 
 
