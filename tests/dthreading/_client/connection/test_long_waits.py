@@ -121,6 +121,25 @@ def test_long_lock_wait_logs_holder_once(group: Group, logged: Any) -> None:
     assert not logged(logging.WARNING)
 
 
+def test_long_lock_wait_is_printed_in_an_interactive_process(
+    group: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    printed: list[str] = []
+    monkeypatch.setattr(holder_log, "warn_once", printed.append)
+    caplog.set_level(logging.WARNING, "dthreading")
+    monkeypatch.delattr("sys.ps1", raising=False)
+    assert not holder_log.is_wanted()
+    monkeypatch.setattr("sys.ps1", ">>> ", raising=False)
+    client, lock = group.client(), target()
+    client.call(lock, "acquire", (True, 1), ACQUIRE)
+    waiting = Caller(client, lock, "acquire", (True, 1), ACQUIRE)
+    until(lambda: printed)
+    client.call(lock, "release", (None,), RELEASE)
+    waiting.result()
+    assert "is held by that very thread" in printed[0]
+    assert not caplog.records
+
+
 def test_self_deadlock_is_logged(group: Group, logged: Any) -> None:
     """Waiting for one's own Lock is reported differently from waiting for another thread of the process."""
     client = group.client()

@@ -17,6 +17,8 @@ def _objects(fake_group):
         entry("kept", holders=[party(7)], kept=True),
         entry("free"),
         entry("permits", "Semaphore", holders=[party(7)]),
+        entry("export", "Claim", taken_by="job7.py", taken_until=2**33),
+        entry("stop", "Event", set=True),
     ]
     fake_group.answer("sessions", [party(7, holds=["Lock held"])])
 
@@ -53,7 +55,9 @@ def test_forced_session_is_ended(command, fake_group):
         ("--session 7", "has Lock held; --force ends it"),
         ("kept --force", "is kept by job7.py"),
         ("free --force", "is held by nobody"),
-        ("permits --force", "is not a lock"),
+        ("permits --force", "is not a lock: --session"),
+        ("export --force", "is not a lock: `dthreading delete --force export "),
+        ("stop --force", "is not a lock: no program holds it, and `dthreading why stop "),
         ("--session 8 --force", "there is no session 8"),
         ("--force", "name a lock, or a session"),
         ("held --session 7 --force", "name a lock, or a session"),

@@ -333,7 +333,7 @@ def test_why_shows_where_busy_and_idle_workers_of_a_pool_stand(group: Cluster, p
     [
         ({"holders": [party(1, thread=0, permits=700)]}, "held by job1.py (session 1): 700 permits", ["324 of 1024"]),
         ({"holders": [party(1, thread=0)]}, "held by job1.py (session 1)", ["324 of 1024"]),
-        ({"counter": True}, "held by nobody", ["324"]),
+        ({"counter": True, "lifetime": "automatic"}, "held by nobody", ["324"]),
         ({"holders": [party(1, thread=0)], "kept": True}, "kept by job1.py (session 1)", []),
     ],
     ids=["limit", "older replica", "signals", "kept"],
@@ -343,3 +343,52 @@ def test_why_counts_the_permits_of_a_semaphore(command, fake_group, fields, hold
     first, *others = command("why", "memory").out.splitlines()
     assert first.endswith(holder)
     assert others == [f"Free permits: {count}" for count in free]
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "state"),
+    [
+        ("Event", {"set": True}, "set by an earlier run"),
+        ("Semaphore", {"counter": True, "value": 3, "initial": 2}, "left with more permits than its limit of 2 by an"),
+        ("Semaphore", {"counter": True, "value": 1, "initial": 2}, "left with 1 permit instead of 2 by an earlier run"),
+    ],
+)
+def test_why_names_lasting_state_and_its_cure(command, fake_group, kind, fields, state) -> None:
+    fake_group.objects = [entry("left", kind, lifetime="named", **fields)]
+    said = command("why", "left").out
+    assert f"  It was {state}" in said
+    assert f"`dthreading delete left --namespace shop {SERVERS}` clears it;" in said
+
+
+def test_why_says_that_set_event_in_use_can_be_deleted_only_later(command, fake_group) -> None:
+    fake_group.objects = [entry("stop", "Event", lifetime="named", attached=1, set=True)]
+    said = command("why", "stop").out
+    assert "  It was set\n" in said
+    assert "clears it once no program uses it" in said
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"), [("Event", {"set": False}), ("Semaphore", {"counter": True, "value": 3, "initial": 0})]
+)
+def test_why_advises_no_deletion_of_signals_in_use(command, fake_group, kind, fields) -> None:
+    fake_group.objects = [entry("signals", kind, lifetime="named", attached=1, **fields)]
+    assert "delete" not in command("why", "signals").out
+
+
+def test_why_says_how_to_free_a_claim(command, fake_group) -> None:
+    fake_group.objects = [entry("export", "Claim", lifetime="named", taken_by="job.py", taken_until=2**33)]
+    assert f"`dthreading delete --force export --namespace shop {SERVERS}` frees it" in command("why", "export").out
+
+
+@pytest.mark.parametrize(
+    "queue",
+    [
+        entry("jobs", "Queue", size=0, unfinished=0, max_deliveries=1, failed=2),
+        entry("jobs.failed", "Queue", size=2, unfinished=2),  # the group has forgotten the empty queue
+    ],
+)
+def test_why_advises_retry_and_no_deletion_for_failed_items(command, fake_group, queue) -> None:
+    fake_group.objects = [queue]
+    said = command("why", "jobs").out
+    assert f"`dthreading retry {queue['name']} --namespace shop {SERVERS}` puts them back" in said
+    assert "delete" not in said
