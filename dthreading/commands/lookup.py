@@ -31,6 +31,7 @@ __all__ = [
     "command_for",
     "find_failed_queue",
     "find_one",
+    "freeing_advice",
     "in_place",
     "list_objects",
     "own_place",
@@ -95,6 +96,11 @@ def _why_not_found(settings: Settings, server: str, name: str, listed: list[Show
 def command_for(subcommand: str, entry: ObjectName) -> str:
     """The line that runs the subcommand on that object, with this command's group and credentials."""
     return advised(subcommand, entry["name"], namespace=entry["namespace"], options=given_credentials())
+
+
+def freeing_advice(claim: ObjectName) -> str:
+    """How to free a `Claim` before its time. It belongs to a token and not to a session, so only a deletion does."""
+    return f"`{command_for('delete --force', claim)}` frees it now, and programs that have it open get ObjectGone"
 
 
 def in_place(entries: list[ShownObject], place: str | None) -> list[ShownObject]:
