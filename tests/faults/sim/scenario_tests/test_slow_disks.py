@@ -40,6 +40,11 @@ def test_election_ends_after_two_replicas_have_won_one_round() -> None:
     run_group(464496830, Options("slow-disks"))
 
 
+def test_candidate_that_needs_a_snapshot_is_passed_over() -> None:
+    """Its voters have compacted entries that it lacks. Another replica leads seconds before its copy is complete."""
+    run_group(2457274066, Options("slow-disks"))
+
+
 @pytest.mark.parametrize("seed", [700297, 700337])
 def test_read_that_shares_a_slow_sync_with_a_later_write_is_not_late(seed: int) -> None:
     run_group(seed, Options("slow-disks"))
