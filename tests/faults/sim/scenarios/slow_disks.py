@@ -49,7 +49,10 @@ HANG_SYNCS: Final = 10
 BALLOTS_MAX: Final = 2
 """The rounds of ballots that it may take to replace a leader. The second is needed if two replicas stand at once, since
 neither hears of the other before its own promise is synced. One more is allowed if both win their round: each is then
-a leader that is refused, and raises its ballot. A hand-over to a recovered disk also adds one, so the most is four.
+a leader that is refused, and raises its ballot. A hand-over to a recovered disk also adds one.
+
+So does a candidate that learns from its promises that it needs a snapshot. The copy may take any time, so its voters are
+right to elect one of themselves, which has the entries.
 """
 COPIES_MAX: Final = 2
 """How often a follower may begin to copy a snapshot. It may change its source while that loses little."""
@@ -104,6 +107,8 @@ class _Program(MonitoredProgram):
         self.copies = 0
         """How often it has begun to copy a peer's snapshot."""
         self.rounds_won: set[int] = set()
+        self.rounds_behind: set[int] = set()
+        """The rounds in whose phase 1 it has begun such a copy, as the candidate."""
         self.zeroes_segments = False
         self._served = 0
         self._jobs: deque[tuple[SnapshotWork, Callable[[], None]]] = deque()
@@ -125,6 +130,9 @@ class _Program(MonitoredProgram):
     def _submit(self, work: SnapshotWork, job: Callable[[], None]) -> None:
         if isinstance(work, KeepSnapshotPart) and work.part.offset == 0:
             self.copies += 1
+            candidacy = self._watch.hosts[self.replica].core.paxos._candidacy
+            if candidacy is not None and candidacy.preparing:
+                self.rounds_behind.add(candidacy.ballot.round)
         self._jobs.append((work, job))
         if len(self._jobs) == 1:
             self._begin_job()
@@ -231,6 +239,9 @@ class SlowDisksSimulation(Simulation):
             assert any(map(leads, others)), f"the leader has no successor after {within_us / 1e6:.1f} s"
             winners = sum(before + 1 in host.program.rounds_won for host in others)
             allowed = ballots_max + 1 if winners > 1 else ballots_max
+            if any(before < each < self._round() for host in others for each in host.program.rounds_behind):
+                self.kernel.seen["slow disks: a candidate that needs a snapshot is passed over"] += 1
+                allowed += 1
             assert self._round() - before <= allowed, f"a successor has cost {self._round() - before} ballots"
 
         self.later(within_us, check)
