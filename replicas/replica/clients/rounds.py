@@ -15,6 +15,7 @@ from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
 from replicas.replica.clients.early_releases import EarlyReleases
 from replicas.replica.clients.gathering import ROUND_MS, Gathering
+from replicas.replica.clients.locations import ClientLocations
 from replicas.replica.members.version_upgrade import VersionUpgrade
 from replicas.replica.output import ReplicaOutput
 
@@ -24,10 +25,13 @@ __all__ = ["RoundScheduler"]
 class RoundScheduler:
     """Passes the commands in `queued` to consensus when they are due. The replica appends to that deque."""
 
-    def __init__(self, paxos: Consensus, queued: deque[bytes], upgrading: VersionUpgrade) -> None:
+    def __init__(
+        self, paxos: Consensus, queued: deque[bytes], upgrading: VersionUpgrade, locations: ClientLocations
+    ) -> None:
         self._paxos = paxos
         self._queued = queued
         self._upgrading = upgrading
+        self._locations = locations
         self.releases = EarlyReleases()
         self.gathering = Gathering()
         self.is_holding = False
@@ -35,7 +39,8 @@ class RoundScheduler:
         self.to_inform: set[int] = set()
         """The followers whose forwarded commands are queued; the replica adds them.
 
-        Clients are waiting at these followers, so they are told at once when the commands are chosen.
+        They are told at once when the commands are chosen, even if they have no sessions: an operator may be waiting,
+        or a client whose session is not open yet.
         """
 
     def due_ms(self, machine: Machine, now_ms: int) -> int:
@@ -61,6 +66,8 @@ class RoundScheduler:
         elif not self.is_holding:
             self.gathering.until_ms = now_ms + ROUND_MS
             self._paxos.propose_all(self._queued)
+        if self._locations.followers:
+            self.to_inform.update(self._locations.followers)
         if self.to_inform:
             for follower in self.to_inform:
                 self._paxos.inform(follower)
