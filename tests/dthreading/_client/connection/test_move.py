@@ -115,18 +115,17 @@ def test_session_moves_onto_connection_that_was_made_first(
 def test_client_moves_once_leader_is_reachable_again(
     fake: Fake, leader: Fake, make_client: MakeClient, moves: list[MoveToLeader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The follower names the leader only once, and by a host name."""
+    """The follower names the leader only once, and by a host name. Nothing else wakes the service thread in time."""
     monkeypatch.setattr(server_rotation, "AVOID_S", 0.001)
     name = leader.address.replace("127.0.0.1", "localhost")
     leader.leader = ""
-    client = make_client(fake)
+    client = make_client(fake, lease=3600.0)
     echo(client)
     fake.say(Leader(name))
     until(lambda: moves and moves[0].failure)
     leader.leader = name
 
     def has_moved() -> bool:
-        client._service.wake()
         return (link := client._service.dialer.link) is not None and link.peer == leader.address
 
     until(has_moved)

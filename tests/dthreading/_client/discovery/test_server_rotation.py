@@ -64,6 +64,47 @@ def test_unreachable_leader_is_avoided_temporarily() -> None:
     assert way.should_move("a:1", "a:1", AVOID_S + 0.1)
 
 
+def test_accepted_client_moves_at_once_to_a_leader_that_has_just_failed() -> None:
+    """The attempt may have failed only because the election was slow."""
+    way = route()
+    way.set_leader("b:1")
+    way.failed(way.next(0.0), 0.0)
+    follower = way.next(0.1)
+    way.set_leader("b:1")
+    way.succeeded(follower)
+    assert way.should_move(follower, follower, 0.2)
+    way.lost(0.3)
+    assert way.next(0.3) != "b:1", "a client without a connection still avoids it"
+
+
+def test_client_of_a_group_of_one_keeps_the_address_that_works() -> None:
+    way = route("published:1")
+    for now in (0.0, 10.0):
+        assert way.next(now) == "published:1"
+        way.set_members(["advertised:1"])
+        way.set_leader("advertised:1")
+        assert not way.should_move("published:1", "published:1", now)
+        way.succeeded("published:1")
+        way.lost(now + 1)
+
+
+def test_client_moves_to_a_leader_that_is_not_the_only_member_that_it_knows() -> None:
+    """A replica that is behind may list one member, and know of a later leader."""
+    way = route("a:1")
+    way.set_members(["a:1"])
+    way.set_leader("b:1")
+    assert way.should_move("a:1", "a:1", 0.0)
+
+
+def test_next_move_is_due_when_its_pause_ends() -> None:
+    way = route()
+    way.set_leader("b:1")
+    assert way.next_move_at(0.0) is None
+    way.begin_move(1.0)
+    assert way.next_move_at(2.0) == 1.0 + AVOID_S
+    assert way.next_move_at(1.0 + AVOID_S) is None, "a time in the past would keep the service thread awake"
+
+
 def test_pause_between_failed_moves_doubles_to_limit() -> None:
     way = route()
     way.set_leader("b:1")
