@@ -13,7 +13,9 @@ from dthreading.wire import messages as wire
 from replicas.classes.worker_messages import AT, LEFT, MAKING, Tag, WorkerFailed
 from replicas.machine.log_commands import Forget
 from replicas.replica import executor, worker_pool
+from replicas.replica.core import PERIODIC_TASKS_MS
 from replicas.replica.executor import RECHECK_MS
+from replicas.replica.executor_records import IDLE_RINGS_MAX
 from tests.replicas.replica.test_executor import DATA, Boxes
 
 TIMED = """
@@ -262,3 +264,83 @@ def test_object_stays_loaded_while_its_call_runs(boxes: Boxes, monkeypatch: pyte
 def test_objects_of_one_environment_share_a_worker(boxes: Boxes) -> None:
     worker, _ = with_two_objects(boxes)
     assert loaded(boxes)["y"][0] == worker
+
+
+RAPID = """
+import time
+from dthreading.objects import at, when
+
+class Box:
+    def __init__(self): self.due, self.period, self.rung, self.tokens = None, None, 0, 0
+    def start(self, period): self.due, self.period = time.time() + 0.001, period
+    @at(lambda self: self.due)
+    def _ring(self):
+        self.rung += 1
+        if self.period is not None: self.due = time.time() + self.period
+    @when(lambda self, count: self.rung >= count)
+    def wait(self, count): pass
+    def give(self): self.tokens += 1
+    @when(lambda self: self.tokens)
+    def take(self): self.tokens -= 1
+"""
+NEVER_RUNG = 10**9
+
+
+def follow_wake_ups(boxes: Boxes, span_ms: int) -> int:
+    """Ticks only when the leader asks for it, as a shell does. Returns the number of entries that were added."""
+    leader = boxes.replicas[boxes.at]
+    applied, until_ms = leader.machine.applied, boxes.now_ms + span_ms
+    boxes.run()
+    while leader.wake_ms <= until_ms:
+        pause_ms = leader.wake_ms - boxes.now_ms
+        assert pause_ms > 0, "the leader spins"
+        boxes.pass_ms(pause_ms, step_ms=pause_ms)
+        boxes.run()
+    if rest_ms := until_ms - boxes.now_ms:
+        boxes.pass_ms(rest_ms, step_ms=rest_ms)
+    return leader.machine.applied - applied
+
+
+def test_rapid_timer_rings_on_time_for_any_number_of_waiting_callers(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, RAPID)
+    boxes.call(0, "call", "start", 0.0025)  # rounded up to 3 ms
+    for caller in range(1, 2 * IDLE_RINGS_MAX):
+        boxes.call(caller, "call", "wait", 2 * caller)
+        follow_wake_ups(boxes, 6)
+        assert caller in boxes.answers()
+
+
+def test_rapid_timer_waits_for_the_periodic_tasks_while_no_caller_waits(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, RAPID)
+    boxes.call(0, "call", "start", 0.002)
+    assert follow_wake_ups(boxes, 1000) == pytest.approx(1000 / PERIODIC_TASKS_MS, abs=3)
+
+
+@pytest.mark.parametrize("period_s", [None, -1.0, 0.0, 0.002])
+def test_timer_that_ends_no_wait_does_not_flood_the_log(tmp_path: Path, period_s: float | None) -> None:
+    boxes = Boxes(tmp_path, RAPID)
+    boxes.call(1, "call", "wait", NEVER_RUNG)
+    boxes.call(0, "call", "start", period_s)
+    assert follow_wake_ups(boxes, 1000) <= IDLE_RINGS_MAX + 1000 / PERIODIC_TASKS_MS + 3
+    assert follow_wake_ups(boxes, 1000) == pytest.approx(1000 / PERIODIC_TASKS_MS, abs=3)
+
+
+def test_timer_that_stays_due_gets_no_credit_for_waits_that_calls_end(tmp_path: Path) -> None:
+    """It rings before each call, and so in the same batch."""
+    boxes = Boxes(tmp_path, RAPID)
+    boxes.call(1, "call", "wait", NEVER_RUNG)
+    boxes.call(0, "call", "start", None)
+    boxes.call(2, "call", "take")
+    follow_wake_ups(boxes, 110)
+    boxes.call(3, "call", "give")
+    assert follow_wake_ups(boxes, 200) <= 200 / PERIODIC_TASKS_MS + 3
+    assert 2 in boxes.answers()
+
+
+def test_timer_rings_on_time_again_once_it_has_ended_a_wait(tmp_path: Path) -> None:
+    boxes = Boxes(tmp_path, RAPID)
+    boxes.call(0, "call", "start", 0.0025)
+    boxes.call(1, "call", "wait", IDLE_RINGS_MAX + 2)
+    boxes.call(2, "call", "wait", IDLE_RINGS_MAX + 40)
+    follow_wake_ups(boxes, 3 * (IDLE_RINGS_MAX + 40) + 2 * PERIODIC_TASKS_MS)
+    assert 2 in boxes.answers()
