@@ -10,14 +10,11 @@ entries, since their `repr` makes no call that would block the loop.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 from dthreading._client.containers import steps
 from dthreading._client.proxies.showing import read_to_show
-from dthreading._client.session.calls import PEEK
-
-if TYPE_CHECKING:
-    from dthreading._client.containers.base import Container
+from dthreading._client.session.calls import PEEK, Answer, CallPolicy
 
 __all__ = ["Printer", "preview_of"]
 
@@ -40,7 +37,17 @@ class Printer(Protocol):
         """Adds a space, or a line break if the line is too long."""
 
 
-def preview_of(container: Container, size: int) -> str:
+class _Container(Protocol):
+    """What is used of `base.Container`, which imports this module."""
+
+    _proxy_kind: ClassVar[str]
+
+    def _proxy_call(self, operation: str, arguments: tuple[object, ...], policy: CallPolicy) -> Answer: ...
+    def _proxy_decode(self, body: bytes) -> Any: ...
+    def _proxy_decode_key(self, key: bytes) -> Any: ...
+
+
+def preview_of(container: _Container, size: int) -> str:
     """The first entries of a container with `size` entries, written as a literal; "" if they cannot be read."""
     try:
         page = read_to_show(container._proxy_call, *steps.first_page(ENTRIES_SHOWN), PEEK).value
@@ -53,11 +60,11 @@ def preview_of(container: Container, size: int) -> str:
     return f"[{listed}]" if _is_sequence(container) else f"{{{listed}}}"
 
 
-def _is_sequence(container: Container) -> bool:
+def _is_sequence(container: _Container) -> bool:
     return container._proxy_kind in {"List", "Array"}
 
 
-def _entry_text(container: Container, row: steps.Row) -> str:
+def _entry_text(container: _Container, row: steps.Row) -> str:
     if _is_sequence(container):
         return _value_text(container, row)
     key = _shortened(container._proxy_decode_key(row.key))
@@ -66,7 +73,7 @@ def _entry_text(container: Container, row: steps.Row) -> str:
     return f"{key}: {_value_text(container, row)}"
 
 
-def _value_text(container: Container, row: steps.Row) -> str:
+def _value_text(container: _Container, row: steps.Row) -> str:
     if row.value == steps.OMITTED:  # it is too large for one read
         return _LEFT_OUT
     return _shortened(container._proxy_decode(row.value))
