@@ -10,6 +10,7 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
+from replicas.objects.owners import process_key
 from tests.replicas.machine.harness import Bench, Client
 from tests.tracing import step_ratio
 
@@ -126,3 +127,17 @@ def test_snapshot_step_respects_its_budget() -> None:
     assert max(sizes) < 3 * 4096
     assert len(sizes) > 100
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
+
+
+def test_cost_of_forgetting_a_keeper_is_independent_of_keeper_count() -> None:
+    def forget_one_among(others: int) -> Callable[[], None]:
+        bench = Bench()
+        bench.open().attach("Lock", "l", lifetime=wire.Lifetime.AUTOMATIC)
+        registry = bench.machine.registry
+        for process in map(process_key, map(str, range(others + 1))):
+            registry.owners.join(process, slot=1)
+            registry.keep(process, bench.object("l"))
+            registry.owners.leave(process)
+        return lambda: registry.end_owner(process_key("0"), "it was unused")
+
+    assert step_ratio(forget_one_among, few=1, many=1000) <= 1.2

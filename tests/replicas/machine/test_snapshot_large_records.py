@@ -11,9 +11,10 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.limits import ELEMENTS_PER_FRAME_MAX
+from dthreading.wire.limits import ELEMENTS_MAX, ELEMENTS_PER_FRAME_MAX
 from replicas.machine.core import Machine
 from replicas.objects.kinds.condition import Condition
+from replicas.objects.owners import process_key
 from tests.replicas.machine.harness import Bench, Client
 
 
@@ -34,9 +35,19 @@ def test_snapshot_restores_priority_of_maximum_size(bench: Bench, ann: Client) -
         queue.get(True)
 
 
+def test_snapshot_restores_more_keepers_than_an_array_of_a_frame_may_have(bench: Bench, ann: Client) -> None:
+    """A service that forks for each job leaves one keeper per job for a day."""
+    ann.attach("Lock", "l", lifetime=wire.Lifetime.AUTOMATIC)
+    registry = bench.machine.registry
+    processes = [process_key(str(number)) for number in range(ELEMENTS_MAX + 1)]
+    for process in processes:
+        registry.owners.join(process, slot=1)
+        registry.keep(process, bench.object("l"))
+    assert list(Machine.restore([bench.machine.dump()]).registry.objects["n", "l"].keepers) == processes
+
+
 def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lowers the limit on a record's array length to a thousandth."""
-    monkeypatch.setattr("dthreading.wire.codec.ELEMENTS_MAX", 65)
+    """Lowers the length from which a Condition writes rows, which earlier releases need, to a thousandth."""
     monkeypatch.setattr("replicas.objects.kinds.condition.RECORD_ELEMENTS_MAX", 64)
 
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.codec import encode
+from dthreading.wire.codec import decode, encode
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import QueryAnswer
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.reports.inspection import WAITERS_MAX
-from tests.replicas.machine.harness import Bench, Client
+from replicas.replica.admin.ages import Ages
+from replicas.replica.admin.observer import Observer
+from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
 def test_describe_lists_busy_objects_before_idle_ones(bench: Bench, ann: Client, bob: Client) -> None:
@@ -61,3 +64,21 @@ def test_describe_truncates_oversized_labels(bench: Bench) -> None:
         client.attach("Lock", f"l{number}").acquire(True, 1)
     for query in ("locks", "sessions"):
         assert len(encode(QueryAnswer(1, bench.machine.describe(query)))) < 100_000
+
+
+@pytest.mark.no_twins
+def test_list_of_many_contended_objects_can_be_read() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    ann = bench.open()
+    lock = ann.attach("ReadWriteLock", "busy")
+    for thread in range(2 * WAITERS_MAX + 1):
+        lock.acquire(True, thread, thread == WAITERS_MAX)  # the writer makes the later readers wait
+    ann.attach("Lock", "quiet").acquire(True, 1)
+    *listed, quiet = (shown for _ in range(OBJECTS_LISTED_MAX - 1) for shown in bench.machine.describe("locks"))
+    listed = [*listed[::2], quiet]
+    ages = Ages()
+    ages.sample(0, 0, 0, 0, {})
+    Observer(ages, None, 1000, list).complete_objects(bench.machine, listed)
+    *busy, quiet = decode(encode(QueryAnswer(1, listed))).value
+    assert {(len(shown["holders"]), len(shown["waiters"]), shown["waiting"]) for shown in busy} == {(20, 20, 51)}
+    assert len(quiet["holders"]) == 1

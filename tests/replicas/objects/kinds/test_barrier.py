@@ -7,7 +7,7 @@ from threading import BrokenBarrierError
 
 import pytest
 
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import ACTING_THREADS_SINCE, MACHINE_VERSION
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import PARKED, Bench, Handle, bench_of, client_of
 
@@ -278,3 +278,27 @@ def test_barrier_abort_during_the_action_breaks_the_next_round(bench: Bench) -> 
     aborting = other.parked("abort")
     runner.action_done(True)
     assert (aborting.outcome(), runner.state()) == (None, (1, 0, True))
+
+
+def test_failure_of_an_earlier_round_does_not_end_another_threads_action() -> None:
+    barrier = client_of(ACTING_THREADS_SINCE).attach("Barrier", "b", 1)
+    barrier.wait(True, 1)
+    next_round = barrier.parked("wait", True, 2)
+    barrier.action_done(True)
+    assert next_round.outcome() == (0, True)
+    with pytest.raises(RuntimeError, match="runs no action"):
+        barrier.fail_action(1)
+    barrier.fail_action(2)
+    assert barrier.state() == (1, 0, True)
+
+
+def test_any_thread_may_fail_an_action_that_began_before_the_upgrade() -> None:
+    bench = bench_of(ACTING_THREADS_SINCE - 1)
+    barrier = bench.open().attach("Barrier", "b", 1)
+    barrier.wait(True, 1)
+    assert bench.object("b").dump() == (1, barrier.client.id, False), "the form that the previous release loads"
+    with pytest.raises(TypeError):
+        barrier.fail_action(1)
+    bench.machine.limits = bench_of(ACTING_THREADS_SINCE).machine.limits
+    barrier.fail_action(1)
+    assert barrier.state() == (1, 0, True)

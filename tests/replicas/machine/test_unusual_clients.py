@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Valid commands in orders that our client never sends leave a state that a snapshot restores."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ObjectMismatch
+from dthreading.wire import handles
+from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION, RESIZE_SINCE, STRICT_DELIVERIES_SINCE
+from replicas.machine.core import Machine
+from replicas.machine.log_commands import Move
+from tests.replicas.machine.harness import Client, Handle, bench_of
+
+
+def attach(client: Client, flags: int, kind: str, *arguments: object, lifetime: int = Lifetime.NAMED) -> Handle:
+    handle = handles.next_handle(client.bench.machine.sessions[client.id].handle_top, flags)
+    client.bench.do(Attach(client.id, handle, "n", "x", kind, arguments, int(lifetime), True))
+    return Handle(client, handle)
+
+
+@pytest.mark.parametrize("version", [EMBEDDED_VERSION, MACHINE_VERSION])
+def test_queue_is_restored_with_merged_options_that_no_attachment_could_give(version: int) -> None:
+    bench = bench_of(version)
+    client = bench.open()
+    attach(client, handles.EDITS, "Queue", 0, False, True)
+    attach(client, handles.EDITS | handles.left_out(2), "Queue", 0, False, None, 0.5)
+    restored = Machine.restore([bench.machine.dump()])
+    assert restored.find("n", "x").contents.options == (0, False, True, 0.5, None)
+
+
+def test_queue_is_restored_after_a_take_over_with_an_int_for_redeliver() -> None:
+    bench = bench_of(RESIZE_SINCE)
+    client = bench.open()
+    client.attach("Queue", "x", 1, False, lifetime=Lifetime.AUTOMATIC)
+    client.attach("Queue", "x", 2, 0, lifetime=Lifetime.AUTOMATIC)
+    assert Machine.restore([bench.machine.dump()]).find("n", "x").contents.maxsize == 2
+
+
+@pytest.mark.parametrize("version", [EMBEDDED_VERSION, MACHINE_VERSION])
+def test_moved_object_that_is_opened_as_temporary_becomes_so_when_it_is_detached(version: int) -> None:
+    bench = bench_of(version)
+    client = bench.open()
+    attach(client, 0, "Event").set()
+    bench.do(Move("n", "x", "other"))
+    assert attach(client, handles.TEMPORARY, "Event").is_set()
+    client.close()
+    assert Machine.restore([bench.machine.dump()]).find("n", "x").is_temporary
+
+
+def test_large_item_of_a_block_keeps_its_parts_when_it_arrives_twice() -> None:
+    queue = bench_of(STRICT_DELIVERIES_SINCE).open().attach("Queue", "x", 0, False)
+    item_ref = item_ref_of(bytes(16))
+    queue.add_part(item_ref, 0, b"part")
+    queue.put(True, item_ref)
+    queue.get_many(True, 1, 1, 11)
+    queue.arrived(item_ref)
+    queue.arrived(item_ref)
+    queue.end_block(11, 0, False)
+    assert queue.get(True) == item_ref
+    assert queue.part(item_ref, 0) == b"part"
+
+
+def test_unnamed_queue_keeps_redeliver_until_its_tasks_are_done() -> None:
+    bench = bench_of(STRICT_DELIVERIES_SINCE)
+    client = bench.open()
+    queue = attach(client, handles.EDITS, "Queue", 0, False, lifetime=Lifetime.AUTOMATIC)
+    queue.put(True, b"item")
+    queue.get(True)
+    edited = attach(client, handles.EDITS, "Queue", 0, True, lifetime=Lifetime.AUTOMATIC)
+    with pytest.raises(ObjectMismatch, match="redeliver=False, not True: the new value takes effect when no task"):
+        edited.qsize()
+    queue.task_done()
+    assert edited.qsize() == 0
+    assert bench.object("x").contents.options.redeliver
+    assert not bench.object("x").stored
