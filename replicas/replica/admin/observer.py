@@ -17,7 +17,7 @@ from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.core import Machine
-from replicas.machine.reports.inspection import WAITERS_MAX, holder_of, session_of
+from replicas.machine.reports.inspection import WAITERS_MAX, holder_of, limit_parties, session_of
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.queues.deliveries import Deliveries, Delivery
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
@@ -81,7 +81,10 @@ class Observer(NamedTuple):
         return machine.describe(query.name, query.arguments)
 
     def complete_objects(self, machine: Machine, objects: list[ShownObject]) -> None:
-        """Adds the ages of holders, waiters and backlogs, and any slow method that is running."""
+        """Adds the ages of holders, waiters and backlogs, and any slow method that is running.
+
+        Holders are added too, so their total is limited only here.
+        """
         running = {
             (obj.namespace, obj.name): RunningMethod(method=method, for_s=seconds)
             for obj, method, seconds in self.slow()
@@ -95,6 +98,7 @@ class Observer(NamedTuple):
             if isinstance(obj, SimpleQueue):
                 self._add_backlog_ages(obj, shown)
                 self._add_blocks(machine, obj, shown)
+        limit_parties(objects)
 
     def _add_backlog_ages(self, queue: SimpleQueue, shown: ShownObject) -> None:
         if queue.contents.size:
