@@ -9,7 +9,7 @@ from replicas.machine.quarantine import note_fault
 from replicas.machine.refused_handles import attach_to_retry, stored_refusal
 from replicas.machine.sessions import Session
 from replicas.machine.state import MachineState
-from replicas.objects.base import Refused, Replicated
+from replicas.objects.base import Guard, Refused, Replicated
 from replicas.objects.registry import GONE
 
 __all__ = ["on_attach", "on_detach", "release", "retry_if_refused"]
@@ -48,7 +48,8 @@ def _bind(state: MachineState, session: Session, attach: messages.Attach) -> Non
         lifetimes.before_attach(state, session, attach)
         obj = state.registry.attach(attach)
         session.handles[attach.handle] = obj
-        obj.count_handle(attach.handle, 1)
+        with Guard(obj):
+            obj.count_handle(attach.handle, 1)
     except Refused as refusal:
         session.handles[attach.handle] = stored_refusal(refusal, attach, state.limits.machine_version)
     except MemoryError:
@@ -70,5 +71,6 @@ def on_detach(state: MachineState, session: Session, detach: messages.Detach) ->
 def release(state: MachineState, handle: int, target: Replicated | Refused | None) -> None:
     """Stops counting the handle as an attachment of its object, if it has one."""
     if isinstance(target, Replicated) and target.fault is not GONE:
-        target.count_handle(handle, -1)
+        with Guard(target):
+            target.count_handle(handle, -1)
         state.registry.release(target)

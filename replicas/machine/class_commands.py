@@ -7,15 +7,16 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import messages
 from dthreading.wire.classes.options import NO_OPTIONS, OPTIONS_TOO_NEW
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX
-from dthreading.wire.versions import FORMER_CLASSES_SINCE
+from dthreading.wire.versions import CLEAN_DROPS_SINCE, FORMER_CLASSES_SINCE
 from replicas.machine import attachments
 from replicas.machine.former_classes import ClassChange
 from replicas.machine.log_commands import Define, Forget
 from replicas.machine.state import MachineState
-from replicas.objects.base import Refused
+from replicas.objects.base import Guard, Refused
 from replicas.objects.class_catalogue import Definition, is_reserved
 from replicas.objects.class_versions import refusal_after
 from replicas.objects.kinds.user_object import UserObject
+from replicas.objects.registry import GONE
 
 __all__ = ["change_classes", "why_refused"]
 
@@ -52,7 +53,7 @@ def _define(state: MachineState, command: Define) -> None:
     old = state.classes.find(*new.key)
     if old is not None and old.identity == new.identity:
         return  # the group has this class already
-    change = ClassChange(state, new.key, new)
+    change = ClassChange(state, new.key, new, Guard)
     if why_refused(state, new, change, replaces=command.replaces):
         return
     if _keeps_former(state, command):
@@ -62,7 +63,8 @@ def _define(state: MachineState, command: Define) -> None:
     if change.undoes_failed_upgrade:
         for obj in change.newer_objects():  # they are in their initial state, which the earlier class makes anew
             state.touch(obj)
-            obj.discard_state()
+            with Guard(obj):
+                obj.discard_state()
     state.classes.add(new)
     if old is not None and (refusal := refusal_after(old, new, state.limits.machine_version)):
         _detach_outdated(state, old, refusal, spares_private=new.version == old.version)
@@ -73,7 +75,7 @@ def _forget(state: MachineState, command: Forget) -> None:
     key = command.namespace, command.name
     if state.classes.find(*key) is None:
         return
-    change = ClassChange(state, key, None)
+    change = ClassChange(state, key, None, Guard)
     if _keeps_former(state, command):
         _keep_former(state, change)
     state.classes.remove(*key)
@@ -100,7 +102,8 @@ def _update_objects(state: MachineState, change: ClassChange) -> None:
     for obj in change.objects:
         if obj.number in state.registry.numbers:  # otherwise it was dropped with its last attachment
             state.touch(obj)
-            obj.class_changed()
+            with Guard(obj):
+                obj.class_changed()
 
 
 def _detach_outdated(state: MachineState, old: Definition, refusal: Refused, *, spares_private: bool) -> None:
@@ -110,8 +113,10 @@ def _detach_outdated(state: MachineState, old: Definition, refusal: Refused, *, 
     """
     for session in state.sessions.values():
         for handle, obj in session.handles.items():
-            if not isinstance(obj, UserObject) or obj.class_key != (old.namespace, old.name):
+            if not isinstance(obj, UserObject) or (obj.namespace, obj.class_name) != old.key:
                 continue
+            if obj.fault is GONE and state.limits.machine_version >= CLEAN_DROPS_SINCE:
+                continue  # a replica that has loaded a snapshot has only the refusal GONE for this handle
             if spares_private and obj.lifetime == messages.Lifetime.PRIVATE:
                 continue
             state.touch_session(session.id)

@@ -3,16 +3,16 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 from dthreading.wire.kinds.deletions import Deletion, DeletionOutcome
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from replicas.machine.effects import Deleted
 from replicas.machine.log_commands import Delete, Forced
-from replicas.machine.quarantine import evict
 from replicas.machine.state import MachineState
-from replicas.objects.base import Replicated
+from replicas.objects.base import Guard, Replicated
 from replicas.objects.kinds.queues.queue import Queue
-from replicas.objects.registry import GONE
 
 __all__ = ["failed_queue", "on_call", "on_delete"]
 
@@ -20,11 +20,14 @@ __all__ = ["failed_queue", "on_call", "on_delete"]
 def on_call(state: MachineState, deletion: Deletion) -> DeletionOutcome:
     """Deletes an object and its failed items in one step, so that no item can move between them meanwhile."""
     namespace, name = deletion.namespace, deletion.name
-    candidates = state.registry.find(namespace, name), failed_queue(state, namespace, name)
-    objects = [obj for obj in candidates if obj is not None]
+    origin = state.registry.find(namespace, name)
+    objects = [] if origin is None else [origin]
+    with nullcontext() if origin is None else Guard(origin):
+        if failed := failed_queue(state, namespace, name):
+            objects.append(failed)
     if not objects:
         return DeletionOutcome.ABSENT
-    if deletion.only_unused and any(obj.attached or any(obj.shown_holders()) for obj in objects):
+    if deletion.only_unused and any(map(_is_in_use, objects)):
         return DeletionOutcome.IN_USE
     state.effects.is_plain = False
     for obj in objects:
@@ -32,6 +35,12 @@ def on_call(state: MachineState, deletion: Deletion) -> DeletionOutcome:
     if deletion.forced_by:
         state.effects.forced = Forced(session=0, namespace=namespace, name=name, fence=0, by=deletion.forced_by)
     return DeletionOutcome.DELETED
+
+
+def _is_in_use(obj: Replicated) -> bool:
+    with Guard(obj):
+        return bool(obj.attached) or any(obj.shown_holders())
+    return True  # a bug hides its holders
 
 
 def on_delete(state: MachineState, command: Delete) -> None:
@@ -44,9 +53,7 @@ def on_delete(state: MachineState, command: Delete) -> None:
 
 def _drop(state: MachineState, obj: Replicated) -> None:
     """Drops an object whatever its state, and refuses its waiters."""
-    state.touch(obj)
-    obj.fault = GONE  # first, or an evicted waiter's notify could move another waiter into this queue
-    evict(state, obj, GONE)
+    state.evict(obj)
     # With a reason, the loss is reported to the absent processes for which the object was kept.
     reason = "" if obj.lifetime == Lifetime.NAMED else "it was deleted"
     state.registry.drop(obj, reason)

@@ -10,7 +10,8 @@ the leader logs that as ordinary entries.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from replicas.machine.log_commands import Define, Forget
@@ -25,17 +26,30 @@ FORMER_CLASSES_MAX: Final = 32
 
 
 class ClassChange:
-    """What it would mean to replace the class `key` with `new`, or to remove it if that is None. Changes nothing."""
+    """What it would mean to replace the class `key` with `new`, or to remove it if that is None. Changes nothing.
 
-    def __init__(self, state: MachineState, key: ClassKey, new: Definition | None) -> None:
+    The objects are examined under `guard`, which is `Guard` while an entry is applied.
+    """
+
+    def __init__(
+        self,
+        state: MachineState,
+        key: ClassKey,
+        new: Definition | None,
+        guard: Callable[[UserObject], AbstractContextManager[object]] = nullcontext,
+    ) -> None:
         self._classes = state.classes
         self._key = key
         self._old = state.classes.find(*key)
         self._new = new
         self._former = state.classes.former.get(key, {})
-        everything = [obj for obj in state.registry.objects.values() if isinstance(obj, UserObject)]
-        self._keys_in_use = {obj.class_key for obj in everything}
-        self.objects = [obj for obj in everything if obj.class_key == key]
+        self._keys_in_use: set[ClassKey] = set()
+        self.objects: list[UserObject] = []
+        self._failed_to_load: set[UserObject] = set()
+        for obj in state.registry.objects.values():
+            if isinstance(obj, UserObject):
+                with guard(obj):
+                    self._examine(obj)
         self._by_writer: dict[Writer, list[UserObject]] = {}
         for obj in self.objects:
             if obj.pickled.image:
@@ -44,6 +58,14 @@ class ClassChange:
         self._is_known = new is not None and (new.writer in self._former or new.writer in self._by_writer)
         """Whether the group has had the new class before."""
         self._kept = self._choose_kept()
+
+    def _examine(self, obj: UserObject) -> None:
+        key = obj.class_key
+        self._keys_in_use.add(key)
+        if key == self._key:
+            self.objects.append(obj)
+            if obj.has_failed_to_load:
+                self._failed_to_load.add(obj)
 
     def _choose_kept(self) -> Former:
         """The former classes after the change."""
@@ -54,7 +76,7 @@ class ClassChange:
             return kept
         for writer, objects in self._by_writer.items():
             # An earlier release has discarded the writer. Its state has been read as that of `old` so far.
-            if writer not in kept and not any(obj.has_failed_to_load for obj in objects):
+            if writer not in kept and self._failed_to_load.isdisjoint(objects):
                 kept[writer] = old
         if self._new is not None or old.writer in needed:  # it may write a state before the change is applied
             kept[old.writer] = old
@@ -68,7 +90,7 @@ class ClassChange:
             return False
         if not self._is_known or not all(obj.is_fresh for obj in self.newer_objects()):
             return False
-        return any(obj.has_failed_to_load for obj in self.objects)
+        return bool(self._failed_to_load)
 
     def newer_objects(self) -> Iterator[UserObject]:
         """Yields the objects whose state is of a higher version than the new class."""
@@ -96,7 +118,7 @@ class ClassChange:
             return []
         spare = [writer for writer in self._kept if writer != self._old.writer and writer not in self._served]
         groups = [self._by_writer[writer] for writer in spare]
-        loadable = [group for group in groups if not any(obj.has_failed_to_load or obj.fault for obj in group)]
+        loadable = [group for group in groups if not any(obj in self._failed_to_load or obj.fault for obj in group)]
         return min(loadable, key=len, default=[])
 
     def commands(self) -> list[Define | Forget]:

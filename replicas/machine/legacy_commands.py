@@ -12,6 +12,7 @@ import zlib
 from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine.log_commands import Adopt, Inherit, Move, Tick
 from replicas.machine.state import MachineState
+from replicas.objects.base import Guard
 
 __all__ = ["apply"]
 
@@ -24,7 +25,8 @@ def apply(state: MachineState, command: Tick | Adopt | Move | Inherit) -> None:
             state.now_ms = max(state.now_ms, now_ms)
             for obj in state.timed.values():
                 state.touch(obj)
-                obj.on_tick()
+                with Guard(obj):
+                    obj.on_tick()
         case Adopt(slot=slot) if is_version_2 and slot == state.applied - 1:
             # The snapshot is of `slot`, so it would undo any entry that had come in between.
             state.replace_state(zlib.decompress(command.state))

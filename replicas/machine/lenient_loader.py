@@ -20,6 +20,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.codec import unpack_state
 from replicas.machine.core import Machine
 from replicas.machine.faults import Fault, Faults, ObjectName, describe_error, is_bug
+from replicas.machine.orphans import may_be_in_no_queue
 from replicas.machine.sessions import Session, error_reply
 from replicas.machine.snapshot_loader import OF_OBJECT, Loader
 from replicas.machine.snapshot_records import NO_OBJECT, RecordType, split_records
@@ -192,6 +193,8 @@ class LenientLoader(Loader):
         self._queued = queued
         places = {(call.session, call.call_slot) for call in queued}
         for session_id, index in sorted(self._waiters.keys() - places):
+            if is_whole and may_be_in_no_queue(self._waiters[session_id, index]):
+                continue  # `finish` gives it a stand-in
             session = self._state.sessions[session_id]
             waiter = self._waiters.pop((session_id, index))
             del session.waits[index]

@@ -3,18 +3,23 @@
 
 Every replica applies the same entries, so an exception that escaped would stop them all, and again after each restart.
 Instead the object is put in *quarantine*: its waiters and all later calls are refused.
+
+`quarantine` refuses the waiters at once, and is for an operation or a hook that has been left by its exception.
+`contain` leaves that to `settle` at the end of the entry, and is for code that goes on afterwards.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from dthreading.wire.versions import BLAME_SINCE
+from replicas.machine.recount import recount_attachments
 from replicas.machine.state import MachineState
-from replicas.objects.base import Refused, Replicated, Waiter
+from replicas.objects.base import Guard, Refused, Replicated, Waiter
 from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.registry import GONE
 
-__all__ = ["evict", "note_fault", "quarantine", "run_hook"]
+__all__ = ["blame", "contain", "evict", "evict_waiters", "note_fault", "quarantine", "run_hook", "settle"]
 
 
 def run_hook(state: MachineState, obj: Replicated, hook: Callable[..., None], *arguments: object) -> None:
@@ -36,20 +41,67 @@ def run_hook(state: MachineState, obj: Replicated, hook: Callable[..., None], *a
 
 
 def quarantine(state: MachineState, broken: Replicated, error: Exception) -> Refused:
-    """Puts an object in quarantine, and returns the refusal that its waiters and all later calls get.
+    """Puts an object in quarantine, and returns the refusal that its waiters and all later calls get."""
+    fault = broken.fault = _fault_of(broken, error)
+    _note_broken(state, broken, error)
+    evict(state, broken, fault)
+    _unload(broken)
+    return fault
 
-    The refusal names only the type of the error, since its text may differ between replicas.
+
+def contain(state: MachineState, broken: Replicated, error: Exception) -> None:
+    """Implements `Services.contain`. An object that is broken or gone already keeps its refusal."""
+    if isinstance(error, MemoryError):
+        raise error
+    state.touch(broken)
+    was_intact = broken.fault is None
+    if was_intact:
+        broken.fault = _fault_of(broken, error)
+    _note_broken(state, broken, error)
+    if was_intact:
+        _unload(broken)
+
+
+def blame(state: MachineState, other: Replicated, error: Exception) -> None:
+    """Implements `Services.blame`."""
+    if isinstance(error, Refused) or state.limits.machine_version < BLAME_SINCE:
+        raise error
+    contain(state, other, error)
+
+
+def settle(state: MachineState) -> None:
+    """Refuses the waiters of the objects that have just broken, and removes the pins that their hooks would have.
+
+    No operation or hook may be running.
     """
+    registry = state.registry
+    while registry.newly_broken:  # the hooks of evicted waiters may break further objects
+        broken_objects, registry.newly_broken = registry.newly_broken, []
+        for broken in dict.fromkeys(broken_objects):
+            assert broken.fault is not None
+            evict(state, broken, broken.fault)
+            registry.mark_for_sweep(broken)
+        if state.limits.machine_version >= BLAME_SINCE:
+            recount_attachments(state)
+
+
+def _fault_of(broken: Replicated, error: Exception) -> Refused:
+    """The refusal names only the type of the error, since its text may differ between replicas."""
     message = f"{broken.kind} {broken.name!r} broke on the replicas ({type(error).__name__}) and is in quarantine"
-    fault = Refused("internal", message)
-    broken.fault = fault
+    return Refused("internal", message)
+
+
+def _note_broken(state: MachineState, broken: Replicated, error: Exception) -> None:
     if broken.number in state.registry.numbers:  # a hook may also fail after its object was dropped
         state.registry.broken.add(broken.number)
+        state.registry.newly_broken.append(broken)
     note_fault(state, error)
-    evict(state, broken, fault)
+
+
+def _unload(broken: Replicated) -> None:
     if isinstance(broken, UserObject):
-        broken.report_quarantine()
-    return fault
+        with Guard(broken):
+            broken.report_quarantine()
 
 
 def note_fault(state: MachineState, error: Exception) -> None:
@@ -66,15 +118,21 @@ def evict(state: MachineState, obj: Replicated, fault: Refused) -> None:
     waiters = list(obj.all_waiters())
     for session in state.sessions.values():
         waiters += [waiter for waiter in session.waits.values() if _waits_outside(waiter, obj)]
+    fault_of_twins = fault
+    if fault is GONE:  # the client cannot know which of its objects is meant
+        fault_of_twins = Refused(GONE.code, f"{obj.kind} {obj.name!r} was deleted while the call waited for it")
+    evict_waiters(state, waiters, fault, fault_of_twins)
+
+
+def evict_waiters(state: MachineState, waiters: list[Waiter], fault: Refused, fault_of_twins: Refused) -> None:
+    """Refuses these calls, and lets their objects clean up. A call that waits at several gets `fault_of_twins`."""
     queued = [(waiter, waiter.queue) for waiter in waiters]
     for waiter, queue in queued:
-        refusal = fault
-        if waiter.twins and fault is GONE:  # the client cannot know which of its objects is meant
-            refusal = Refused(GONE.code, f"{obj.kind} {obj.name!r} was deleted while the call waited for it")
+        refusal = fault_of_twins if waiter.twins else fault
         state.touch(waiter.owner)
         if queue is not None:
             state.touch(queue.owner)
-            waiter.leave()
+            waiter.leave_safely()
         state.refuse(waiter, refusal)
     # The hooks run last, so that none grants anything to a waiter that is about to be refused.
     for waiter, queue in queued:

@@ -55,7 +55,13 @@ class SnapshotWriter:
     def save_object(self, obj: Replicated) -> None:
         """Takes the object's image, unless it is taken already or the object is newer than the snapshot."""
         if self._unsaved_objects.pop(obj.number, None) is not None:
-            self._object_images[obj.number] = image_of_object(obj)
+            try:
+                self._object_images[obj.number] = image_of_object(obj)
+            except MemoryError:
+                raise
+            except Exception as error:  # noqa: BLE001
+                # An entry may be calling. Other replicas are not writing a snapshot now, so it must not see the error.
+                self._object_images[obj.number] = _raising(error)
 
     def save_all(self) -> None:
         """Takes all remaining images."""
@@ -100,6 +106,12 @@ class SnapshotWriter:
             self.save_object(obj)
             yield from self._object_images.pop(obj.number)
         yield (RecordType.END,)
+
+
+def _raising(error: Exception) -> Image:
+    """An image that raises `error` when it is written."""
+    yield from ()
+    raise error
 
 
 def without_secrets(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -20,7 +20,7 @@ from replicas.objects.base import Blockers, Caller, Parked, Refused, Replicated,
 from replicas.objects.kinds.lock import Ownable
 from replicas.objects.operations import operation
 
-__all__ = ["Condition"]
+__all__ = ["Condition", "is_payload_of_condition"]
 
 RECORD_ELEMENTS_MAX: Final = 65_000
 """The most sessions and call slots of `unacknowledged` in one snapshot record, since an array has at most ELEMENTS_MAX
@@ -38,6 +38,11 @@ class _Payload(NamedTuple):
     """The recursion depth at which the waiter held the lock. `Ownable.readmit` needs it to be the first field."""
     is_notified: bool
     lock_number: int
+
+
+def is_payload_of_condition(payload: object) -> bool:
+    """Whether a waiter in the operation "wait" has called a Condition, and not an Event or a Barrier."""
+    return isinstance(payload, tuple) and len(payload) == len(_Payload._fields)
 
 
 class Condition(Replicated):
@@ -62,7 +67,11 @@ class Condition(Replicated):
         self.machine.pin(lock)
         self.machine.pin(self)
         parked = call.park(self.waiting, _Payload(lock.count, is_notified=False, lock_number=lock.number), thread)
-        lock.give_up()
+        try:
+            lock.give_up()
+        except Exception as error:  # noqa: BLE001 - see `Services.blame`
+            self.machine.blame(lock, error)
+            self._refuse_waiters_of(lock)
         return parked
 
     @operation
@@ -124,7 +133,17 @@ class Condition(Replicated):
             self._unpin(waiter)
             waiter.refuse(lock.fault)
         else:
-            lock.readmit(waiter)
+            try:
+                lock.readmit(waiter)
+            except Exception as error:  # noqa: BLE001 - the lock's quarantine refuses the waiter
+                self.machine.blame(lock, error)
+
+    def _refuse_waiters_of(self, broken: Ownable) -> None:
+        """Refuses the waiters that nobody can notify any more, since that needs their lock."""
+        for waiter in list(self.waiting):
+            if _Payload(*waiter.payload).lock_number == broken.number:
+                waiter.leave()
+                self._return_to_lock(waiter)
 
     def _unpin(self, waiter: Waiter) -> None:
         """Removes the pins by which `wait` has kept the lock and this condition from being dropped."""
@@ -142,6 +161,9 @@ class Condition(Replicated):
         if not self._lock_by_handle(session, handle).is_held_as(session, thread, fence):
             return None
         return (None,)
+
+    def pinned_by(self, waiter: Waiter) -> tuple[int, int]:
+        return self.number, _Payload(*waiter.payload).lock_number
 
     def reacquired(self, waiter: Waiter, fence: int) -> None:
         self.machine.touch(self)

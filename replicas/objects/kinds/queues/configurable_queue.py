@@ -8,10 +8,12 @@ delays, may also change while other processes use them: see `retry_options.py`. 
 
 from __future__ import annotations
 
+from typing import Any, Self
+
 from dthreading.wire.handles import EDITS, flags_of
 from dthreading.wire.kinds.queue_options import REDELIVER, RETRY_OPTIONS, QueueOptions, has_retry_options
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import RETRY_OPTIONS_SINCE
+from dthreading.wire.versions import RETRY_OPTIONS_SINCE, STRICT_DELIVERIES_SINCE
 from replicas.objects.base import Caller, Services
 from replicas.objects.clock import SOON
 from replicas.objects.kinds.queues.deliveries import COUNT, KEEP
@@ -42,6 +44,14 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         self.contents.maxsize = self.contents.options.maxsize
         self.former_options = FormerOptions()
 
+    @classmethod
+    def from_stored_arguments(cls, machine: Services, arguments: tuple[Any, ...]) -> Self:
+        """The options may be merged from several attachments, in a way that the constructor refuses."""
+        queue = cls(machine, *QueueOptions().arguments())
+        queue.arguments = arguments
+        queue._use_arguments()
+        return queue
+
     @operation
     def set_maxsize(self, call: Caller, n: int) -> None:  # noqa: ARG002 - operations have fixed signatures
         """Assigns `maxsize` of a queue in use."""
@@ -69,6 +79,14 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         super()._change_or_refuse(wanted, other_changes)
         if retry_changes:
             self._replace_retry_options(retry_changes, wanted.session)
+
+    def _check_changes(self, wanted: Attach, changes: Changes) -> None:
+        """Even an unnamed queue keeps `redeliver` while it has deliveries, whose bytes were counted by that option."""
+        super()._check_changes(wanted, changes)
+        is_strict = self.machine.limits.machine_version >= STRICT_DELIVERIES_SINCE
+        if is_strict and REDELIVER in changes and self.contents.deliveries.takers:
+            advice = ": the new value takes effect when no task is unfinished"
+            raise self.mismatch(wanted, {REDELIVER: changes[REDELIVER]}, advice)
 
     def _has_deliberate_arguments(self, wanted: Attach) -> bool:
         """Whether the program has chosen its arguments. A client of release 0.3.0 sends defaults as if it had."""

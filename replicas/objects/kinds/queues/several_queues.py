@@ -49,8 +49,11 @@ class SelectableQueue(SimpleQueue):
             if queue.contents.size:
                 # The call parks even now, so that its acknowledgement or undo reaches the queue of its item.
                 _park(call, [queue], wanted, thread)
-                queue.getters.serve()
-                queue.putters.admit()
+                try:
+                    queue.getters.serve()
+                    queue.putters.admit()
+                except Exception as error:  # noqa: BLE001 - that queue's quarantine refuses the call
+                    self.machine.blame(queue, error)
                 return PARKED
         if all(queue.getters.is_drained(call.session, in_block=in_block) for queue in given):
             raise Refused("shutdown")

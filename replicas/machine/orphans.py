@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What sessions still have of dropped objects below CLEAN_DROPS_SINCE, and its removal at that version.
+
+There, the end of a run drops an object without refusing its waiters. Such a waiter is an *orphan*: it waits until its
+caller gives up, and snapshots have its record, but not its object.
+
+The loader gives an orphan a *stand-in* for that object. It must not refuse the call instead: the replicas that still
+run have the orphan, so an audit would stop the one that has restarted, and no such group could be upgraded.
+
+The snapshot does not tell the object's kind, so a stand-in answers a timeout with False. That is right for the objects
+of users' classes, the only ones at which our client leaves an orphan.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replicas.machine.quarantine import evict_waiters
+from replicas.machine.recount import recount_attachments
+from replicas.machine.state import MachineState
+from replicas.objects import KINDS
+from replicas.objects.base import Replicated, Waiter, WaitQueue
+from replicas.objects.kinds.condition import Condition, is_payload_of_condition
+from replicas.objects.operations import Operation
+from replicas.objects.registry import GONE
+
+__all__ = ["may_be_in_no_queue", "park_orphan", "remove_leftovers", "stand_in_for"]
+
+_NO_LOCK: Final = ("", "", "")
+"""The arguments of a Condition that only serves its present waiters, which know their lock by its number."""
+
+
+class _StandIn(Replicated):
+    """A dropped object of an unknown kind. It is in no registry."""
+
+    kind = "Dropped"
+
+    def __init__(self, machine: MachineState) -> None:
+        super().__init__(machine)
+        self.waiting = WaitQueue(self)
+        self.fault = GONE
+
+
+def stand_in_for(state: MachineState, number: int, operation: str, payload: object) -> tuple[Replicated, Operation]:
+    """Returns an owner and an operation for the orphan that has called the dropped object of that number."""
+    owner: Replicated
+    if operation == Condition.wait.__name__ and is_payload_of_condition(payload):
+        # The waiter may be in the queue of a lock that still exists, which will call `reacquired`.
+        owner = Condition(state, *_NO_LOCK)
+        owner.fault = GONE
+        owner.attached = 1  # the waiter's pin
+    else:
+        owner = _StandIn(state)
+    owner.number = number
+    kind = next(kind for kind in (type(owner), *KINDS.values()) if operation in kind.operations)
+    return owner, kind.operations[operation]
+
+
+def may_be_in_no_queue(waiter: Waiter) -> bool:
+    """Whether a snapshot may lack the waiter's queue: its object, or the lock of its Condition, may be dropped."""
+    return waiter.owner.fault is GONE or isinstance(waiter.owner, Condition)
+
+
+def park_orphan(state: MachineState, waiter: Waiter) -> None:
+    """Puts a waiter whose queue the snapshot lacks into that of a stand-in."""
+    assert may_be_in_no_queue(waiter), "every waiter stands in a queue"
+    stand_in = waiter.owner if waiter.owner.fault is GONE else _StandIn(state)
+    stand_in.queues[0].park(waiter)
+
+
+def remove_leftovers(state: MachineState) -> None:
+    """Refuses the orphans, and removes the holds and pins that broken objects have left. Called at the upgrade."""
+    for session in state.sessions.values():
+        for waiter in list(session.waits.values()):
+            _refuse_if_orphan(state, waiter)
+        for holding in list(session.holdings.values()):
+            if holding.fault is GONE:
+                state.remove_holder(session.id, holding)
+    recount_attachments(state)
+
+
+def _refuse_if_orphan(state: MachineState, waiter: Waiter) -> None:
+    """Orphans are refused one by one, so that the replies have the same order with and without stand-ins."""
+    if waiter.queue is None:
+        return  # the hook of an earlier orphan has answered it
+    if waiter.owner.fault is GONE or waiter.queue.owner.fault is GONE:
+        evict_waiters(state, [waiter], GONE, fault_of_twins=GONE)
+    elif waiter.twins:
+        waiter.forget_twins_at_dropped_objects()  # as a snapshot does
