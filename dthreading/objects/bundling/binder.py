@@ -29,7 +29,7 @@ from dthreading.errors import ClassRefused
 from dthreading.objects.bundling.constants import ConstantWriter, call_of
 from dthreading.objects.bundling.draft import Draft, GlobalName
 from dthreading.objects.bundling.filled_tables import filling_statements, is_running_before
-from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS, ModuleAttribute, replaced_attribute
+from dthreading.objects.bundling.globals_rewriter import CONSTANT_CONTAINERS, ModuleAttribute
 from dthreading.objects.bundling.lazy_globals import load_submodule, loaded
 from dthreading.objects.bundling.name_clashes import is_nested
 from dthreading.objects.bundling.origins import OBJECTS, PUBLIC_MODULES, has_source, origin_of
@@ -125,7 +125,7 @@ class NameBinder:
         if target.__name__ in self._draft.corrections.clashing:
             name = self._unique_name(plain_class(target), use, scope)
         names = {name: target, "__name__": scope.names.get("__name__")}
-        self.bind(Use(name, use.line), scope._replace(names=names))
+        self.bind(Use(name, use.line), scope._replace(names=names, replaced={}))
         return self._draft.reference_to(GlobalName(scope.module, name))
 
     def _unique_name(self, target: Any, use: Use, scope: Scope) -> str:
@@ -229,7 +229,7 @@ class NameBinder:
         scope = scope._replace(file=file_that_binds(use.name, scope.file, scope.names))
         name = GlobalName(scope.module, use.name)
         statement = binding_of(use.name, scope.file)
-        imported = replaced_attribute(use.name, scope.names) or _imported_attribute(statement, scope)
+        imported = scope.replaced.get(use.name) or _imported_attribute(statement, scope)
         if imported is not None:
             self._bind_imported(value, name, imported, scope)
             return True
@@ -251,7 +251,8 @@ class NameBinder:
             defined_in = module_name(vars(module)) or defined_in
             file = file_of(vars(module)) or ""
             with in_file(file):
-                self.bind(Use(original, NO_LINE), Scope(defined_in, {**vars(module)}, file, scope.subject))
+                inner_scope = Scope(defined_in, {**vars(module)}, replaced={}, file=file, subject=scope.subject)
+                self.bind(Use(original, NO_LINE), inner_scope)
         else:
             self._draft.require(defined_in)
         self._draft.import_from(name, value, GlobalName(defined_in, original))

@@ -16,7 +16,7 @@ from dthreading.objects.bundling.own_modules import is_own
 from dthreading.objects.bundling.statements import assigned_names
 from dthreading.wire.classes.program import READY
 
-__all__ = ["CONSTANT_CONTAINERS", "GlobalsRewriter", "ModuleAttribute", "locals_of", "replaced_attribute", "resolve"]
+__all__ = ["CONSTANT_CONTAINERS", "GlobalsRewriter", "ModuleAttribute", "locals_of", "resolve"]
 
 CONSTANT_CONTAINERS: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
@@ -27,12 +27,6 @@ class ModuleAttribute(NamedTuple):
 
     module: ModuleType
     name: str
-
-
-def replaced_attribute(name: str, names: dict[str, object]) -> ModuleAttribute | None:
-    """The attribute of a module that was replaced with `name`; None if no rewriter has added that name."""
-    attribute = names.get(f"${name}")
-    return attribute if isinstance(attribute, ModuleAttribute) else None
 
 
 def resolve(node: ast.AST, names: dict[str, object]) -> object:
@@ -56,12 +50,14 @@ class GlobalsRewriter(ast.NodeTransformer):
 
     Args:
         names: the values of the globals. The names that replace attributes of modules are added to it.
+        replaced: gets the attribute that each of those names stands for.
         filled: the containers that the tree fills at import, and which therefore must not be copied.
 
     """
 
-    def __init__(self, names: dict[str, object], filled: frozenset[str]) -> None:
+    def __init__(self, names: dict[str, object], replaced: dict[str, ModuleAttribute], filled: frozenset[str]) -> None:
         self._names = names
+        self._replaced = replaced
         self._filled = filled
         self._locals: frozenset[str] = frozenset()
         """The arguments and local variables of the functions around the node that is being visited."""
@@ -92,7 +88,7 @@ class GlobalsRewriter(ast.NodeTransformer):
         if is_taken:
             return None
         self._names[name] = value
-        self._names[f"${name}"] = ModuleAttribute(module, node.attr)  # for `replaced_attribute`
+        self._replaced[name] = ModuleAttribute(module, node.attr)
         return name
 
     def visit_Name(self, node: ast.Name) -> ast.expr:

@@ -12,6 +12,7 @@ from types import CodeType
 from typing import Any, NamedTuple
 
 from dthreading.errors import ClassRefused
+from dthreading.objects.bundling.globals_rewriter import ModuleAttribute
 from dthreading.objects.bundling.own_modules import is_own
 
 __all__ = ["NotByValue", "Scope", "Use", "attribute_paths", "global_uses", "names_in_annotations", "shadowed_uses"]
@@ -30,6 +31,8 @@ class Scope(NamedTuple):
     module: str
     names: dict[str, Any]
     """The values of the globals and closure variables that the definition can see."""
+    replaced: dict[str, ModuleAttribute]
+    """The attribute of a module, such as `helpers.total`, for each name that `GlobalsRewriter` has added to `names`."""
     file: str
     subject: str
     """The name of the class, function or variable that is defined."""

@@ -19,7 +19,7 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Final
 
-from dthreading.objects.bundling.globals_rewriter import GlobalsRewriter, resolve
+from dthreading.objects.bundling.globals_rewriter import GlobalsRewriter, ModuleAttribute, resolve
 from dthreading.objects.bundling.statements import changed_by
 
 __all__ = ["annotation_values", "strip", "type_argument_values"]
@@ -66,6 +66,7 @@ def _values_in(annotation: ast.expr, names: dict[str, object]) -> Iterator[objec
 def strip(
     statement: ast.stmt,
     names: dict[str, object],
+    replaced: dict[str, ModuleAttribute],
     *,
     keeps_annotations: bool = False,
     filled: frozenset[str] = frozenset(),
@@ -76,7 +77,8 @@ def strip(
     Args:
         statement: a class or function.
         names: the values of its names. Each attribute of a user's module, as in `helpers.total()`, is replaced by a new
-            name, which is added here. `replaced_attribute` looks up the original.
+            name, which is added here.
+        replaced: gets the attribute that each new name stands for.
         keeps_annotations: whether a library reads the annotations of its attributes, which then stay as strings.
         filled: the containers that are filled at import. Unlike other constants, they are not copied in a statement
             that fills them.
@@ -84,7 +86,7 @@ def strip(
 
     """
     stripper = _Stripper(
-        names, keeps_annotations=keeps_annotations, filled=changed_by(statement) & filled, unquotes=unquotes
+        names, replaced, keeps_annotations=keeps_annotations, filled=changed_by(statement) & filled, unquotes=unquotes
     )
     stripped: ast.stmt = stripper.visit(statement)
     return stripped
@@ -94,9 +96,15 @@ class _Stripper(GlobalsRewriter):
     """Implements `strip`, which describes the arguments. The base class rewrites globals in the same pass."""
 
     def __init__(
-        self, names: dict[str, object], *, keeps_annotations: bool, filled: frozenset[str], unquotes: bool
+        self,
+        names: dict[str, object],
+        replaced: dict[str, ModuleAttribute],
+        *,
+        keeps_annotations: bool,
+        filled: frozenset[str],
+        unquotes: bool,
     ) -> None:
-        super().__init__(names, filled)
+        super().__init__(names, replaced, filled)
         self._unquotes = unquotes and not keeps_annotations
         self._keeps_annotations = keeps_annotations
 

@@ -17,8 +17,9 @@ HELPERS.__file__, HELPERS.total = "/srv/shop/helpers.py", sum
 NAMES = {**vars(typing), "__name__": "shop", "replicated": replicated, "helpers": HELPERS, "RATES": {"tea": 7}}
 
 
-def stripped(text, names=None, **options):
-    return ast.unparse(strip(ast.parse(text).body[0], names or dict(NAMES), **options))
+def stripped(text, names=None, replaced=None, **options):
+    replaced = {} if replaced is None else replaced
+    return ast.unparse(strip(ast.parse(text).body[0], names or dict(NAMES), replaced, **options))
 
 
 @pytest.mark.parametrize(
@@ -52,9 +53,9 @@ def test_constant_container_is_copied_unless_shadowed_or_being_filled():
 
 
 def test_attribute_of_users_module_becomes_name_of_its_own():
-    names = dict(NAMES)
-    assert stripped("def f(a): return helpers.total(a)", names).endswith("helpers_total(a)")
-    assert (names["helpers_total"], names["$helpers_total"]) == (sum, (HELPERS, "total"))
+    names, replaced = dict(NAMES), {}
+    assert stripped("def f(a): return helpers.total(a)", names, replaced).endswith("helpers_total(a)")
+    assert (names["helpers_total"], replaced["helpers_total"]) == (sum, (HELPERS, "total"))
     assert stripped("def f(helpers): return helpers.total").endswith("helpers.total")
 
 
