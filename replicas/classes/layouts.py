@@ -45,6 +45,43 @@ _FORM_BY_PACKAGE: Final = {"dataclasses": Form.LIST, "attr": Form.ATTRS, "pydant
 """By the package that supplies `__setstate__`."""
 
 _POSITIONAL: Final = frozenset({Form.TUPLE, Form.LIST})
+_WITH_ANY_ATTRIBUTES: Final = frozenset({Form.DICT, Form.PYDANTIC})
+
+
+class _Loading(Enum):
+    """What `pickle` alone does when it loads an instance of the old form into the new class."""
+
+    BY_ANY_NAME = auto()
+    """It sets the attributes by name, and accepts any."""
+    BY_FIELD = auto()
+    """It sets the fields by name, but may fail if one has moved or is gone."""
+    BY_POSITION = auto()
+    """It sets the fields by position, so a field that has moved gets another's value."""
+    MAY_FAIL = auto()
+    """It may fail, but gives no value to the wrong field."""
+    MISREADS = auto()
+    """It may give values to the wrong fields."""
+
+
+_BY_ANY_NAME, _BY_FIELD, _BY_POSITION, _MAY_FAIL, _MISREADS = _Loading
+
+# fmt: off
+_NEW_FORMS: Final = (
+                    Form.DICT,    Form.SLOTS, Form.ATTRS, Form.TUPLE,   Form.LIST,    Form.PYDANTIC,
+)
+_LOADING: Final = {
+    Form.DICT:     (_BY_ANY_NAME, _MAY_FAIL,  _MAY_FAIL,  _MISREADS,    _MISREADS,    _MISREADS),
+    Form.SLOTS:    (_MAY_FAIL,    _BY_FIELD,  _MISREADS,  _MISREADS,    _MISREADS,    _MISREADS),
+    Form.ATTRS:    (_MAY_FAIL,    _MAY_FAIL,  _BY_FIELD,  _MISREADS,    _MISREADS,    _MISREADS),
+    Form.TUPLE:    (_MISREADS,    _MISREADS,  _MISREADS,  _BY_POSITION, _MISREADS,    _MISREADS),
+    Form.LIST:     (_MISREADS,    _MISREADS,  _MISREADS,  _MISREADS,    _BY_POSITION, _MISREADS),
+    Form.PYDANTIC: (_MISREADS,    _MISREADS,  _MISREADS,  _MISREADS,    _MISREADS,    _BY_ANY_NAME),
+}
+"""A row for each old form, and a column for each of the `_NEW_FORMS`. A class of the form OWN is never translated.
+
+From SLOTS to ATTRS is misread because attrs takes the pair in which slots are stored for its first two fields' values.
+"""
+# fmt: on
 
 
 class Edit:
@@ -82,22 +119,17 @@ class RecordEdit(Edit):
         super().__init__(before, after)
         self.old_form = _form(before)
         self.new_form = _form(after)
-        forms = {self.old_form, self.new_form}
-        is_converted = self.old_form is not self.new_form
-        is_positional = self.old_form in _POSITIONAL
-        is_ambiguous = bool(self.gone and self.added)
-        if is_converted:
-            # attrs takes the pair in which slots are stored for the values of its first two fields.
-            is_taken_for_fields = self.old_form is Form.SLOTS and self.new_form is Form.ATTRS
-            self.is_misread = not forms.isdisjoint({*_POSITIONAL, Form.PYDANTIC}) or is_taken_for_fields
+        loading = _LOADING[self.old_form][_NEW_FORMS.index(self.new_form)]
+        self.is_misread = loading is _MISREADS or (loading is _BY_POSITION and bool(self._moved))
+        if loading in {_BY_POSITION, _BY_FIELD}:
+            self.needs_translation = bool(self._moved or self.gone)
         else:
-            self.is_misread = is_positional and bool(self._moved)
-        is_rigid = self.old_form not in {Form.DICT, Form.PYDANTIC}
-        has_other_places = is_rigid and bool(self._moved or self.gone)
-        self.needs_translation = is_converted or has_other_places
-        self.breaks_calls = self.is_misread or is_ambiguous or (is_rigid and bool(self.gone or self.added))
+            self.needs_translation = loading is not _BY_ANY_NAME
+        is_ambiguous = bool(self.gone and self.added)  # a field may have been renamed
+        has_other_fields = self.old_form not in _WITH_ANY_ATTRIBUTES and bool(self.gone or self.added)
+        self.breaks_calls = self.is_misread or is_ambiguous or has_other_fields
         self.note = ""
-        if is_ambiguous and is_positional:
+        if is_ambiguous and self.old_form in _POSITIONAL:
             self.note = self._describe_renamings()
         if is_ambiguous and not self.note:
             gone, added = " and ".join(self.gone), " and ".join(self.added)
