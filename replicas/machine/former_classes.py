@@ -1,8 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides which former classes a group keeps, and whether it may go back to one.
 
-A former class is needed while its programs are served, or while an object has state that it wrote. The others are
-dropped at the next change of the class.
+A *former class* is an earlier text of a replicated class, which a deploy has replaced. The group needs it in two cases,
+and otherwise drops it at the next change of the class:
+
+- An object's stored state was last written by it. The version and digest of that text are the state's *writer*.
+- Programs of its version may still call, because the present class lists that version in `@replicated(serves=...)`.
+  The former class is then *served*.
 
 Former classes are kept in a reserved namespace, so that a worker can translate their state. Below machine version 7,
 the leader logs that as ordinary entries.
@@ -51,10 +55,12 @@ class ClassChange:
                 with guard(obj):
                     self._examine(obj)
         self._by_writer: dict[Writer, list[UserObject]] = {}
+        """The objects that have a stored state, by the text of the class that wrote it."""
         for obj in self.objects:
             if obj.pickled.image:
                 self._by_writer.setdefault(obj.written_by, []).append(obj)
         self._served = {old.writer for old in state.classes.served_by(new).values()} if new else set()
+        """The former classes whose programs may call the new one, each as its version and digest."""
         self._is_known = new is not None and (new.writer in self._former or new.writer in self._by_writer)
         """Whether the group has had the new class before."""
         self._kept = self._choose_kept()
@@ -75,7 +81,7 @@ class ClassChange:
         if old is None or not old.digest:
             return kept
         for writer, objects in self._by_writer.items():
-            # An earlier release has discarded the writer. Its state has been read as that of `old` so far.
+            # An earlier release has discarded their writer, so their states have been read as those of `old`.
             if writer not in kept and self._failed_to_load.isdisjoint(objects):
                 kept[writer] = old
         if self._new is not None or old.writer in needed:  # it may write a state before the change is applied
