@@ -20,6 +20,7 @@ from dthreading._client.naming import explain
 from dthreading._client.process.printed_warnings import warn_once
 from dthreading.objects import dropped_copies
 from dthreading.objects.dropped_copies import Baseline, Copy
+from dthreading.wire import refusal_texts
 from dthreading.wire.classes.call_marks import ARGUMENT_CHANGED, OBJECT_CHANGED
 from dthreading.wire.classes.data import DataCodec, IteratedTuple, NotPlain
 from dthreading.wire.classes.instance_parts import is_immutable
@@ -109,7 +110,7 @@ def unless_check_is_refused() -> Iterator[None]:
     try:
         yield
     except TypeError as refusal:
-        if " has no method " not in str(refusal):
+        if f" {refusal_texts.MISSING_METHOD} " not in str(refusal):
             raise
 
 

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from dthreading.wire import refusal_texts
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.failures import Corrupted
 from replicas.classes.library import Clock
@@ -100,8 +101,8 @@ class Worker:
         try:
             loaded = LoadedProgram(program, self._clock, dates=replaces_datetime, is_alone=self._is_alone)
         except ModuleNotFoundError as error:
-            # Clients recognize this case by the words "needs the package".
-            why = f"its class needs the package {error.name}: install that for {sys.executable} on each replica"
+            advice = f"install that for {sys.executable} on each replica"
+            why = f"its class {refusal_texts.MISSING_PACKAGE} {error.name}: {advice}"
             raise class_mismatch(why, outdated=False) from None
         except MemoryError:
             raise

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from dthreading.wire import refusal_texts
 from dthreading.wire.versions import BLAME_SINCE
 from replicas.machine.recount import recount_attachments
 from replicas.machine.state import MachineState
@@ -120,7 +121,7 @@ def evict(state: MachineState, obj: Replicated, fault: Refused) -> None:
         waiters += [waiter for waiter in session.waits.values() if _waits_outside(waiter, obj)]
     fault_of_twins = fault
     if fault is GONE:  # the client cannot know which of its objects is meant
-        fault_of_twins = Refused(GONE.code, f"{obj.kind} {obj.name!r} was deleted while the call waited for it")
+        fault_of_twins = Refused(GONE.code, f"{obj.kind} {obj.name!r} {refusal_texts.DELETED_DURING_WAIT}")
     evict_waiters(state, waiters, fault, fault_of_twins)
 
 

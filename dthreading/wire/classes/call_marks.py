@@ -7,6 +7,8 @@ machine version. If a worker refuses a mark that only asks for a check, the clie
 
 from typing import Final
 
+from dthreading.wire.refusal_texts import MISSING_METHOD
+
 __all__ = [
     "ARGUMENT_CHANGED",
     "CHECK_ARGUMENTS",
@@ -46,7 +48,7 @@ OBJECT_CHANGED: Final = 2 * ARGUMENT_CHANGED
 
 def is_refusal_of_inheriting(error: Exception) -> bool:
     """Whether a worker has refused a call because it does not know `INHERITING_PREFIX`."""
-    return type(error) is TypeError and f" has no method '{INHERITING_PREFIX}" in str(error)
+    return type(error) is TypeError and f" {MISSING_METHOD} '{INHERITING_PREFIX}" in str(error)
 
 
 def without_checks(method: str) -> str:

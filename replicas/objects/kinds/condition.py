@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from dthreading.wire import refusal_texts
 from replicas.objects.base import Blockers, Caller, Parked, Refused, Replicated, Services, Waiter, WaitQueue
 from replicas.objects.kinds.lock import Ownable
 from replicas.objects.operations import operation
@@ -93,7 +94,8 @@ class Condition(Replicated):
         lock = self.machine.attached(session, handle)
         namespace, name, kind = self.arguments
         if not isinstance(lock, Ownable) or lock.kind != kind or self.machine.find(namespace, name) is not lock:
-            raise Refused("mismatch", f"Condition {self.name!r} is over {kind} {name!r} of {namespace!r}, not this one")
+            own_lock = f"{kind} {name!r} of {namespace!r}"
+            raise Refused("mismatch", f"Condition {self.name!r} {refusal_texts.OTHER_LOCK} {own_lock}, not this one")
         return lock
 
     def _held_lock(self, call: Caller, handle: int, thread: int, fence: int | None, message: str) -> Ownable:

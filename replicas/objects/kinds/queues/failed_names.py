@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from dthreading.wire import refusal_texts
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Attach
 from dthreading.wire.versions import FAILURES_SINCE
@@ -52,5 +53,6 @@ def _has_max_deliveries(queue: Attach | Replicated) -> bool:
 def _check_kind(namespace: str, name: str, kind: str) -> None:
     """Raises Refused unless an object of this kind can hold failed items, which only a plain `Queue` can."""
     if kind != "Queue":
-        what = f"{name!r} in namespace {namespace!r} cannot name both this {kind} and the failed items"
+        subject = f"{name!r} in namespace {namespace!r}"
+        what = f"{subject} {refusal_texts.FAILED_ITEMS_NAME} this {kind} and the failed items"
         raise Refused("mismatch", f"{what} of {name.removesuffix(FAILED_SUFFIX)!r}, which has max_deliveries")
