@@ -139,3 +139,15 @@ def test_subclass_can_be_defined_after_patch_of_sys_modules_has_ended(monkeypatc
         pass
 
     assert Entries(private=True).touch == "delegated"
+
+
+@pytest.mark.parametrize("base", [dthreading.Dict, dthreading.List, dthreading.Lock, queue.Queue, asyncio.Dict])
+def test_sentry_hook_of_a_second_base_is_not_hidden(base):
+    class Redacted:
+        def __sentry_repr__(self):
+            return "<redacted>"
+
+    class Tokens(base, Redacted):
+        pass
+
+    assert Tokens.__sentry_repr__ is Redacted.__sentry_repr__

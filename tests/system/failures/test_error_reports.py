@@ -59,9 +59,12 @@ SHOWS = """
     with reporting_outage():
         say([repr(one) for one, text in zip(shown, before) if repr(one) == text])
         for one in printed:
-            with contextlib.suppress(threading.GroupUnreachable):
-                say(one)
             assert not hasattr(one, "awehoi234_wdfjwljet234_234wdfoijsdfmmnxpi492")  # rich asks this before `repr`
+    with mock.patch.object(client.Client, "_wait", side_effect=InterruptedError) as wait:
+        for one in printed:  # `str` has no text to fall back on, so it waits as long as any other read
+            with mock.patch.object(client, "SAME_REPORT_S", 600), contextlib.suppress(InterruptedError):
+                say(one)
+    say([deadline.timeout for (_, deadline), _ in wait.call_args_list] == [3] * len(printed))
     client.SAME_REPORT_S, client.SHOWING_S_MIN = 0, 600
     say("reported")
     told()
@@ -75,7 +78,7 @@ def one():
         yield cluster
 
 
-def test_repr_and_str_do_not_wait_after_a_failed_call_and_recover(one: Cluster, tmp_path: Path) -> None:
+def test_repr_does_not_wait_after_a_failed_call_unlike_str_and_recovers(one: Cluster, tmp_path: Path) -> None:
     (tmp_path / "baskets.py").write_text(BASKETS)
     with Programs(one.client_environment(DTHREADING_NAMESPACE="reports"), tmp_path) as start:
         start.run(["-m", "dthreading.commands", "objects", "add", "baskets:Basket"]).process.wait()
@@ -83,7 +86,7 @@ def test_repr_and_str_do_not_wait_after_a_failed_call_and_recover(one: Cluster, 
         program.hears("connected")
         one.kill()
         program.tell()
-        program.hears("[]", "reported")
+        program.hears("[]", "True", "reported")
         one.mend()
         program.tell()
         program.ends(says=("True 0.0",))

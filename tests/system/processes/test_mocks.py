@@ -113,6 +113,26 @@ def test_main_threads_wait_raises_under_ban_on_sockets(start: Programs, patch: s
     program.ends(says=("True",))
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        "lock.acquire(timeout=2)",
+        "loop.run_until_complete(dthreading.asyncio.Lock(name='report').acquire(timeout=2))",
+        "loop.run_until_complete(asyncio.wait_for(dthreading.asyncio.Queue(name='jobs').get(), 2))",
+    ],
+    ids=["thread", "coroutine", "wait_for"],
+)
+def test_main_threads_timed_wait_times_out_under_ban_on_sockets(start: Programs, call: str) -> None:
+    program = start(f"""{BANNED}
+    with ban:
+        try:
+            say({call})
+        except TimeoutError:
+            say(False)
+    """)
+    program.ends(says=("False",))
+
+
 def test_main_threads_wait_raises_under_ban_on_lookups(start: Programs) -> None:
     lines = f"""{BANNED}
     mock.patch("socket.getaddrinfo", side_effect=RuntimeError("no lookups")).start()
