@@ -16,7 +16,6 @@ from dthreading._client.containers.indexed import Indexed, bounded_index, bounde
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
-from dthreading._client.proxies.showing import read_to_show
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.values import Serializer
 
@@ -54,7 +53,7 @@ class SharedSequence(Indexed):
         return self._proxy_run(self._proxy_copy()).count(value)
 
     def __str__(self) -> str:
-        return str(read_to_show(self._proxy_run, self._proxy_copy()))
+        return str(self._proxy_run(self._proxy_copy()))
 
 
 class ListBase(Indexed, Generic[T]):

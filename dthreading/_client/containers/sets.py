@@ -16,7 +16,6 @@ from dthreading._client.containers import lookups, steps, turns
 from dthreading._client.containers.base import Container
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.arguments import named_by_keyword
-from dthreading._client.proxies.showing import read_to_show
 from dthreading.wire.kinds.containers import identity_of
 from dthreading.wire.values import Serializer, encode_item
 
@@ -326,4 +325,4 @@ class Set(SetBase[T], MutableSet[T]):
         return self
 
     def __str__(self) -> str:
-        return str(read_to_show(self._proxy_run, self._proxy_copy()))
+        return str(self._proxy_run(self._proxy_copy()))

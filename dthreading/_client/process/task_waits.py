@@ -20,7 +20,7 @@ from dthreading._client.process.loop_timers import cell_contents
 from dthreading._client.process.stacks import coroutines_of, frames_in
 from dthreading._client.session.calls import PendingCall
 
-__all__ = ["endless_calls", "has_anyio_deadline"]
+__all__ = ["endless_calls", "has_anyio_deadline", "may_time_out"]
 
 T = TypeVar("T")
 
@@ -39,11 +39,11 @@ def endless_calls(
     for future in _reachable(task, _awaited):
         for call in _locals_of_type(future, PendingCall):
             # No timeout ends the wait of a Condition before it has its lock back.
-            if call.policy.interrupt_keeps or not _may_time_out(future, timed_futures(loop)):
+            if call.policy.interrupt_keeps or not may_time_out(future, timed_futures(loop)):
                 yield call, frames_in(future)
 
 
-def _may_time_out(future: object, timed_ids: set[int]) -> bool:
+def may_time_out(future: object, timed_ids: set[int]) -> bool:
     """Whether a timeout applies to the future itself, or to an outer future whose cancellation would reach it."""
     return any(_has_timeout(outer, timed_ids) for outer in _reachable(future, _awaiters))
 

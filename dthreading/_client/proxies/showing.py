@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The reads behind `repr` and `str`. An error report makes them for each variable, and must not wait for each."""
+"""The reads behind `repr`. An error report makes them for each variable, and must not wait for each.
+
+Their wait in an outage is short, so they are only for a caller that has a text to fall back on. `str` has none.
+"""
 
 import _thread
 from collections.abc import Callable

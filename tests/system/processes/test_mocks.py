@@ -80,8 +80,8 @@ BANNED = """
     import asyncio, logging
     from unittest import mock
     import dthreading.asyncio
-    from dthreading._client.connection import service
-    service.BLOCKED_S = service.TASK_BLOCKED_S = 0.1
+    from dthreading._client.connection import ban_watch
+    ban_watch.BLOCKED_S = ban_watch.TASK_BLOCKED_S = 0.1
     logging.disable()
     lock, loop = threading.Lock(name="report"), asyncio.new_event_loop()
     ban = mock.patch("socket.socket", side_effect=RuntimeError("no network"))
@@ -104,7 +104,7 @@ def test_main_threads_wait_raises_under_ban_on_sockets(start: Programs, patch: s
             {call}
         except threading.GroupUnreachable as error:
             say(error)
-    service.BLOCKED_S = 600
+    ban_watch.BLOCKED_S = 600
     say(lock.acquire())
     """)
     message = program.hears()

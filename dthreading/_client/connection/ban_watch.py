@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Fails the main thread's endless waits while a test's mock or ban on sockets prevents the first connection.
+
+Only those waits would hang. The main thread is the one that ends such a patch, so other threads can wait for that. A
+call with a timeout times out, as it does in any outage, which may be just what the test is about.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+from dthreading._client.connection import long_waits
+from dthreading._system.os_calls import NEVER, BlockedByPatch
+from dthreading.errors import GroupUnreachable
+
+if TYPE_CHECKING:
+    from asyncio import Task
+    from collections.abc import Callable
+
+    from dthreading._client.connection.dialer import Dialer
+    from dthreading._client.session.calls import PendingCall
+
+__all__ = ["BanWatch", "awaiting_task"]
+
+BLOCKED_S: Final = 4.0
+"""How long the main thread waits for a patch to end."""
+
+TASK_BLOCKED_S: Final = 10.0
+"""The same for one of its tasks, while others run and may well end the patch."""
+
+
+def awaiting_task(call: PendingCall) -> Task[object] | None:
+    """The task that will await the call, if any. Call this in the thread that makes the call."""
+    if not call.is_from_coroutine or call.caller_goes_on or long_waits.running_loop() is None:
+        return None
+    task: Task[object] | None = sys.modules["asyncio"].current_task()
+    return task
+
+
+class _WatchedCall:
+    def __init__(self, call: PendingCall, task: Task[object] | None, now: float) -> None:
+        self.call = call
+        self.task = task
+        self.restart(now)
+
+    def restart(self, now: float) -> None:
+        self.fail_at = now + (TASK_BLOCKED_S if self.call.is_from_coroutine else BLOCKED_S)
+
+
+class BanWatch:
+    """The main thread's calls that wait for the first connection. All methods belong to the service thread."""
+
+    def __init__(self, dialer: Dialer, fail: Callable[[PendingCall, Exception], None]) -> None:
+        self._dialer = dialer
+        self._fail = fail
+        self._watched: list[_WatchedCall] = []
+
+    def add(self, call: PendingCall, task: Task[object] | None, now: float) -> None:
+        self._watched.append(_WatchedCall(call, task, now))
+
+    def check(self, now: float) -> float | None:
+        """Fails the endless calls that a patch has blocked for too long without a break.
+
+        This is a periodic task of the service, and ends at the first connection. The dialer's attempts wake it.
+        """
+        if self._dialer.cluster:
+            self._watched.clear()
+            return None
+        self._watched = [each for each in self._watched if not each.call.completed and not each.call.abandoned]
+        cause = self._dialer.last_error
+        timed_futures = cache(_timed_futures)  # a loop may have very many timers
+        for watched in self._watched:
+            if not isinstance(cause, BlockedByPatch):
+                watched.restart(now)
+            elif now >= watched.fail_at and self._dialer.current is None:
+                if _is_endless(watched, timed_futures):
+                    self._fail(watched.call, GroupUnreachable(f"a mock or a network ban blocks this process: {cause}"))
+                else:
+                    watched.restart(now)
+        return NEVER
+
+
+def _is_endless(watched: _WatchedCall, timed_futures: Callable[[object], set[int]]) -> bool:
+    """Whether no timeout will end the wait for the call. Deadlock detection asks the same question."""
+    if not watched.call.is_from_coroutine:
+        return any(wait.call is watched.call for wait in long_waits.endless.copy().values())
+    if watched.task is None:  # a callback gets the outcome
+        return True
+    from dthreading._client.process.task_waits import may_time_out  # noqa: PLC0415 - `event_loops` has loaded it
+
+    return not may_time_out(watched.task, timed_futures(watched.task.get_loop()))
+
+
+def _timed_futures(loop: object) -> set[int]:
+    from dthreading._client.process.loop_timers import timed_future_ids  # noqa: PLC0415 - as above
+
+    return timed_future_ids(loop, check_time=lambda: None)
