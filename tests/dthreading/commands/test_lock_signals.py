@@ -101,6 +101,7 @@ ENDINGS = {
     "Ctrl-C": Ending(lambda run: os.write(run.terminal, b"\x03"), -signal.SIGINT),
     "Ctrl-Z": Ending(lambda run: suspend_and_finish(run, lambda: os.write(run.terminal, b"\x1a")), 0),
     "SIGTTIN": Ending(lambda run: suspend_and_finish(run, lambda: os.killpg(run.lock.pid, signal.SIGTTIN)), 0),
+    "SIGINT": Ending(lambda run: run.lock.send_signal(signal.SIGINT), -signal.SIGINT),
     "SIGTERM": Ending(lambda run: run.lock.terminate(), 128 + signal.SIGTERM),
     "SIGKILL": Ending(lambda run: run.lock.kill(), -signal.SIGKILL),
     "SIGKILL to the group": Ending(lambda run: os.killpg(run.lock.pid, signal.SIGKILL), -signal.SIGKILL),
@@ -110,17 +111,19 @@ ENDINGS = {
 
 
 def needs_linux(ending: str, shape: str) -> bool:
-    """Elsewhere, orphans cannot be traced, and the watchdog cannot change its name."""
+    """Elsewhere, orphans cannot be traced, the watchdog cannot change its name, and signals name no sender."""
     has_orphan = shape == "step" or (shape == "timeout in a script" and ending == "SIGKILL to the group")
-    return has_orphan or ending == "SIGKILL by name"
+    return has_orphan or ending in {"SIGKILL by name", "SIGINT"}
 
 
 def cells() -> Iterator[object]:
     for ending in ENDINGS:
         for shape in SHAPES:
-            is_quick = shape == "timeout" or ending == "Ctrl-Z"
+            is_quick = shape == "timeout" or ending == "Ctrl-Z" or (ending, shape) == ("SIGINT", "plain")
             if (ending, shape) == ("Ctrl-C", "timeout in a script"):
                 continue  # that misses the job without the lock too, and the script goes on waiting for it
+            if ending == "SIGINT" and shape in {"pipeline", "timeout in a script"}:
+                continue  # a shell that alone gets SIGINT goes on waiting for its job, also without the lock
             if IS_LINUX or not needs_linux(ending, shape):
                 yield pytest.param(ending, shape, marks=() if is_quick else pytest.mark.deep)
 
@@ -183,3 +186,38 @@ def test_no_part_of_a_command_works_outside_the_lock(ending: str, shape: str, la
         until(lambda: not is_running(run.watchdog))
         survivors = {"daemon", "step"} if code == 0 else {"daemon"}
         until(lambda: {name for name, part in run.parts.items() if is_running(part)} == survivors & run.parts.keys())
+
+
+# Saves its pid, and at SIGTERM exits with the number of SIGINTs that it has had.
+COUNTER = """
+import os, signal, sys
+awaited = {signal.SIGINT, signal.SIGTERM}
+signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+os.system(f"echo {os.getpid()} > job.new; mv job.new job")
+count = 0
+while signal.sigwait(awaited) == signal.SIGINT:
+    count += 1
+    open("interrupted", "w").close()
+sys.exit(count)
+"""
+
+
+def test_ctrl_c_reaches_a_command_once(laptop: Laptop, tmp_path: Path) -> None:
+    terminal, far_end = pty.openpty()
+    words = [sys.executable, "-c", SHELL, *LOCK, "counted", "--", sys.executable, "-c", COUNTER]
+    options = {"cwd": tmp_path, "env": laptop.environment, "start_new_session": True}
+    with contextlib.ExitStack() as stack:
+        stack.callback(os.close, terminal)
+        stack.callback(os.close, far_end)
+        shell = stack.enter_context(subprocess.Popen(words, stdin=far_end, stdout=subprocess.PIPE, **options))
+        stack.callback(shell.kill)
+        lock = psutil.Process(int(shell.stdout.readline()))
+        stack.callback(kill, lock)
+        until((tmp_path / "job").exists, TIMEOUT_S)
+        lock.suspend()  # or the system could merge a forwarded SIGINT with the terminal's
+        until(lambda: lock.status() == psutil.STATUS_STOPPED)
+        os.write(terminal, b"\x03")
+        until((tmp_path / "interrupted").exists)
+        lock.terminate()
+        lock.resume()
+        assert int(shell.stdout.readline()) == 1

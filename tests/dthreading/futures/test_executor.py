@@ -26,6 +26,10 @@ from tests.system.programs import state_of, until
 from tests.system.situations.interrupts import Interrupt
 
 
+def is_running(pid):
+    return state_of(pid) not in {"", "Z"}
+
+
 @pytest.fixture(scope="module")
 def pool():
     with Executor(2) as executor:
@@ -137,9 +141,9 @@ def test_time_limit_kills_other_groups_of_the_call_and_spares_earlier_servers(tm
         list(pool.map(abs, range(1000)))  # quick calls make the batches larger
         futures = [pool.submit(functions.run_script, script, tmp_path) for script in (server, late)]
         assert [type(future.exception()) for future in futures] == [type(None), TimeLimitExceeded]
-    pids = {name: int((tmp_path / name).read_text()) for name in ("server", "served", "orphan", "tool")}
-    until(lambda: {name for name, pid in pids.items() if state_of(pid) not in {"", "Z"}} == {"server", "served"})
-    os.kill(pids["served"], signal.SIGKILL)
+        pids = {name: int((tmp_path / name).read_text()) for name in ("server", "served", "orphan", "tool")}
+        until(lambda: {name for name, pid in pids.items() if is_running(pid)} == {"server", "served"})
+    until(lambda: not any(map(is_running, pids.values())))
 
 
 def test_time_limit_spares_an_earlier_server_that_has_replaced_its_process(tmp_path):
@@ -150,9 +154,23 @@ def test_time_limit_spares_an_earlier_server_that_has_replaced_its_process(tmp_p
         pool.submit(functions.run_script, server, tmp_path).result()
         with pytest.raises(TimeLimitExceeded):
             pool.submit(functions.run_script, "echo > request; sleep 600", tmp_path).result()
-    pid = int((tmp_path / "server").read_text())
-    assert state_of(pid) not in {"", "Z"}
-    os.kill(pid, signal.SIGKILL)
+        assert is_running(int((tmp_path / "server").read_text()))
+
+
+@pytest.mark.parametrize("cause", ["max_tasks_per_child", "death"])
+def test_server_in_its_own_group_outlives_its_runner_until_shutdown(cause, tmp_path):
+    with Executor(1, max_tasks_per_child=1 if cause == "max_tasks_per_child" else None) as pool:
+        pool.submit(functions.run_script, "sleep 600 & echo $! > server", tmp_path).result()
+        pool.submit(functions.die, tmp_path / "deaths", int(cause == "death")).result()
+        server = int((tmp_path / "server").read_text())
+        assert is_running(server)
+    until(lambda: not is_running(server))
+
+
+def test_time_limit_fires_under_a_frozen_clock(monkeypatch):
+    monkeypatch.setattr(time, "monotonic", lambda: 0.0)
+    with Executor(1, time_limit=0.1) as pool:
+        assert isinstance(pool.submit(time.sleep, 30).exception(), TimeLimitExceeded)
 
 
 def test_map_with_buffersize_reads_ahead_only_so_far_and_keeps_nothing(pool):
