@@ -13,11 +13,12 @@ import select
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
 from dthreading._system import processes
+from dthreading._system.process_trees import descendants, session_of
 
 assert sys.platform != "win32"
 
@@ -43,7 +44,7 @@ class Watchdog:
         # The parent keeps the read end open too, so that a dead watchdog causes no SIGPIPE.
         self._read_end, self._write_end = os.pipe()
         parent = os.getpid()
-        unrelated = set(_descendants(parent, set()))  # inherited from a shell that started us with `exec`
+        unrelated = set(descendants(parent))  # inherited from a shell that started us with `exec`
         self._pid: int | None = os.fork()
         """None once the watchdog has been reaped, since its pid may then be reused."""
         if self._pid == 0:  # in the child
@@ -104,18 +105,9 @@ def _collect_pids(descriptor: int, parent: int, unrelated: set[int]) -> list[int
             while not poller.poll(pause_ms):
                 began_s = time.process_time()
                 seen = {process for process in seen if processes.is_alive(str(process))}
-                seen.update(filter(None, map(processes.find, _descendants(parent, unrelated))))
+                seen.update(filter(None, map(processes.find, descendants(parent, unrelated))))
                 pause_ms = max(SCAN_MS, 1000 * (time.process_time() - began_s) / SCAN_CPU_SHARE_MAX)
     own_session = os.getsid(0)  # a daemon has left it
-    by_pid |= {process.pid: process for process in seen if processes.session_of(process.pid) == own_session}
+    by_pid |= {process.pid: process for process in seen if session_of(process.pid) == own_session}
     # A process that `find` did not show is kept, since some systems do not list their processes.
     return [pid for pid, process in by_pid.items() if process is None or processes.is_alive(str(process))]
-
-
-def _descendants(parent: int, unrelated: set[int]) -> Iterator[int]:
-    """The descendants, on Linux only. Unlike `process_tree`, this does not read all processes, so it can be polled."""
-    with contextlib.suppress(OSError):  # the process or one of its threads has just exited
-        for file in Path(f"/proc/{parent}/task").glob("*/children"):
-            for child in set(map(int, file.read_bytes().split())) - unrelated:
-                yield child
-                yield from _descendants(child, unrelated)

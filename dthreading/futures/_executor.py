@@ -9,7 +9,6 @@ import itertools
 import operator
 import os
 import threading
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -19,6 +18,7 @@ from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
 from dthreading._system.added_methods import prefer_users_attributes
+from dthreading._system.os_calls import monotonic
 from dthreading.futures._batch_sizes import name_of
 from dthreading.futures._calls import CallFuture, SubmittedCall
 from dthreading.futures._runner import RunnerOptions
@@ -121,7 +121,7 @@ class Executor(concurrent.futures.Executor):
         _check_count("buffersize", buffersize)
         deadline = None
         if timeout is not None:
-            deadline = time.monotonic() + timeout
+            deadline = monotonic() + timeout
         # This is lazy: a call is submitted only when its future is drawn, here or in `_results`.
         futures = (self.submit(fn, *args) for args in zip(*iterables, strict=False))
         submitted = deque(itertools.islice(futures, buffersize))
@@ -230,7 +230,7 @@ def _results(submitted: deque[Future[T]], later: Iterator[Future[T]], deadline: 
             if deadline is None:
                 submitted[0].result()
             else:
-                submitted[0].result(deadline - time.monotonic())
+                submitted[0].result(deadline - monotonic())
             submitted.extend(itertools.islice(later, 1))
             yield submitted.popleft().result()
     finally:

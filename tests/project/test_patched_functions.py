@@ -17,7 +17,7 @@ MAY_BE_PATCHED = (
     "dthreading._system.os_calls",
     "dthreading._client.discovery.embedded_launch",  # its `subprocess` comes from `os_calls`
     # These are built on the client's public interface, as a program is.
-    "dthreading.futures", "dthreading.limits", "dthreading.testing",
+    "dthreading.limits", "dthreading.testing",
     # These run in replicas and commands.
     "replicas", "dthreading.commands", "dthreading._system.children", "dthreading._system.file_sync",
     "dthreading._system.version_file", "dthreading._system.windows", "dthreading.wire.auth.keys",

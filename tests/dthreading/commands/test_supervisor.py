@@ -57,6 +57,7 @@ def test_shell_is_signalled_before_its_children(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(os, "listdir", lambda _: list(map(str, parents)))
         patch.setattr(os, "kill", lambda pid, number: sent.append((number, pid - 10**8)))
+        patch.setattr(processes, "is_our_proc", lambda: False)
         patch.setattr(processes, "find", lambda pid: SimpleNamespace(pid=pid, parent=parents[pid]))
         Supervisor(0)._stop([10**8 + 3])
     assert sent == [(number, pid) for number in (signal.SIGTERM, signal.SIGCONT, signal.SIGKILL) for pid in (3, 2, 1)]
@@ -99,12 +100,12 @@ def test_descendant_that_may_not_be_stopped_is_awaited_and_gets_later_signals():
 
 
 def test_signals_that_come_faster_than_processes_are_listed_are_forwarded():
-    """Handlers that interrupt each other would exceed the recursion limit, and leave the command without its lock."""
+    """They must not keep the supervisor from noticing that the command has ended."""
     storm = """
-import signal
+import os, signal
 from dthreading.commands import supervisor
 def process_tree(pids, real=supervisor.process_tree):
-    signal.raise_signal(signal.SIGUSR1)
+    os.kill(os.getpid(), signal.SIGUSR1)
     return real(pids)
 supervisor.process_tree = process_tree
 """
@@ -112,6 +113,20 @@ supervisor.process_tree = process_tree
         assert process.wait() == 0
         assert process.stdout.read() == "3\n"
 
+
+# A prelude with a function that sends the supervisor a signal, and returns when that is in its inbox.
+SENDING = """
+import os, queue, signal
+from dthreading.commands import signal_inbox, supervisor
+added = queue.SimpleQueue()
+def add(*arguments, real=signal_inbox.SignalInbox.add, **options):
+    real(*arguments, **options)
+    added.put(None)
+signal_inbox.SignalInbox.add = add
+def send(number, kill=os.kill):
+    kill(os.getpid(), number)
+    added.get()
+"""
 
 # A prelude that prints the signals that the supervisor forwards. Of those, it delivers only SIGTERM.
 REPORTING = """
@@ -132,51 +147,62 @@ def test_signals_that_come_while_processes_are_listed_are_all_forwarded_in_order
 later = [signal.SIGHUP, signal.SIGUSR1, signal.SIGHUP, signal.SIGTERM]
 def process_tree(pids, real=supervisor.process_tree):
     while later:
-        signal.raise_signal(later.pop(0))
+        send(later.pop(0))
     return real(pids)
 supervisor.process_tree = process_tree
 def wait(*arguments, real=supervisor.Supervisor._wait):
-    signal.raise_signal(signal.SIGHUP)  # the command itself could send it before the supervisor knows its pid
+    send(signal.SIGHUP)  # the command itself could send it before the supervisor knows its pid
     real(*arguments)
 supervisor.Supervisor._wait = wait
 """
-    with supervised("exec sleep 3600", 0, REPORTING + series) as process:
+    with supervised("exec sleep 3600", 0, SENDING + REPORTING + series) as process:
         assert process.stdout.read().split() == ["SIGHUP", "SIGHUP", "SIGUSR1", "SIGHUP", "SIGTERM", "143"]
 
 
 def test_signal_that_follows_another_while_the_command_is_stopped_is_forwarded():
     series = """
-def stop_tree(pids, *_):
-    signal.raise_signal(signal.SIGHUP)
-    signal.raise_signal(signal.SIGUSR1)
+def stop_tree(pids, _, pause):
+    send(signal.SIGHUP)
+    send(signal.SIGUSR1)
+    pause()
     os.kill(pids[0], signal.SIGTERM)
 supervisor.stop_tree = stop_tree
 """
-    with supervised("exec sleep 3600", 0, REPORTING + series) as process:
+    with supervised("exec sleep 3600", 0, SENDING + REPORTING + series) as process:
         process.stdin.close()
         assert process.stdout.read().split() == ["SIGHUP", "SIGUSR1", "SIGTERM", "143"]
 
 
 def test_signal_that_follows_a_flood_while_the_command_is_stopped_is_forwarded():
     flood = """
-import signal
-from dthreading.commands import supervisor
-later = [signal.SIGUSR2] * 2 * supervisor.SERIES_MAX
+later = [signal.SIGUSR2] * 2 * signal_inbox.SERIES_MAX
 def process_tree(pids, real=supervisor.process_tree):
     while later:
-        signal.raise_signal(later.pop())
+        send(later.pop())
     return real(pids)
 supervisor.process_tree = process_tree
 def stop_tree(*arguments, real=supervisor.stop_tree):
-    signal.raise_signal(signal.SIGUSR2)
-    signal.raise_signal(signal.SIGUSR1)
+    send(signal.SIGUSR2)
+    send(signal.SIGUSR1)
     real(*arguments)
 supervisor.stop_tree = stop_tree
 """
-    with supervised("trap '' TERM USR2; echo; exec sleep 3600", 20, flood) as process:
+    with supervised("trap '' TERM USR2; echo; exec sleep 3600", 20, SENDING + flood) as process:
         process.stdout.readline()
         process.stdin.close()
         assert int(process.stdout.read()) == 128 + signal.SIGUSR1
+
+
+def test_equal_signals_of_a_flood_are_merged():
+    flood = """
+def wait(*arguments, real=supervisor.Supervisor._wait):
+    for number in [signal.SIGHUP] * signal_inbox.SERIES_MAX + [signal.SIGTERM]:
+        send(number)
+    real(*arguments)
+supervisor.Supervisor._wait = wait
+"""
+    with supervised("exec sleep 3600", 0, SENDING + REPORTING + flood) as process:
+        assert process.stdout.read().split() == ["SIGHUP", "SIGTERM", "143"]
 
 
 def test_command_that_may_not_be_signalled_is_awaited():

@@ -3,7 +3,8 @@
 
 A *runner* is the child process that makes an executor's calls. It calls `become_root` first, and its parent calls
 `killer_of`. The tree of processes is a job object on Windows, and a process group elsewhere. A subprocess that makes
-a group of its own, as `timeout` does, stays in the runner's session, where `kill_new_groups` finds it.
+a group of its own, as `timeout` does, stays in the runner's session. It may be a server that later calls use, so
+it outlives its runner, and is one of the `Leftovers`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ import multiprocessing.connection
 import os
 import signal
 import sys
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from multiprocessing.process import BaseProcess
@@ -22,6 +22,8 @@ from pathlib import Path
 from typing import TypeAlias
 
 from dthreading._system import processes
+from dthreading._system.os_calls import Thread, getpid, os_fcntl
+from dthreading._system.process_trees import groups_in, kill_session, session_of, signal_all
 
 if sys.platform == "win32":
     from dthreading._system.windows import Job
@@ -33,12 +35,11 @@ if sys.platform == "win32":
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.SIGBREAK, signal.SIG_IGN)
 
-    def killer_of(process: BaseProcess) -> Callable[[], object]:
+    def killer_of(pid: int) -> Callable[[], object]:
         """Returns a function, to be called once, that kills a new runner's tree. The tree is a job object."""
-        assert process.pid is not None
         job = Job(allows_breakaway=True)  # a call may start the embedded group
         with suppress(OSError):  # it has exited already
-            job.add(process.pid)
+            job.add(pid)
         return job.kill
 
 else:
@@ -59,21 +60,15 @@ else:
         assert parent is not None
         if sys.platform == "linux":
             # The kernel sends SIGKILL when the parent's end of this pipe closes, even if a call keeps the GIL.
-            fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid())  # negative: the whole process group
-            fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
-            fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
+            os_fcntl(parent.sentinel, fcntl.F_SETOWN, -getpid())  # negative: the whole process group
+            os_fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
+            os_fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
         else:
-            threading.Thread(target=_die_with, args=(parent,), daemon=True).start()
+            Thread(target=_die_with, args=(parent,), daemon=True).start()
 
-    def killer_of(process: BaseProcess) -> Callable[[], object]:
+    def killer_of(pid: int) -> Callable[[], object]:
         """Returns a function, to be called once, that kills a new runner's tree. The tree is a process group."""
-
-        def kill() -> None:
-            assert process.pid is not None
-            with suppress(ProcessLookupError, PermissionError):  # macOS raises the latter for a group of zombies
-                os.killpg(process.pid, signal.SIGKILL)
-
-        return kill
+        return lambda: signal_all([-pid], signal.SIGKILL)
 
     def _ignore(*_: object) -> None:
         pass
@@ -93,34 +88,34 @@ def ids_in_own_session() -> set[int]:
     try:
         last_pid = Path("/proc/sys/kernel/ns_last_pid").read_bytes()
     except OSError:
-        groups = _groups_in(os.getpid())
+        groups = groups_in(getpid())
     else:
         groups = _own_groups_at(last_pid)
     return {*groups.keys(), *groups.values()}
 
 
-def kill_new_groups(runner: BaseProcess, earlier_ids: set[int]) -> None:
-    """Kills the groups in a dead runner's session, except those of earlier processes and of their descendants."""
-    if sys.platform != "win32" and (groups := _groups_in(runner.pid)):
-        servers = [pid for pid, group in groups.items() if group != runner.pid and {pid, group} & earlier_ids]
-        spared = {groups.get(pid) for pid in processes.with_descendants(servers)}
-        for group in set(groups.values()) - spared:
-            with suppress(OSError):
-                os.killpg(group, signal.SIGKILL)
-
-
 @functools.lru_cache(maxsize=1)
 def _own_groups_at(_last_pid: bytes) -> dict[int, int]:
     """Cached until the system starts another process, since a runner asks before each call."""
-    return _groups_in(os.getpid())
+    return groups_in(getpid())
 
 
-def _groups_in(session: int | None) -> dict[int, int]:
-    """The group of each process in the session, by pid."""
-    groups: dict[int, int] = {}
-    if sys.platform != "win32" and processes.find(os.getpid()):  # some systems do not list their processes
-        for pid in processes.pids():
-            with suppress(OSError):
-                if os.getsid(pid) == session:
-                    groups[pid] = os.getpgid(pid)
-    return groups
+class Leftovers:
+    """The subprocesses that have outlived their runners, and are killed at shutdown."""
+
+    def __init__(self) -> None:
+        self._sessions: dict[processes.Process, int] = {}
+        """The session of each. While one is still there, the session's id cannot have been reused."""
+
+    def add(self, session: int) -> None:
+        """Notes the processes in a dead runner's session. Two calls must not overlap."""
+        found = filter(None, map(processes.find, groups_in(session)))
+        self._sessions = self._remaining() | dict.fromkeys(found, session)
+
+    def kill(self) -> None:
+        for session in set(self._remaining().values()):
+            kill_session(session)
+
+    def _remaining(self) -> dict[processes.Process, int]:
+        alive = {process: session for process, session in self._sessions.items() if processes.is_alive(str(process))}
+        return {process: session for process, session in alive.items() if session_of(process.pid) == session}

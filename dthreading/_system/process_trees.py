@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds, signals and waits for trees of processes, for `dthreading lock`, its watchdog, the executor and the harness.
+
+Parents, groups and sessions each show a part of a tree. An orphan has lost its parent, `timeout` makes a group of its
+own, and a *daemon* leaves the session. `tests/system/processes/test_process_trees.py` says which user ends which of
+them. As for `os.kill`, a negative pid stands for a group. Windows has job objects instead, and finds nothing here.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dthreading._system import processes
+from dthreading._system.os_calls import getpid, monotonic
+from dthreading._system.platforms import IS_LINUX, IS_POSIX
+
+__all__ = [
+    "Orphans", "descendants", "group_of", "groups_in", "kill_session", "process_tree", "session_of", "signal_all",
+    "signal_group", "stop_tree",
+]  # fmt: skip
+
+_PR_SET_CHILD_SUBREAPER: Final = 36
+"""The option of prctl(2), from <linux/prctl.h>."""
+
+
+def process_tree(roots: Collection[int]) -> list[int]:
+    """Those of the roots that still run, and their descendants where the system shows them. Parents come first."""
+    parents = {process.pid: process.parent for process in map(processes.find, _visible_pids()) if process}
+    if not parents:
+        return signal_all(roots, 0)  # signal 0 only checks that they exist
+    found = set(roots)
+    tree = [pid for pid, parent in parents.items() if pid in found and parent not in found]
+    found = set(tree)
+    while children := {pid for pid, parent in parents.items() if parent in found} - found:
+        found |= children
+        tree += children
+    return tree
+
+
+def descendants(parent: int, unrelated: Collection[int] = ()) -> Iterator[int]:
+    """The descendants, on Linux only. Unlike `process_tree`, it is quick enough to be polled, but may miss one."""
+    with suppress(OSError):  # the process or one of its threads has just exited
+        for file in Path(f"/proc/{parent}/task").glob("*/children"):
+            for child in set(map(int, file.read_bytes().split())).difference(unrelated):
+                yield child
+                yield from descendants(child, unrelated)
+
+
+class Orphans:
+    """On Linux, makes this process the parent of the descendants that it starts from now on, if they become orphans."""
+
+    def __init__(self) -> None:
+        self._unrelated = {str(child) for child in _own_children()}
+        _call_libc("prctl", _PR_SET_CHILD_SUBREAPER, 1)
+
+    def running(self) -> list[int]:
+        """The pids of our new children, which include those orphans, except for daemons."""
+        pids = [child.pid for child in _own_children() if str(child) not in self._unrelated]
+        return [pid for pid in pids if session_of(pid) == session_of(getpid())]
+
+
+def group_of(pid: int) -> int | None:
+    """The id of the process's group; None if the process is gone."""
+    with suppress(OSError):
+        return os.getpgid(pid) if IS_POSIX else None
+    return None
+
+
+def session_of(pid: int) -> int | None:
+    """The id of the process's session; None if the process is gone."""
+    with suppress(OSError):
+        return os.getsid(pid) if IS_POSIX else None
+    return None
+
+
+def groups_in(session: int) -> dict[int, int]:
+    """The group of each process in the session, by pid."""
+    return {pid: group for pid in _visible_pids() if session_of(pid) == session and (group := group_of(pid))}
+
+
+def signal_all(pids: Collection[int], number: int) -> list[int]:
+    """Sends the signal, and returns the pids that it has reached. It does not reach another user's processes.
+
+    Linux gives a signal to the main thread, unless the process is stopped or has just been resumed. Then the first
+    thread to wake takes it. Python runs handlers only in the main thread, which would sleep on. So SIGTERM is addressed
+    to the main thread, whose id is the pid. Resuming the process first would not do, since it would run on meanwhile.
+    """
+    reached = []
+    for pid in pids:
+        with suppress(ProcessLookupError, PermissionError):  # macOS also raises the latter for a group of zombies
+            if not (_is_for_main_thread(pid, number) and _call_libc("tgkill", pid, pid, number)):
+                os.kill(pid, number)
+            reached.append(pid)
+    return reached
+
+
+def signal_group(group: int, number: int) -> bool:
+    """Signals a group as one, unless a member needs what `signal_all` does. Returns whether it has reached any."""
+    members = [pid for pid in _visible_pids() if group_of(pid) == group] if number == signal.SIGTERM else []
+    is_one_by_one = any(_is_for_main_thread(pid, number) for pid in members)
+    return bool(signal_all(members if is_one_by_one else [-group], number))
+
+
+def stop_tree(roots: Collection[int], grace_s: float, pause: Callable[[], None]) -> None:
+    """Sends SIGTERM to a tree, and SIGKILL to what is left of it after `grace_s`. Calls `pause` between two checks."""
+    assert IS_POSIX
+    deadline = monotonic() + grace_s
+    tree = process_tree(roots)
+    signal_all(tree, signal.SIGTERM)  # parents first, or a shell would run its next command
+    signal_all(tree, signal.SIGCONT)  # a suspended process must run to handle SIGTERM
+    while (tree := process_tree(tree)) and monotonic() < deadline:
+        pause()
+    signal_all(tree, signal.SIGKILL)
+
+
+def kill_session(session: int, spared_ids: Collection[int] = ()) -> None:
+    """Kills the session's groups, except those of the spared processes and groups, and of their descendants."""
+    if IS_POSIX and (groups := groups_in(session)):
+        roots = [pid for pid, group in groups.items() if group != session and {pid, group}.intersection(spared_ids)]
+        spared_groups = {groups.get(pid) for pid in process_tree(roots)}
+        signal_all({-group for group in groups.values() if group not in spared_groups}, signal.SIGKILL)
+
+
+def _visible_pids() -> list[int]:
+    """The pids of all processes; none if the system does not list them."""
+    return processes.pids() if IS_POSIX and processes.find(getpid()) else []
+
+
+def _own_children() -> list[processes.Process]:
+    found = map(processes.find, _visible_pids()) if IS_LINUX else []
+    return [process for process in found if process and process.parent == getpid()]
+
+
+def _is_for_main_thread(pid: int, number: int) -> bool:
+    """Whether this is SIGTERM for a process with a handler, whose main thread is alive and does not block it."""
+    if number != signal.SIGTERM or not processes.is_our_proc():
+        return False
+    try:
+        lines = Path(f"/proc/{pid}/status").read_bytes().splitlines()
+    except OSError:
+        return False
+    status = {name: value for name, _, value in (line.partition(b":\t") for line in lines)}
+    handled = int(status.get(b"SigCgt", b"0"), 16) & ~int(status.get(b"SigBlk", b"0"), 16)
+    return bool(handled & 1 << (number - 1)) and not status[b"State"].startswith(b"Z")
+
+
+def _call_libc(name: str, *arguments: int) -> bool:
+    """Calls a function of Linux that Python lacks, and returns whether it has succeeded."""
+    if sys.platform == "linux":
+        with suppress(ImportError, OSError, AttributeError):  # ctypes or the function may be missing
+            import ctypes  # noqa: PLC0415
+
+            return bool(getattr(ctypes.CDLL(None), name)(*map(ctypes.c_long, arguments)) == 0)
+    return False
