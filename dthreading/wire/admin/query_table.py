@@ -89,6 +89,7 @@ QUERIES: Final = {
     "trace": QueryRow(Answerer.TRACE, _OBJECT, needs_namespace=True),
     "where": QueryRow(Answerer.STACKS, more=object),  # the first is a session's id
     "backup.begin": QueryRow(Answerer.BACKUP),  # refused unless the operator's credential covers all namespaces
+    "backup.proof": QueryRow(Answerer.BACKUP),
     "backup.next": QueryRow(Answerer.BACKUP),
     "ends": QueryRow(Answerer.EMBEDDED, more=object),  # the first is the id of a process that is about to exit
     "home": QueryRow(Answerer.EMBEDDED, {**_OBJECT, "kind": str, "program": str}),

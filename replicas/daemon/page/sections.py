@@ -26,7 +26,7 @@ from dthreading.wire.admin.listing import (
 )
 from dthreading.wire.admin.overview import BEING_ASKED, OverviewMember, OverviewObject
 from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
-from dthreading.wire.admin.status import ReplicaStatus, ShownEvent
+from dthreading.wire.admin.status import ReplicaStatus, ShownEvent, ShownFault
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.kinds.elections import is_leadership
@@ -145,11 +145,19 @@ def member_problems(statuses: dict[str, ReplicaStatus], now_s: float, rights: Ri
     texts: dict[int | str, str] = {}  # by the id of the member concerned, or else by the text itself
     for status in statuses.values():
         quotas = [quota for quota in status.get("quotas", ()) if not rights.forbids_namespace(quota["namespace"])]
-        for problem in problems_of(status | {"quotas": quotas}, now_s):
+        faults = [fault for fault in status.get("snapshot_faults", ()) if _may_see(fault, rights)]
+        for problem in problems_of(status | {"quotas": quotas, "snapshot_faults": faults}, now_s):
             if problem.kind is not ProblemKind.DEADLOCK:
                 subject = problem.about.replica or problem.text  # the id is 0 if it is not about a member
                 texts.setdefault(subject, problem.text)
     return [*texts.values(), *partial_revocations(statuses.values())]
+
+
+def _may_see(fault: ShownFault, rights: Rights) -> bool:
+    """A fault that is not of an object may name a program or a class of any namespace."""
+    if "namespace" in fault:
+        return not rights.forbids_namespace(fault["namespace"])
+    return not rights.namespaces
 
 
 def queue_problems(listed: Sequence[ShownObject]) -> list[str]:

@@ -31,6 +31,8 @@ class Losses:
 
     def __init__(self) -> None:
         self.expired = 0
+        self.expired_holding = 0
+        """How many of the expired sessions held something. The workers of a `Pool` are killed holding nothing."""
         self.forced = 0
         self.last_forced = ""
         self.latest: deque[Loss] = deque(maxlen=LOSSES_MAX)
@@ -42,6 +44,7 @@ class Losses:
         text = f"{label} (session {session.id}) has died, or lost its lease"
         if held:
             text += f": it held {_summarize(held, session.namespace)}"
+            self.expired_holding += 1
         self.expired += 1
         self.latest.append(Loss("expired", text, session.namespace))
 

@@ -19,6 +19,7 @@ from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Back
 from dthreading.wire.auth.rights import OPERATOR, Rights
 from dthreading.wire.messages import Call, ConnectorRole, Query, QueryAnswer, Reply
 from replicas.daemon.disk.backup_sender import Backups
+from replicas.daemon.disk.snapshot_prover import SnapshotProver
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
 from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, fence_floor
@@ -269,7 +270,12 @@ def test_restore_rejects_invalid_backup_file(tmp_path: Path) -> None:
 def test_backup_requires_access_to_all_namespaces() -> None:
     """A backup contains the items of every namespace."""
     said: list[object] = []
-    backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
+    backups = Backups(
+        MemoryStorage(),
+        cast("SnapshotKeeper", None),
+        cast("SnapshotProver", None),
+        lambda _, message: said.append(message),
+    )
     query = Query(1, "backup.begin", ())
     backups.on_query(1, query, cast("Replica", None), Rights(OPERATOR, ("shop",), "the grant 7c1e"))
     assert said == [QueryAnswer(1, "the grant 7c1e is not for all namespaces")]
@@ -280,7 +286,12 @@ def test_backup_requires_access_to_all_namespaces() -> None:
 def test_backup_refused_before_any_entry_is_applied() -> None:
     """A snapshot of slot 0 would be taken for one that the disk has lost, and stop the replica."""
     said: list[object] = []
-    backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
+    backups = Backups(
+        MemoryStorage(),
+        cast("SnapshotKeeper", None),
+        cast("SnapshotProver", None),
+        lambda _, message: said.append(message),
+    )
     new = cast("Replica", SimpleNamespace(machine=SimpleNamespace(applied=0)))
     backups.on_query(1, Query(1, "backup.begin", ()), new, Rights())
     assert said == [QueryAnswer(1, "nothing of the group's state has reached it yet")]

@@ -172,7 +172,8 @@ def neglected_queue(group: Watched) -> None:
 
 def silent_program(group: Watched) -> None:
     before = group.look()
-    with session(group, SHORT_MS):
+    with session(group, SHORT_MS) as raw:
+        raw.call(raw.attach("Lock", "abandoned"), "acquire", True, 1)
         group.until("DthreadingSessionsInJeopardy", before)
         group.until("DthreadingSessionsExpired", before)
 

@@ -24,7 +24,7 @@ def test_wait_queue_stall_time_resets_when_head_changes(bench: Bench, ann: Clien
     one = counted(bench, None, 100.0)
     two = counted(bench, one, 130.0)
     assert [(line.call, line.length, line.still_s) for line in two.wait_queues] == [("Lock.acquire", 2, 30.0)]
-    assert two.holder(bench.object("a")) == "ann"
+    assert two.holders(bench.object("a")) == ["ann"]
     lock.release(fence)
     assert first.outcome()
     assert [(line.length, line.still_s) for line in counted(bench, two, 160.0).wait_queues] == [(1, 0.0)]
@@ -149,3 +149,12 @@ def test_busiest_lists_stuck_lock_before_idle_workers(bench: Bench, ann: Client,
     first = counted(bench)
     assert [line.owner.name for line in first.busiest(1)] == ["jobs"]
     assert [line.owner.name for line in counted(bench, first, 300.0).busiest(1)] == ["export"]
+
+
+def test_each_holder_of_a_semaphore_is_named_up_to_the_limit(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    for label in "ann", "bob", "eve":
+        bench.open(label).attach("Semaphore", "printers", 3).acquire(True)
+    census = Census(bench.machine, None, 0)
+    assert census.holders(bench.object("printers")) == ["ann", "bob", "eve"]
+    monkeypatch.setattr("replicas.machine.reports.census.NAMED_HOLDERS_MAX", 2)
+    assert census.holders(bench.object("printers")) == ["ann", "bob"]

@@ -41,6 +41,17 @@ def test_label_is_replaced_or_truncated(bench: Bench, label: str, shown: str) ->
     assert loss_of(bench.open(label)).text.startswith(f"{shown} (session")
 
 
+@pytest.mark.parametrize("is_released", [False, True])
+def test_expiry_counts_as_holding_only_if_something_was_held(ann: Client, is_released: bool) -> None:
+    lock = ann.attach("Lock", "stock")
+    fence = lock.acquire(True, 1)
+    if is_released:
+        lock.release(fence)
+    losses = Losses()
+    losses.note_expired(*ann.bench.expire(ann).expired)
+    assert (losses.expired, losses.expired_holding) == (1, 0 if is_released else 1)
+
+
 def test_all_losses_are_counted_and_only_latest_are_kept() -> None:
     losses = Losses()
     for number in range(LOSSES_MAX + 1):

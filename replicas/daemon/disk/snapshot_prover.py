@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides when a replica proves that its snapshot can be loaded (`proof.py`), and keeps the result for the status.
+
+All replicas write the same state, so one bug gives all of them a snapshot that none could start from. The operator has
+to hear of that while the state is still in memory. Nothing depends on a proof: the log is dropped as usual.
+
+While there is a fault, new snapshots are written, so that the bad one is replaced once its object has been deleted.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from dthreading.wire.admin.status import ProofResult, ReplicaStatus, ShownFault
+from replicas.daemon.disk.proof import Proof, shown_fault
+from replicas.daemon.process.log_output import log
+from replicas.storage import SnapshotHeader
+
+if TYPE_CHECKING:
+    from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
+    from replicas.replica.core import Replica
+    from replicas.storage import MemoryStorage, Storage
+
+__all__ = ["SnapshotProver", "opened_snapshot"]
+
+PAUSE_S: Final = 10.0
+"""The shortest pause before a proof that no backup needs. It also follows the start, which is thus not slowed."""
+
+PAUSE_FACTOR: Final = 25
+"""The pause is at least this multiple of the last proof's CPU time, so that proofs take under 5 % of a core."""
+
+HINDERED_PAUSE_S: Final = 120.0
+"""The shortest pause after a proof without a verdict, since the host may be short of something."""
+
+
+class _Daemon(Protocol):
+    storage: Storage | MemoryStorage
+    snapshots: SnapshotKeeper
+    core: Replica | None
+
+    def wake_core(self) -> Replica | None: ...
+
+
+class _StoredProof(NamedTuple):
+    header: SnapshotHeader | None
+    proof: Proof
+
+
+def opened_snapshot(storage: Storage | MemoryStorage) -> Iterator[bytes]:
+    """The snapshot that is stored now, even if it is read later. Call it on the snapshots' thread, which replaces it.
+
+    An error is raised only when the result is read.
+    """
+    chunks = storage.whole_snapshot()
+    try:
+        return chain([next(chunks)], chunks)
+    except Exception as error:  # noqa: BLE001 - an error on this thread would end the replica
+        return _raising(error)
+
+
+def _raising(error: Exception) -> Iterator[bytes]:
+    yield from ()  # a generator raises only when it is read
+    raise error
+
+
+class SnapshotProver:
+    """The proofs of one replica."""
+
+    def __init__(self, daemon: _Daemon) -> None:
+        self._daemon = daemon
+        self._judged = daemon.storage.snapshot  # the start has loaded it
+        """The newest snapshot with a verdict."""
+        self._faults: list[ShownFault] = []
+        """Those of `_judged`."""
+        self._hindrance = ""
+        self._due_s = time.monotonic() + PAUSE_S
+        self._renewed_slot = 0
+        """The slot at which a new snapshot was last requested."""
+        self._latest: _StoredProof | None = None  # set on the snapshots' thread
+        self._noted: _StoredProof | None = None
+        self._unfinished: list[Proof] = []  # the snapshots' thread appends, and the loop removes
+
+    def facts(self, core: Replica) -> ReplicaStatus:
+        """The fields of the status."""
+        faults = list(self._faults)
+        if core.unwritable is not None:
+            faults.append(shown_fault(core.unwritable.fault, is_unwritable=True))
+        return {"snapshot_faults": faults, "snapshot_unproven": self._hindrance}
+
+    def prove(self, chunks: Iterable[bytes]) -> Proof:
+        """Begins to prove any snapshot. The result does not go into the status."""
+        proof = Proof(chunks)
+        self._unfinished.append(proof)
+        return proof
+
+    def prove_stored(self) -> Proof:
+        """The proof of the stored snapshot, which all its backups share. Call it on the snapshots' thread."""
+        storage = self._daemon.storage
+        latest = self._latest
+        if latest is None or latest.header != storage.snapshot or _was_hindered(latest.proof.result):
+            latest = self._latest = _StoredProof(storage.snapshot, self.prove(opened_snapshot(storage)))
+        return latest.proof
+
+    def check(self) -> None:
+        """To be called regularly, in the loop."""
+        for proof in list(self._unfinished):
+            if proof.result is None:
+                proof.stop_if_stuck()
+            else:
+                self._unfinished.remove(proof)
+        latest = self._latest
+        if latest is not None and latest is not self._noted:
+            if latest.proof.result is not None:
+                self._note(latest, latest.proof.result)
+        elif time.monotonic() >= self._due_s:
+            self._begin_next()
+
+    def close(self) -> None:
+        for proof in list(self._unfinished):
+            proof.stop("the replica is stopping")
+
+    def _note(self, latest: _StoredProof, result: ProofResult) -> None:
+        self._noted = latest
+        hindrance = result["hindrance"]
+        if not hindrance:
+            self._judged, self._faults = latest.header, result["faults"]
+        elif not self._hindrance:
+            log.warning("there is no verdict on whether the snapshot can be loaded: %s", hindrance)
+        self._hindrance = hindrance
+        shortest_s = HINDERED_PAUSE_S if hindrance else PAUSE_S
+        self._due_s = time.monotonic() + max(shortest_s, PAUSE_FACTOR * latest.proof.cpu_s)
+
+    def _begin_next(self) -> None:
+        """Proves a snapshot that has no verdict yet, or else replaces one that has a fault."""
+        daemon = self._daemon
+        if daemon.storage.snapshot != self._judged:
+            self._due_s = time.monotonic() + PAUSE_S
+            daemon.snapshots.run_then(self.prove_stored, lambda _: None)
+        elif daemon.core is not None and self._needs_new_snapshot(daemon.core) and (core := daemon.wake_core()):
+            self._due_s = time.monotonic() + PAUSE_S
+            self._renewed_slot = core.machine.applied
+            core.request_snapshot(is_optional=True)
+
+    def _needs_new_snapshot(self, core: Replica) -> bool:
+        """Whether the last attempt to write one has shown a fault, and the state has changed since."""
+        if core.unwritable is not None:
+            return core.machine.applied > core.unwritable.slot
+        if not self._faults or self._judged is None:
+            return False
+        # If the last request found no room on the disk, more of them would keep the due snapshot from ever coming.
+        return self._renewed_slot <= self._judged.slot < core.machine.applied
+
+
+def _was_hindered(result: ProofResult | None) -> bool:
+    return result is not None and bool(result["hindrance"])
