@@ -36,7 +36,7 @@ class CallEncoder:
         self._start: ItemStart | None = None
         """The encoded `_holder`, if it is shared."""
         self._common_start = b""
-        """The start of all calls that were counted; empty if they differ."""
+        """The start of all calls that were added; empty if they differ."""
         self._calls = 0
         self._unpacked_bytes = 0
 
@@ -50,20 +50,34 @@ class CallEncoder:
                     return body
         return encode(content, "The function or one of its arguments")
 
-    def count(self, body: EncodedCall) -> bool:
-        """Counts a call towards the batch's size, and returns whether that is still within the limits."""
+    def try_add(self, body: EncodedCall) -> bool:
+        """Adds a call to the batch's size if that stays within the limits. Returns whether it has.
+
+        If all added calls have equal starts, this makes them one object, since pickle shares only identical objects.
+        The call may have another copy, from a batch in which it did not fit.
+        """
+        common_start = self._common_start_with(body)
+        calls = self._calls + 1
+        unpacked_bytes = self._unpacked_bytes + len(body)
+        unshared_bytes = unpacked_bytes - calls * len(common_start)
+        if unshared_bytes > BATCH_BYTES_MAX or unpacked_bytes > UNPACKED_BYTES_MAX:
+            return False
+        self._common_start = common_start
+        self._calls = calls
+        self._unpacked_bytes = unpacked_bytes
+        if isinstance(body, SplitCall) and common_start:
+            body.start = common_start
+        return True
+
+    def _common_start_with(self, body: EncodedCall) -> bytes:
+        """The start that the call shares with all added ones; empty if there is none."""
         if isinstance(body, bytes):
-            self._common_start = b""
-        elif not self._calls:
-            self._common_start = body.start
-        elif body.start == self._common_start:
-            body.start = self._common_start  # it may be another batch's copy, and pickle shares only identical objects
-        else:
-            self._common_start = b""
-        self._calls += 1
-        self._unpacked_bytes += len(body)
-        unshared_bytes = self._unpacked_bytes - self._calls * len(self._common_start)
-        return unshared_bytes <= BATCH_BYTES_MAX and self._unpacked_bytes <= UNPACKED_BYTES_MAX
+            return b""
+        if not self._calls:
+            return body.start
+        if body.start == self._common_start:
+            return self._common_start
+        return b""
 
     def _encode_in_parts(self, holder: object, content: CallContent) -> EncodedCall | None:
         """Returns None if the call is to be encoded in one piece."""
