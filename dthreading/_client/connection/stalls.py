@@ -33,7 +33,7 @@ but cannot serve would extend it for ever.
 class Stalls:
     """The recent stalls of one service thread. Any thread may read its attributes.
 
-    `Service` sets `expected_at` and `is_excused` directly, since it updates them in its polling loop.
+    `ServiceLoop` sets `expected_at` and `is_excused` directly, since it updates them in its polling loop.
 
     Args:
         listen_s: how long the thread has to listen without a stall before silence is the group's fault.

@@ -16,6 +16,7 @@ import dthreading._client.connection.dialer
 import dthreading._client.connection.link
 import dthreading._client.connection.reader
 import dthreading._client.connection.service
+import dthreading._client.connection.service_loop
 import dthreading._client.session.attachments
 import dthreading._client.session.call_slots
 import dthreading._client.session.calls
@@ -37,6 +38,7 @@ FILES = {
         dthreading._client.connection.link,
         dthreading._client.connection.reader,
         dthreading._client.connection.service,
+        dthreading._client.connection.service_loop,
         dthreading._client.session.calls,
         dthreading._client.session.core,
         dthreading._client.session.attachments,

@@ -23,6 +23,7 @@ from client_fake import Fake
 import dthreading._client.connection.link
 import dthreading._client.connection.reader
 import dthreading._client.connection.service
+import dthreading._client.connection.service_loop
 import dthreading._client.session.calls
 from dthreading._client.calls.client import Client
 from dthreading._client.connection import reader
@@ -46,6 +47,7 @@ FILES = {
         dthreading._client.connection.link,
         dthreading._client.connection.reader,
         dthreading._client.connection.service,
+        dthreading._client.connection.service_loop,
         dthreading._client.session.calls,
     )
 }
