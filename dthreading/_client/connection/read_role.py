@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading._client.session.calls import PendingCall
-    from dthreading._system.os_calls import Poller
+    from dthreading._system.poller import Poller
 
 __all__ = ["ReadRole"]
 

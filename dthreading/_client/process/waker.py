@@ -6,12 +6,14 @@ from __future__ import annotations
 import contextlib
 import socket
 import weakref
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dthreading._system.descriptors import Pipe
-from dthreading._system.os_calls import Poller
 from dthreading._system.platforms import IS_POSIX, POLLIN
 from dthreading.errors import GroupUnreachable
+
+if TYPE_CHECKING:
+    from dthreading._system.poller import Poller
 
 __all__ = ["Waker"]
 

@@ -1,0 +1,14 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The check for enough stack."""
+
+import sys
+
+import pytest
+
+from dthreading._client.process.stack_room import check_stack_room
+
+
+def test_check_stack_room_raises_without_enough_frames():
+    check_stack_room()
+    with pytest.raises(RecursionError):
+        check_stack_room(sys.getrecursionlimit())
