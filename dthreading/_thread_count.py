@@ -4,6 +4,8 @@
 import threading
 from threading import active_count as _count_threads
 
+from dthreading._system.modules.installation import explained_imports
+
 __all__ = ["active_count"]
 
 _OUR_PREFIX = "dthreading-"
@@ -36,7 +38,8 @@ def _warn_if_others_are_ours() -> None:
     if not names:
         return
     _has_warned = True
-    from dthreading._client.process.logger import logger  # noqa: PLC0415 - too slow for `import dthreading`
+    with explained_imports:
+        from dthreading._client.process.logger import logger  # noqa: PLC0415 - too slow for `import dthreading`
 
     logger.warning(
         "active_count() includes the threads of dthreading (%s), so a loop that waits for it to be 1 does not end:"

@@ -5,8 +5,9 @@ The replicas' side is the class of the same name in `replicas/objects`. CONTRIBU
 """
 
 from enum import Enum, auto
-from importlib import import_module
 from typing import Any, Final, NamedTuple
+
+from dthreading._system.modules.installation import import_late
 
 __all__ = ["KINDS", "Family", "Kind", "excludes", "is_made_anew", "kinds_of"]
 
@@ -41,7 +42,7 @@ class Kind(NamedTuple):
 
     def load(self) -> Any:
         """Imports and returns the public class."""
-        return getattr(import_module(f"dthreading.{self.module}"), self.name)
+        return getattr(import_late(f"dthreading.{self.module}"), self.name)
 
 
 KINDS: Final = {

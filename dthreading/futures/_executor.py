@@ -18,6 +18,7 @@ from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
 from dthreading._system.added_methods import prefer_users_attributes
+from dthreading._system.modules.lazy_import import loading
 from dthreading._system.os_calls import monotonic
 from dthreading.futures._batch_sizes import name_of
 from dthreading.futures._calls import CallFuture, SubmittedCall
@@ -212,7 +213,8 @@ def _check_count(parameter: str, value: object) -> None:
 
 def _check_named(name: str, options: RunnerOptions) -> None:
     """Checks a pool's name, and refuses the options that cannot be combined with one."""
-    from dthreading.futures._pool_queues import open_queue  # noqa: PLC0415 - it imports the client
+    with loading():
+        from dthreading.futures._pool_queues import open_queue  # noqa: PLC0415 - it imports the client
 
     open_queue(name)  # raises if the name is not valid
     refusal = "cannot be combined with a name, whose workers serve other executors too"

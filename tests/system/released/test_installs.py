@@ -178,6 +178,7 @@ def test_leader_says_to_restart_if_its_worker_lacks_its_format(tmp_path: Path) -
 
 FIRST_USES = """
 import dthreading, dthreading.asyncio
+dthreading.Lock
 print(flush=True)
 for statement in input().split(";"):
     try:
@@ -189,7 +190,7 @@ for statement in input().split(";"):
 """
 
 STATEMENTS = [
-    "dthreading.Lock",
+    "dthreading.Dict",
     "dthreading.Transaction",
     "dthreading.asyncio.Dict",
     *(f"import dthreading.{name}" for name in ("queue", "managers", "objects", "coordination", "futures")),
