@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Seven small applications, each with a usual bug and its correction.
+"""Eight small applications, each with a usual bug and its correction.
 
 Workers repeat `step`, which calls `work` where the application would spend its time. `check` looks for the bug's harm.
 """
@@ -9,6 +9,7 @@ import sqlite3
 import time
 
 import dthreading
+from dthreading.coordination import Election, named
 from dthreading.queue import Queue
 
 BACKLOG = 200
@@ -198,6 +199,27 @@ class SlowSuccessor(LockInsideJob):
         unfinished.touch()
         super().book(order, fence, work)
         unfinished.unlink(missing_ok=True)
+
+
+class DeposedLeader(MissingFence):
+    """The leader of an election numbers the invoices. Other programs are busy with jobs that have no bug."""
+
+    def step(self, worker, work):
+        if worker.startswith("worker"):
+            jobs.put("picture")
+            with jobs.task():
+                work()
+                with stock:
+                    work()
+            return
+        with named("planner", Election).leading() as term:
+            fence = term if self.is_correct else 0
+            self.sql("UPDATE fences SET fence = max(fence, ?)", fence)
+            while True:
+                (number,) = self.sql("SELECT count(*) FROM rows")
+                work()
+                self.sql("INSERT INTO rows SELECT ? FROM fences WHERE fence = ?", number, fence)
+                invoices.append(number)  # raises once the leadership is lost
 
 
 APPLICATIONS = MissingFence, GetInPlaceOfTask, ReadOutsideLock, UnsafeToRepeat, OppositeOrders
