@@ -18,10 +18,10 @@ from typing import Final, Generic, TypeVar
 
 __all__ = ["VictimChooser"]
 
-BEST_OF: Final = 4
+BEST_OF: Final = 20
 """A holder of rarely held objects is chosen only if none of this many latest looks had a better one."""
 
-TURN_EVERY: Final = 4
+TURN_EVERY: Final = 5
 """Of this many pauses, one is for the object that has waited longest for a pause."""
 
 _Holder = TypeVar("_Holder")
