@@ -142,3 +142,71 @@ def test_time_limit_fires_inside_c_code(start):
     recipe = recipe_with('name="slow jobs"').replace("time.sleep(seconds)", "sum(range(10**18))")
     start(recipe, "work").ends(1, complains="Timeout")
     start(recipe, "report").ends(says=("failed: 3600",))
+
+
+def kill_worker_at(start, recipe, statement):
+    """Puts the recipe's jobs, and kills a worker when it first comes to that statement."""
+    assert statement in recipe
+    start(recipe, "put").ends()
+    worker = start(recipe.replace(statement, f"say('working'); told(); {statement}"), "work")
+    worker.hears("working")
+    worker.kill()
+
+
+def test_jobs_of_one_key_stay_in_order_after_worker_is_killed(start):
+    recipe = recipe_with('name="accounts with jobs"')
+    kill_worker_at(start, recipe, "print(account, job)")
+    worker = start(recipe, "work")
+    printed = [worker.hears() for _ in range(3)]
+    worker.ends()
+    assert [line for line in printed if line != "bob deposit"] == ["ann deposit", "ann withdraw"]
+
+
+@pytest.mark.parametrize("statement", ["...", "t.put(reports, month)"], ids=["first part", "last part"])
+def test_final_job_is_put_once_after_worker_is_killed(start, statement):
+    recipe = recipe_with('name="parts left"')
+    kill_worker_at(start, recipe, statement)
+    start("assert queue.Queue(name='reports').empty()").ends()
+    start(recipe, "work").ends()
+    start("assert queue.Queue(name='reports').get_many(9) == ['March']").ends()
+
+
+def test_final_job_waits_for_retry_of_failed_part(start):
+    recipe = recipe_with('name="parts left"')
+    start(recipe, "put").ends()
+    failing = recipe.replace("...", "assert number != 3").replace("suppress(Empty)", "suppress(Empty, AssertionError)")
+    start(failing, "work").ends()
+    start("assert queue.Queue(name='reports').empty(); queue.Queue(name='parts').retry_failed()").ends()
+    start(recipe, "work").ends()
+    start(recipe, "report").ends(says=("report of March",))
+
+
+def test_postponed_job_runs_once_after_worker_is_killed(start):
+    recipe = recipe_with('name="postponed uploads"')
+    kill_worker_at(start, recipe, "t.put(postponed,")
+    start(recipe, "work").ends(says=("uploading cat.jpg after 5 tries",))
+
+
+def test_batch_comes_back_whole_after_worker_is_killed(start):
+    recipe = recipe_with('name="rows to insert"')
+    kill_worker_at(start, recipe, "print(len(batch)")
+    start("import time\nwhile queue.Queue(name='rows to insert').qsize() < 13: time.sleep(0.01)").ends()
+    start(recipe, "work").ends(says=("10 rows", "3 rows"))
+
+
+def test_batch_is_filled_by_steady_producer(start):
+    worker = start(recipe_with('name="rows to insert"').replace("batch_of(10, 1)", "batch_of(10, 600)"), "work")
+    produces = "import time\nfor row in range(20): queue.Queue(name='rows to insert').put(row); time.sleep(0.01)"
+    start(produces, script="producer").ends()
+    worker.ends(says=("10 rows", "10 rows"))
+
+
+def test_new_tenant_counts_from_turn_being_served_after_worker_is_killed(start):
+    recipe = recipe_with('name="jobs by turn"')
+    kill_worker_at(start, recipe, 'print("turn"')
+    start(recipe.replace('"ann"', '"eve"').replace(', ("bob", "d")', ""), "put").ends()
+    worker = start(recipe, "work")
+    printed = [worker.hears().removeprefix("turn ") for _ in range(7)]
+    worker.ends()
+    printed.remove("1 ann a")  # when it runs depends on its retry delay
+    assert printed == ["1 bob d", "2 ann b", "2 eve a", "3 ann c", "3 eve b", "4 eve c"]
