@@ -4,10 +4,11 @@
 A second copy of the state would not fit the documented limits of memory. So every record goes through the real loader,
 but is forgotten as soon as no later record needs it:
 
-- An object is forgotten after its last record. If a call refers to it, a copy without rows stands in.
+- An object is forgotten after its last record. If a call waits at it, a copy without rows stands in.
 - A large object is loaded as a series of *windows*: copies that each get some of its rows. A window begins only at a
   row that an empty object can load. **So a row may depend only on the rows back to the last such row.**
-- Of sessions' handles and holdings, only the objects' numbers are kept, and of an answer only its status.
+- Of sessions' handles and holdings, only the objects' numbers are kept, and of an owner only its key.
+- An answered call is kept without its value, until its object has come.
 
 What remains grows with the sessions, their calls, the owners and the classes' source. A bug that shows only when all
 rows of a large object are together is not found.
@@ -16,6 +17,7 @@ rows of a large object are together is not found.
 from __future__ import annotations
 
 import gc
+import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
@@ -23,8 +25,10 @@ from typing import Any, Final
 from replicas.machine.core import Machine
 from replicas.machine.faults import Faults, is_bug
 from replicas.machine.lenient_loader import OBJECT_AT, LenientLoader
+from replicas.machine.sessions import Session
 from replicas.machine.snapshot_records import NO_OBJECT, ObjectRecord, RecordType, weight
 from replicas.objects.base import Replicated
+from replicas.objects.owners import Owner
 
 __all__ = ["faults_in"]
 
@@ -82,7 +86,11 @@ class _Trial(LenientLoader):
     def __init__(self, machine: Machine, faults: Faults) -> None:
         super().__init__(machine, faults)
         self._called: set[int] = set()
-        """The objects that sessions' calls refer to."""
+        """The objects whose calls are waiting."""
+        self._answered: defaultdict[int, list[tuple[Session, tuple[Any, ...]]]] = defaultdict(list)
+        """By their objects, the records of answered calls."""
+        self._any_owner = Owner(sessions=1)
+        """Stands for every owner. It has a session, so that it is neither idle nor dropped."""
         self._awaited = _NumberSet()
         """The objects that sessions have attached or hold, and that have not come yet."""
         self._first_queued = 0
@@ -96,6 +104,11 @@ class _Trial(LenientLoader):
             if number not in self._faults:
                 self._blame(KeyError(number), "an object that a program has open, but that the snapshot lacks")
 
+    def _connect_sessions(self) -> None:
+        for calls in self._answered.values():  # their objects are gone
+            self._session_records += calls
+        super()._connect_sessions()
+
     def _take(self, record: tuple[Any, ...], body: bytes) -> None:
         match record:
             case RecordType.ROW, row:
@@ -103,8 +116,15 @@ class _Trial(LenientLoader):
             case (RecordType.HANDLE, _, number, None) | (RecordType.HOLDING, number):
                 self._awaited.add(number)
             case RecordType.CALL_SLOT, index, call, (status, _), number, operation:
-                self._called.add(number)
-                self.load_record((RecordType.CALL_SLOT, index, call, (status, None), number, operation))
+                assert self._session is not None
+                without_value = RecordType.CALL_SLOT, index, call, (status, None), number, sys.intern(operation)
+                self._answered[number].append((self._session, without_value))
+            case RecordType.OWNER, key, *_:
+                self.load_record(record)
+                self._state.registry.owners[key] = self._any_owner
+            case RecordType.FINISHED, *_:
+                self.load_record(record)
+                self._state.registry.owners.finished.clear()
             case RecordType.WAIT, *_:
                 self._called.add(record[OBJECT_AT[RecordType.WAIT]])
                 self.load_record(record)
@@ -157,6 +177,7 @@ class _Trial(LenientLoader):
             return
         self._awaited.discard(number)
         if self._object is not None:  # otherwise its first record could not be loaded
+            self._try_answered_calls(number)
             self._finish_object(self._object)
             self._forget(self._object)
         calls = self._queued[self._first_queued :]
@@ -167,12 +188,18 @@ class _Trial(LenientLoader):
         self._object = None
         self._end_window()
 
+    def _try_answered_calls(self, number: int) -> None:
+        """Connects the answered calls of the last object, and forgets them."""
+        if calls := self._answered.pop(number, None):
+            others, self._session_records = self._session_records, calls
+            super()._connect_sessions()
+            self._session_records = others
+            for session, (_, index, *_) in calls:
+                session.call_slots.pop(index, None)
+
     def _forget(self, obj: Replicated) -> None:
         """Removes all references to the object and its earlier windows."""
         registry = self._state.registry
         del registry.objects[obj.namespace, obj.name], registry.numbers[obj.number]
         self._state.clock.alarms.set(obj.number, None)
-        keepers = self._head[_UNKEPT_HEAD_FIELDS:]
-        for key in (obj.run, *keepers):
-            if key in registry.owners:
-                registry.owners[key].objects.pop(obj.number, None)
+        self._any_owner.objects.clear()
