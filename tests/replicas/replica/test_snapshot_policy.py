@@ -15,6 +15,7 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot
 from replicas.replica import snapshot_policy
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, SnapshotChunk
@@ -227,3 +228,40 @@ def test_snapshot_that_is_requested_during_another_follows_it() -> None:
     while taker.busy:
         works += taker.work(replica.machine, replica.paxos)
     assert sum(isinstance(work, FinishSnapshot) for work in works) == 2
+
+
+# --- at a new machine version -----------------------------------------------------------------------------------------
+
+
+def _begun(group: Group, number: int) -> list[BeginSnapshot]:
+    return [work for output in group.outputs[number] for work in output.snapshot if isinstance(work, BeginSnapshot)]
+
+
+def test_each_running_replica_writes_one_optional_snapshot_at_a_new_machine_version() -> None:
+    group = Group(version=MACHINE_VERSION - 1)
+    group.pass_ms(5_000)
+    for number in group.replicas:
+        (begun,) = _begun(group, number)
+        assert begun.is_optional
+        assert Limits.from_settings(begun.configuration.settings).machine_version == MACHINE_VERSION
+
+
+def test_no_snapshot_is_written_for_a_machine_version_that_is_replayed_at_a_start() -> None:
+    group = Group(version=MACHINE_VERSION - 1)
+    group.replicas[3].recovered_slot = 1000
+    group.pass_ms(5_000)
+    assert group.replicas[3].machine.limits.machine_version == MACHINE_VERSION
+    assert not _begun(group, 3)
+
+
+@pytest.mark.parametrize("reason", ["due", "required"])
+def test_optional_request_does_not_make_another_snapshot_optional(reason: str) -> None:
+    replica = Group(1).replicas[1]
+    taker = SnapshotTaker(0)
+    if reason == "due":
+        taker.count_applied(LOG_BYTES)
+    else:
+        taker.want()
+    taker.want(is_optional=True)
+    (begun,) = taker.work(replica.machine, replica.paxos)
+    assert not begun.is_optional

@@ -204,3 +204,29 @@ def test_backup_to_terminal_is_refused(backup_to, fake_group):
     result = backup_to(terminal)
     os.close(controller)
     assert (result.code, fake_group.queries) == (2, [])
+
+
+@pytest.fixture
+def proving_group(fake_group):
+    """Its replicas are of a release that proves backups."""
+    for status in fake_group.statuses.values():
+        status["snapshot_faults"] = []
+    fake_group.answer("backup.next", WHOLE, b"")
+    return fake_group
+
+
+def test_backup_with_a_fault_fails_and_is_kept_beside_the_earlier_one(command, proving_group, file):
+    proving_group.answer("backup.proof", None, {"faults": [{"text": "Event 'faulty'"}], "hindrance": ""})
+    result = command("backup", file)
+    partial = file.with_name("last.partial")
+    assert (result.code, result.out) == (1, "")
+    assert "Event 'faulty'" in result.err
+    assert str(partial) in result.err
+    assert {path: path.read_bytes() for path in file.parent.iterdir()} == {file: b"earlier", partial: WHOLE}
+
+
+def test_backup_without_a_verdict_succeeds_with_a_warning(command, proving_group, file):
+    proving_group.answer("backup.proof", {"faults": [], "hindrance": "no memory"})
+    result = command("backup", file)
+    assert (result.code, file.read_bytes()) == (0, WHOLE)
+    assert result.err == f"{LEADER} has no verdict on whether this backup can be restored: no memory\n"
