@@ -134,3 +134,20 @@ def test_parent_and_children_exchange_main_classes(group: Group, start: Programs
             process.join()
     """
     start(program, script="parent").ends(says=("True True b",))
+
+
+def test_item_of_a_renamed_class_says_that_the_script_lacks_it_and_how_to_read_it(
+    group: Group, start: Programs
+) -> None:
+    start("class Jbo: pass\nqueue.Queue(name='todo').put_many([Jbo(), Jbo()])", script="app").ends()
+    corrected = """
+        class Job: pass
+        todo = queue.Queue(name="todo")
+        try:
+            todo.get()
+        except threading.ItemUnreadable as error:
+            say("here that script lacks the name" in str(error), "has not imported" in str(error))
+        Jbo = Job
+        say(type(todo.get()).__name__)
+    """
+    start(corrected, script="app").ends(says=("True False", "Job"))
