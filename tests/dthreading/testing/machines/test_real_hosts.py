@@ -46,6 +46,26 @@ def test_hosts_meet(worker_barrier, dthreading_group):
         pass
 """
 
+PAUSES = """
+import contextlib, time
+import dthreading
+
+def hold():
+    lock = dthreading.Lock(name="orders")
+    while True:
+        with contextlib.suppress(dthreading.LockLost), lock:
+            print("has it")
+            while lock.fence:
+                time.sleep(0.05)
+        print("lost it")
+
+def test_holder_loses_its_lock(machines):
+    program = machines("web").start(hold, env={"DTHREADING_LEASE": "300"})
+    program.wait_for("has it")
+    with machines.nemesis("quick-pauses", lasts=0):
+        program.wait_for("lost it")
+"""
+
 FOR_WORKERS_ONLY = """
 def pytest_ignore_collect(collection_path, config):
     if collection_path.name == "test_gpu.py" and config.workerinput["workerid"] != "gpu":
@@ -95,6 +115,13 @@ def test_plugin_runs_tests_on_hosts_that_differ(hosts: DifferentHosts) -> None:
     warning = "dthreading: the host {} has other tests than this machine, in {}\n"
     assert warning.format("a", "together/test_new.py") in said
     assert warning.format("b", "together/test_changed.py, together/test_new.py") in said
+
+
+@pytest.mark.deep
+def test_quick_pauses_end_session_in_group_on_hosts(hosts: DifferentHosts) -> None:
+    hosts.deploy("pauses/test_it.py", PAUSES)
+    said, _ = hosts.start_pytest("pauses").communicate(timeout=WAIT_S)
+    assert "1 passed, 1 skipped" in said, said
 
 
 @pytest.mark.deep
