@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 from collections.abc import Iterator
 
@@ -188,7 +189,25 @@ def test_data_is_marked_stale_when_replica_is_gone(browser: Browser) -> None:
 def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
     with piled_up(group):
         browser.shows(".holder", "27 queued · 28 unfinished 1 failed · oldest ")
-        browser.shows("#urgent", "has 1 failed: dthreading show jobs --namespace")
+        browser.shows("#urgent", "has 1 failed item: dthreading show jobs --namespace")
+        assert browser.texts(".head span") == ["Name", "Waiting", "State"]
+
+
+def test_name_keeps_its_backticks_and_spaces_in_a_notice(browser: Browser, group: Cluster, programs: Programs) -> None:
+    name = "it's  `a` `dthreading b` c:\\"
+    source = """
+    jobs = queue.Queue(name=sys.argv[1], max_deliveries=1, temporary=True)
+    jobs.put(1)
+    try:
+        with jobs.task():
+            raise OSError
+    except OSError:
+        told()
+    """
+    programs(source, name)
+    browser.shows(".notice", '`a` `dthreading b` c:\\\\" of ')
+    (command,) = [text for text in browser.texts(".notice code") if "`a`" in text]
+    assert shlex.split(command)[:3] == ["dthreading", "show", name]
 
 
 def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, programs: Programs) -> None:

@@ -21,7 +21,7 @@ def test_backlog_is_shown_among_more_held_locks_than_are_listed(group: Cluster) 
         table = r"QUEUED +UNFINISHED +FAILED +DELAYED +OLDEST .*\n27 +28 +1 +- +(at least )?\d+ s +Queue +jobs "
         until(lambda: re.search(table, typed(environment, "top").stdout))
         assert (
-            "Queue 'jobs' of test has 1 failed: `dthreading show jobs --namespace test --servers "
+            "Queue 'jobs' of test has 1 failed item: `dthreading show jobs --namespace test --servers "
             in typed(environment, "top").stdout
         )
         assert "has 27 queued, 28 unfinished, 1 failed\n" in typed(environment, "why", "jobs").stdout
@@ -34,7 +34,7 @@ def test_failed_items_and_backlog_without_consumers_are_pointed_out_once() -> No
     listed = [queue("a", failed=3), queue("a.failed", unserved_s=99), queue("b.failed"), queue("c", unserved_s=10)]
     listed += [queue("d", unserved_s=9, failed=0), entry("e", "JobQueue", **{"class": "shop.JobQueue"})]
     assert queue_problems(listed) == [
-        "Queue 'a' of shop has 3 failed: `dthreading show a --namespace shop` says why",
-        "Queue 'b' of shop has 3 failed: `dthreading show b --namespace shop` says why",
+        "Queue 'a' of shop has 3 failed items: `dthreading show a --namespace shop` says why",
+        "Queue 'b' of shop has 3 failed items: `dthreading show b --namespace shop` says why",
         "Queue 'c' of shop has 3 queued and no consumers: check that its workers run",
     ]
