@@ -34,6 +34,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - run: sudo apt-get update && sudo apt-get install -y fish zsh # the tests paste advised commands into them
       - run: make test
       - run: make test-interrupts
 

@@ -19,7 +19,7 @@ from dthreading._system.platforms import IS_POSIX
 from dthreading._system.spellings import is_secret
 from dthreading._system.text import absolute, text_of
 
-__all__ = ["folder_of", "read_settings", "warn_once"]
+__all__ = ["folder_of", "no_break_space_hint", "read_settings", "warn_once"]
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """More than any file of settings needs. A log or a device that is named by mistake is refused at once."""
@@ -76,17 +76,28 @@ def _load(path: str, keys: Collection[str]) -> dict[str, object]:
         raise ValueError(f"{path} {error}") from None
 
 
+def no_break_space_hint(text: str, error: ValueError) -> str:
+    """What to do if the line of a syntax error has a no-break space, which looks like any other; else ""."""
+    if "\N{NO-BREAK SPACE}" in _line_of(text, error):
+        return "that line has a no-break space, as copied text may: type it again"
+    return ""
+
+
 def _syntax_hint(text: str, error: ValueError, keys: Collection[str]) -> str:
     """Shows the line of the error as it must be written, if it only lacks quotes, and cannot contain a secret."""
-    if place := re.search(r"at line (\d+)", str(error)):  # the error has `lineno` only from Python 3.14 on
-        line = text.split("\n")[int(place[1]) - 1]
-        if "\N{NO-BREAK SPACE}" in line:
-            return "that line has a no-break space, as copied text may: type it again"
-        if setting := re.fullmatch(r"\s*([\w-]+)\s*=\s*([\w/~.][\w/~.:,\[\] -]*)(\s#.*)?\s*", line):
-            key, value = setting[1], setting[2].strip()
-            if _key_of(key) in keys and not is_secret(value) and "overwrite" not in str(error):
-                return f'write {key} = "{value}"'
+    if hint := no_break_space_hint(text, error):
+        return hint
+    if setting := re.fullmatch(r"\s*([\w-]+)\s*=\s*([\w/~.][\w/~.:,\[\] -]*)(\s#.*)?\s*", _line_of(text, error)):
+        key, value = setting[1], setting[2].strip()
+        if _key_of(key) in keys and not is_secret(value) and "overwrite" not in str(error):
+            return f'write {key} = "{value}"'
     return 'its lines look like key = "value"'
+
+
+def _line_of(text: str, error: ValueError) -> str:
+    """The line of a syntax error; "" if the error names none."""
+    place = re.search(r"at line (\d+)", str(error))  # the error has `lineno` only from Python 3.14 on
+    return text.split("\n")[int(place[1]) - 1] if place else ""
 
 
 def _permission_hint(path: str, file: os.stat_result) -> str:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from dthreading.commands.printing import escaped
+from dthreading._system.control_characters import escape_controls
 
 __all__ = ["FAILED", "INTERRUPTED", "REFUSED", "SIGNAL_STATUS_BASE", "CannotWrite", "CommandFailed", "CommandRefused"]
 
@@ -37,4 +37,4 @@ class CommandRefused(ValueError):
     """Exit code 2, as for any ValueError: nothing was changed. The text may quote clients, so it is escaped."""
 
     def __init__(self, why: str) -> None:
-        super().__init__(escaped(why))
+        super().__init__(escape_controls(why))

@@ -17,6 +17,7 @@ from hashlib import blake2b
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVarTuple
 
+from dthreading._system.control_characters import escape_controls
 from dthreading.wire.codec import pack_state
 from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
@@ -131,7 +132,7 @@ class AuditDigester:
         if key < HEAD:
             session = -key
             if label := self._session_labels.get(session):
-                return f"session {session} ({label})"
+                return f"session {session} ({escape_controls(label)})"
             return f"session {session}"
         if key not in self._object_names:
             return f"object number {key}"

@@ -14,11 +14,12 @@ from typing import Final
 
 from dthreading._client.discovery.advised_commands import with_group
 from dthreading._client.settings.config import Settings
+from dthreading._system.control_characters import escape_controls
 from dthreading.commands.failures import CommandFailed
 from dthreading.commands.json_entries import object_for_json
 from dthreading.commands.lookup import add_projects
 from dthreading.commands.phrases import and_more, described, duration_cell, duration_of, place_of, who
-from dthreading.commands.printing import escaped, print_json, say, table_of
+from dthreading.commands.printing import print_json, say, table_of
 from dthreading.commands.queries import ask_one, configure_client, replicas_with_overview
 from dthreading.commands.show.screen import BOLD, FAINT, PLAIN, RED, YELLOW, Line, Viewer, alternate_screen
 from dthreading.commands.subcommands import Subcommands
@@ -76,7 +77,7 @@ def _watch(viewer: Viewer, overviews: _Overviews, overview: OverviewDocument) ->
         try:
             overview = overviews.fetch()
         except CommandFailed as error:
-            failure = [Line(RED, escaped(f"This overview is out of date. {error}"))]
+            failure = [Line(RED, escape_controls(f"This overview is out of date. {error}"))]
 
 
 class _Overviews:
@@ -120,9 +121,9 @@ def _lines_of(overview: OverviewDocument, events_max: int | None = None) -> list
     queues.sort(key=lambda entry: -entry["backlog"]["queued"])
     objects = [_object_row(entry) for entry in overview["objects"]]
 
-    lines = [Line(style, escaped(text)) for style, text in _headlines(overview)]
+    lines = [Line(style, escape_controls(text)) for style, text in _headlines(overview)]
     lines += _table(("replica", "address", "role", "behind", "zone"), members)
-    lines += _table(("time", "within the last hour"), events)
+    lines += _table(("time", "within the last hour"), events, has_commands=True)
     lines += _table((*_BACKLOG_COLUMNS, "oldest", "kind", "name", "namespace"), [_queue_row(entry) for entry in queues])
     lines += _table(("waiting", "longest", "kind", "name", "held by", "for", "at", "namespace"), objects)
     return lines
@@ -202,11 +203,11 @@ def _without_folder(source_line: str) -> str:
     return file_and_line
 
 
-def _table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[Line]:
+def _table(columns: Sequence[str], rows: Sequence[Sequence[str]], *, has_commands: bool = False) -> Iterator[Line]:
     """A blank line and the table, unless it has no rows."""
     if not rows:
         return
-    header, *others = table_of(columns, rows)
+    header, *others = table_of(columns, rows, has_commands=has_commands)
     yield Line(PLAIN, "")
     yield Line(FAINT, header)
     for row in others:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 
+from dthreading._system.control_characters import escape_controls
 from dthreading._system.modules.module_names import is_in_run
 from dthreading._system.modules.project_root import find_deployed_root, find_marked_root
 from dthreading.wire.messages import Attach, Lifetime
@@ -33,7 +34,7 @@ def warning_for(machine: Machine, attach: Attach) -> str | None:
     left = _left_behind(machine, attach)
     if not left:
         return None
-    return (
+    return escape_controls(
         f"{attach.kind} {attach.name!r} of the project {attach.namespace} is not the one that an earlier"
         f" version has left in {' and '.join(left)}: to reach that, set DTHREADING_NAMESPACE to its folder"
     )

@@ -53,8 +53,21 @@ function patch(parent, children) {
   while (parent.childNodes.length > children.length) parent.lastChild.remove();
 }
 
-/** A sentence of the replica's, in which commands stand between backticks. */
-const sentence = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
+// A name as Python's `repr` shows it, or a command between backticks. Either may have a backtick within its quotes.
+const NAME_OR_COMMAND = /(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")|`(dthreading(?:[^`'"]|'[^']*'|"[^"]*")*)`/g;
+
+/** A sentence of the replica's, with its commands as code. */
+function sentence(text) {
+  const parts = [];
+  let end = 0;
+  for (const { 0: found, 1: command, index } of text.matchAll(NAME_OR_COMMAND)) {
+    if (!command) continue;
+    parts.push(text.slice(end, index), h("code", command));
+    end = index + found.length;
+  }
+  return [...parts, text.slice(end)];
+}
+
 const named = (object) => [h("span.kind", object.kind), " ", h("bdi.name", object.name)];
 
 /** A label is the script, then host and process. */
@@ -181,7 +194,7 @@ function row(object, longest) {
         bar(object.waiting / longest, object.is_stuck),
         h("span.faint", duration(object.waiters[0]))]),
       h("span.holder", object.fault && h("span.tag.bad", "broken"), backlog(object), holder ? [
-        h("span", object.is_kept ? h("span.faint", "kept by ") : h("span.unseen.faint", " held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
+        h("span", h("span.faint", object.is_kept ? "kept by " : "held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
         h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], duration(holder)),
       ] : !backlog(object) && h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
     isOpen && details(object));
@@ -194,7 +207,7 @@ function objects(overview) {
   }
   const longest = overview.objects[0].waiting;
   return [
-    h("div.row.head", { "aria-hidden": true }, h("span", "Name"), h("span", "Waiting"), h("span", "Held by")),
+    h("div.row.head", { "aria-hidden": true }, h("span", "Name"), h("span", "Waiting"), h("span", "State")),
     h("ul", overview.objects.map((object) => row(object, longest))),
     overview.is_cut && h("p.empty", `These are the ${overview.objects.length} busiest. Type a name to find any other.`),
   ];

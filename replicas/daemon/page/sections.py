@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from dthreading._system.advice import command_line
+from dthreading._system.control_characters import escape_controls
 from dthreading.wire.admin.answers import ShownObject, ShownParty
 from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait
 from dthreading.wire.admin.listing import (
@@ -176,12 +177,13 @@ def _problems_of_queue(entry: ShownObject) -> Iterator[str]:
     name = entry["name"].removesuffix(FAILED_SUFFIX)
     queue = f"Queue {name!r}"
     if entry["namespace"]:
-        queue += f" of {entry['namespace']}"
+        queue += f" of {escape_controls(entry['namespace'])}"
     options = [("--namespace", entry["namespace"])]
     is_companion = entry["name"].endswith(FAILED_SUFFIX)
     failed = entry["size"] if is_companion else entry.get("failed")
     if failed:
-        yield f"{queue} has {failed} failed: `{command_line('show', name, options=options)}` says why"
+        items = "item" if failed == 1 else "items"
+        yield f"{queue} has {failed} failed {items}: `{command_line('show', name, options=options)}` says why"
     if is_unserved(entry):
         yield f"{queue} has {entry['size']} queued and no consumers: check that its workers run"
     if is_stalled(entry):

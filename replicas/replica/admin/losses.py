@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
+from dthreading._system.control_characters import escape_controls
 from replicas.machine.reports.inspection import SHOWN_MAX
 from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
@@ -40,7 +41,7 @@ class Losses:
 
     def note_expired(self, session: Session, held: Sequence[Replicated]) -> None:
         """Records that a session has expired while it held these objects."""
-        label = session.label[:SHOWN_MAX] or "?"
+        label = escape_controls(session.label[:SHOWN_MAX]) or "?"
         text = f"{label} (session {session.id}) has died, or lost its lease"
         if held:
             text += f": it held {_summarize(held, session.namespace)}"
