@@ -2,7 +2,7 @@
 """Builds the command lines that messages advise. `tests/project/test_advice.py` checks that none is written by hand.
 
 People paste such a command into a shell whose settings may name another group and namespace, so it must name its own.
-A client adds them with `advised_commands`, and a replica adds its group's servers with `with_options`.
+A client adds them with `advised_commands`, and a replica adds its group's servers with `advice_in_replies`.
 
 Outside Windows, one spelling serves dash, bash, zsh and fish. It has no control characters, since it is printed.
 """
@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 
 from dthreading._system.control_characters import escape_controls, is_control
 
-__all__ = ["Options", "assignment", "command_line", "option_words", "quoted", "shell_line", "with_options"]
+__all__ = ["Options", "assignment", "command_line", "option_words", "quoted", "shell_line"]
 
 Options: TypeAlias = Sequence[tuple[str, str]]
 """Each option with its value, as `("--namespace", "shop")`."""
@@ -27,17 +27,6 @@ _EXPANDED: Final = r"^[=%]|[:=]="
 
 _LOST_BY_SHELL: Final = r"\n\Z|[\0\ud800-\udc7f\udd00-\udfff]"
 """A shell drops the last newline of `printf`. No argument has a NUL, or a surrogate that stands for no byte."""
-
-_CHANGING: Final = ("members", "release", "resize")
-_READING: Final = ("backup", "locks", "sessions", "show", "status", "top", "why")
-"""The subcommands to which `with_options` adds options: those that change something, and those that only read."""
-
-_WORD: Final = r"""(?:[^\s`'"]|'[^']*'|"[^"]*")+"""
-_COMMAND: Final = rf"(?<=`)dthreading (?P<subcommand>{'|'.join(_CHANGING + _READING)})(?: {_WORD})*(?=`)"
-_USERS_NAME: Final = r"""(?<!\w)(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
-"""A name as `repr` shows it. It is the user's text, so a command inside it is left alone."""
-_UNQUOTED_ADDRESS: Final = r"""(dthreading members (?:add|replace \d+) )((?:\[|unix:)[^'"]*)"""
-"""A command in a leader's reply, with an IPv6 address or a path. No release's leader quotes the address."""
 
 
 def command_line(subcommand: str, *arguments: object, options: Options = ()) -> str:
@@ -52,28 +41,6 @@ def command_line(subcommand: str, *arguments: object, options: Options = ()) -> 
     if any(str(argument).startswith("-") for argument in arguments):
         return shell_line(*start, *option_words(options), "--", *arguments)
     return shell_line(*start, *arguments, *option_words(options))
-
-
-def with_options(text: str, options: Options, *, for_changes: Options = ()) -> str:
-    """Adds options to each command that stands between backticks in `text`, except for options that it already has.
-
-    The options in `for_changes` are added only to commands that change something.
-    """
-
-    def completed(found: re.Match[str]) -> str:
-        if found["subcommand"] is None:  # a user's name
-            return found[0]
-        command = found[0]
-        is_completed = " --servers " in command  # then its address is quoted already
-        if not is_completed and (reply := re.fullmatch(_UNQUOTED_ADDRESS, command)):
-            command = reply[1] + quoted(reply[2])
-        words = re.findall(_WORD, command)
-        end = words.index("--") if "--" in words else len(words)
-        wanted = dict([*for_changes, *options] if found["subcommand"] in _CHANGING else options)
-        missing = [(name, value) for name, value in wanted.items() if name not in words[:end]]
-        return " ".join([*words[:end], *map(quoted, option_words(missing)), *words[end:]])
-
-    return re.sub(f"{_USERS_NAME}|{_COMMAND}", completed, text) if "`dthreading " in text else text
 
 
 def option_words(options: Options) -> list[str]:

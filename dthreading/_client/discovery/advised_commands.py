@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 
 from dthreading._client.discovery import embedded
 from dthreading._client.settings import config
-from dthreading._system.advice import Options, command_line, with_options
+from dthreading._system.advice import Options, command_line
+from dthreading._system.advice_in_replies import with_options
 from dthreading.errors import GroupUnreachable
 
 if TYPE_CHECKING:

@@ -15,7 +15,8 @@ import time
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from dthreading._system.advice import command_line, with_options
+from dthreading._system.advice import command_line
+from dthreading._system.advice_in_replies import with_options
 from dthreading.wire.admin.answers import ShownObject, ShownSession
 from dthreading.wire.admin.listing import by_urgency
 from dthreading.wire.admin.overview import OverviewDocument

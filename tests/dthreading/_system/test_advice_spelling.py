@@ -9,7 +9,8 @@ import sys
 
 import pytest
 
-from dthreading._system.advice import assignment, command_line, quoted, shell_line, with_options
+from dthreading._system.advice import assignment, command_line, quoted, shell_line
+from dthreading._system.advice_in_replies import with_options
 from dthreading._system.control_characters import is_control
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the expected lines are quoted for a POSIX shell")
