@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import gc
 from typing import Any
 
 import pytest
@@ -16,6 +17,12 @@ from replicas.machine.snapshot_records import RecordType, length_prefix, split_r
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from tests.replicas.machine.random_log import Chaos
+
+
+@pytest.fixture(autouse=True)
+def without_collections(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each attempt to load begins with a collection, which would traverse all that the test run has imported."""
+    monkeypatch.setattr(gc, "collect", lambda: 0)
 
 
 def busy_machine(seed: int = 1) -> Machine:

@@ -14,6 +14,7 @@ from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions
 from dthreading.wire.versions import BLAME_SINCE, EMBEDDED_VERSION
 from replicas.machine.core import Machine
+from replicas.machine.faults import UnwritableObject
 from replicas.machine.log_commands import Delete
 from replicas.objects.kinds.condition import Condition
 from replicas.objects.kinds.lock import Lock
@@ -154,5 +155,5 @@ def test_bug_in_dump_fails_the_snapshot_and_not_the_entry_that_saves_the_object(
     writer = bench.machine.snapshot()
     with bug_in(Lock, "dump"):
         assert lock.acquire(True, 1)
-    with pytest.raises(ZeroDivisionError):
+    with pytest.raises(UnwritableObject, match="ZeroDivisionError"):
         writer.step(1_000_000)

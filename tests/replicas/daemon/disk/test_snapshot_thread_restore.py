@@ -8,9 +8,9 @@ from collections.abc import Iterable
 
 import pytest
 
-from dthreading.errors import ProtocolError
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.machine.core import Machine
+from replicas.machine.faults import UnusableState
 from replicas.paxos.values import Configuration, Member
 from replicas.storage import MemoryStorage, SnapshotHeader
 from tests.replicas.machine.harness import Bench
@@ -45,7 +45,7 @@ def test_gc_is_disabled_during_snapshot_load_and_then_restored(collects: bool, m
         (gc.enable if collects else gc.disable)()
         assert restore_machine(stored(whole, bench.machine.applied)).dump() == whole
         assert gc.isenabled() == collects
-        with pytest.raises(ProtocolError):
+        with pytest.raises(UnusableState, match="cut short"):
             restore_machine(stored(whole[:-1], bench.machine.applied))
         assert gc.isenabled() == collects
     finally:

@@ -1,0 +1,193 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Recovery from a bug in one object or entry keeps all other objects as the log has made them, and names the loss."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from dthreading.wire.codec import pack
+from dthreading.wire.kinds.transactions import SET, pack_numbers
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_leniently
+from replicas.daemon.disk.new_group import end_sessions
+from replicas.machine import session_commands
+from replicas.machine.core import Machine
+from replicas.machine.faults import ObjectName, UnusableState
+from replicas.objects import KINDS
+from replicas.objects.base import Replicated
+from replicas.objects.machine_limits import Limits
+from replicas.objects.registry import Registry
+from replicas.paxos.values import Configuration, Entry
+from tests.replicas.machine.harness import Bench
+from tests.replicas.machine.random_log import Chaos
+from tests.replicas.machine.test_lenient_loader import without_collections  # noqa: F401 - a fixture
+
+CONFIGURATION = Configuration("group", 1, (), Limits(machine_version=MACHINE_VERSION).to_settings())
+
+LOCKS = frozenset({"Lock", "RLock", "Condition"})
+"""Their states hold fences, which a lost lock shifts. Nothing of them outlasts the sessions."""
+
+
+def replayed(log: list[Entry], snapshot_slot: int = 0) -> Callable[[], Replayed]:
+    """Stores the log with a snapshot at that slot, and returns the function that recovers it."""
+    machine = Machine(CONFIGURATION)
+    for entry in log[:snapshot_slot]:
+        machine.apply(entry)
+    read_snapshot = [machine.dump()].copy if snapshot_slot else None
+    stored = StoredState(read_snapshot, CONFIGURATION, {entry.slot: entry for entry in log}, len(log))
+    return lambda: replay_leniently(stored)
+
+
+def plant(patch: pytest.MonkeyPatch, kind: str, method: str, is_struck: Callable[[Replicated], bool]) -> None:
+    original = getattr(KINDS[kind], method)
+
+    def planted(self: Replicated, *arguments: Any) -> Any:
+        if is_struck(self):
+            raise KeyError("planted")
+        return original(self, *arguments)
+
+    patch.setattr(KINDS[kind], method, planted)
+
+
+def contents(machine: Machine) -> dict[ObjectName, object]:
+    objects = [obj for obj in machine.registry.numbers.values() if obj.kind not in LOCKS]
+    return {ObjectName.of(obj): (obj.dump(), list(obj.dump_rows())) for obj in objects}
+
+
+def losses(result: Replayed) -> list[str]:
+    return [line.partition(": ")[2] for line in result.report if line.startswith("lost to a bug")]
+
+
+def names(machine: Machine) -> list[str]:
+    return [obj.name for obj in machine.registry.numbers.values()]
+
+
+def with_events(*set_names: str) -> Bench:
+    """One session has set these events."""
+    bench = Bench(Machine(CONFIGURATION))
+    client = bench.open()
+    for name in set_names:
+        client.attach("Event", name).set()
+    return bench
+
+
+@pytest.mark.parametrize("method", ["load", "dump", "dump_rows"])
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(2, 30))])
+def test_bug_in_one_object_of_a_random_log_loses_only_that(seed: int, method: str) -> None:
+    log = list(Chaos(seed).entries(300))
+    recover = replayed(log, snapshot_slot=150)
+    truth = replayed(log)().machine
+    for victim in map(ObjectName.of, truth.registry.numbers.values()):
+        with pytest.MonkeyPatch.context() as patch:
+            plant(patch, victim.kind, method, lambda obj, victim=victim: ObjectName.of(obj) == victim)
+            result = recover()
+            reloaded = Machine.restore([result.machine.dump()])
+        assert losses(result) == [f"{victim} (KeyError('planted'))"]
+        assert contents(reloaded) == {name: state for name, state in contents(truth).items() if name != victim}
+
+
+@pytest.mark.parametrize("method", ["load", "dump"])
+def test_bug_in_a_whole_kind_names_each_object(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = with_events(*map(str, range(50)))
+    recover = replayed(bench.log, snapshot_slot=50)
+    plant(monkeypatch, "Event", method, lambda _: True)
+    assert len(losses(recover())) == 50
+
+
+def test_objects_that_hinder_the_end_of_a_session_are_found_among_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are not the last that the session's end touches."""
+    recover = replayed(with_events("a", "faulty 1", "b", "c", "faulty 2", "d").log)
+    mark_for_sweep = Registry.mark_for_sweep
+
+    def planted(self: Registry, obj: Replicated) -> None:
+        if obj.name.startswith("faulty"):
+            raise KeyError("planted")
+        mark_for_sweep(self, obj)
+
+    monkeypatch.setattr(Registry, "mark_for_sweep", planted)
+    result = recover()
+    assert names(result.machine) == ["a", "b", "c", "d"]
+    assert [loss.partition(" in namespace")[0] for loss in losses(result)] == ["Event 'faulty 1'", "Event 'faulty 2'"]
+    assert not result.machine.sessions
+
+
+def test_bug_that_no_object_causes_drops_no_object(monkeypatch: pytest.MonkeyPatch) -> None:
+    recover = replayed(with_events("a", "b").log)
+    monkeypatch.setattr(session_commands, "on_expire", lambda *_: 1 / 0)
+    with pytest.raises(UnusableState, match="its sessions cannot be ended"):
+        recover()
+
+
+def test_entry_that_raises_halfway_has_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = with_events("a")
+    bench.open().attach("Event", "b").set()
+    slot = bench.machine.applied
+    bench.open().attach("Event", "c").set()
+    recover = replayed(bench.log)
+    apply = Machine.apply
+
+    def planted(self: Machine, entry: Entry) -> Any:
+        effects = apply(self, entry)
+        if entry == bench.log[slot - 1]:
+            raise KeyError("planted")
+        return effects
+
+    monkeypatch.setattr(Machine, "apply", planted)
+    result = recover()
+    assert names(result.machine) == ["a", "c"]
+    (loss,) = losses(result)
+    assert loss.startswith(f"the entry of slot {slot}: the call 'set' of Event 'b' in namespace")
+
+
+@pytest.mark.parametrize("method", ["load", "dump"])
+def test_error_of_the_host_drops_nothing(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    recover = replayed(with_events("a").log, snapshot_slot=3)
+
+    def lacks_memory(*_: object) -> None:
+        raise MemoryError
+
+    monkeypatch.setattr(KINDS["Event"], method, lacks_memory)
+    with pytest.raises(MemoryError):
+        recover()
+
+
+def test_object_that_the_log_makes_again_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = with_events("faulty")
+    slot = bench.machine.applied
+    bench.open().attach("Event", "faulty").set()
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Event", "load", lambda obj: obj.number == 1)
+    result = recover()
+    assert names(result.machine) == ["faulty"]
+    assert any(line.startswith("made again") and "Event 'faulty'" in line for line in result.report)
+
+
+def test_other_objects_of_a_later_transaction_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(Machine(CONFIGURATION))
+    client = bench.open()
+    for name in ("faulty", "companion", "alone"):
+        client.attach("Dict", name)
+    slot = bench.machine.applied
+    steps = pack([(index, SET, b"key", b"value", None) for index in (0, 1)])
+    client.call(2, "transact", pack_numbers([1, 2]), steps, pack_numbers(()), True, 0)
+    client.call(3, "transact", pack_numbers([3]), pack([(0, SET, b"key", b"value", None)]), pack_numbers(()), True, 0)
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Dict", "load", lambda obj: obj.name == "faulty")
+    result = recover()
+    (line,) = (line for line in result.report if line.startswith("perhaps lost as well"))
+    assert line.endswith("have done to Dict 'companion' in namespace 'n'")
+    assert names(result.machine) == ["alone"]
+
+
+def test_whole_state_is_as_after_a_plain_replay() -> None:
+    log = list(Chaos(3).entries(300))
+    machine = Machine(CONFIGURATION)
+    for entry in log:
+        machine.apply(entry)
+    end_sessions(machine)
+    result = replayed(log, snapshot_slot=100)()
+    assert result.is_whole
+    assert result.machine.dump() == machine.dump()
