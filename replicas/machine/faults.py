@@ -8,11 +8,23 @@ another host, a repaired installation or a newer release would not have.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final, NamedTuple, TypeAlias
 
 from replicas.objects.base import Replicated
 
-__all__ = ["Fault", "Faults", "NewerFormat", "ObjectName", "describe_error", "is_bug"]
+__all__ = [
+    "Fault",
+    "Faults",
+    "NewerFormat",
+    "ObjectName",
+    "UnusableState",
+    "UnwritableObject",
+    "blaming",
+    "describe_error",
+    "is_bug",
+]
 
 ERROR_CHARACTERS_MAX: Final = 200
 """How much of an error is quoted, since its text may hold a whole value."""
@@ -20,6 +32,10 @@ ERROR_CHARACTERS_MAX: Final = 200
 
 class NewerFormat(RuntimeError):
     """The state is intact, but only a newer release can load it or go on with it."""
+
+
+class UnusableState(Exception):
+    """A bug keeps the state from being loaded, continued or written. The text says what has failed, without a cure."""
 
 
 def is_bug(error: BaseException) -> bool:
@@ -32,6 +48,25 @@ def is_bug(error: BaseException) -> bool:
 def describe_error(error: BaseException) -> str:
     """The error's class and arguments, on one short line."""
     return " ".join(repr(error)[:ERROR_CHARACTERS_MAX].splitlines())
+
+
+@contextmanager
+def blaming(failure: str, *, unless: tuple[type[Exception], ...] = ()) -> Iterator[None]:
+    """Raises `UnusableState` for a bug in the block.
+
+    Args:
+        failure: what that means, such as "its snapshot cannot be loaded".
+        unless: further errors that are no bugs, such as those of the storage that the block reads.
+
+    """
+    try:
+        yield
+    except (UnusableState, *unless):
+        raise
+    except Exception as error:
+        if not is_bug(error):
+            raise
+        raise UnusableState(f"{failure} ({describe_error(error)})") from error
 
 
 class ObjectName(NamedTuple):
@@ -60,6 +95,14 @@ class Fault(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.subject} ({self.error})"
+
+
+class UnwritableObject(UnusableState):
+    """A bug keeps one object from being written to a snapshot. The state itself is unharmed."""
+
+    def __init__(self, fault: Fault) -> None:
+        super().__init__(f"a snapshot of it cannot be written, because of {fault}")
+        self.fault = fault
 
 
 Faults: TypeAlias = dict[int | str, Fault]

@@ -186,6 +186,8 @@ class LenientLoader(Loader):
         is_whole = not self._faults  # otherwise the other half of such a call was left out
         queued = []
         for call in self._queued:
+            if call.queue_index >= len(call.obj.queues):
+                self._blame(IndexError("it has no such wait queue"), ObjectName.of(call.obj), call.obj.number)
             if call.obj.number not in self._faults and (call.session, call.call_slot) in self._waiters:
                 queued.append(call)
             elif is_whole and call.session not in self._state.sessions:

@@ -11,14 +11,18 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dthreading.wire.codec import pack_state, unpack_state
+from replicas.machine.faults import Fault, Faults, ObjectName, UnwritableObject, blaming, describe_error, is_bug
 from replicas.machine.sessions import Session
 from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_owners, image_of_session
 from replicas.machine.snapshot_records import RecordType, length_prefix, split_records, weight
 from replicas.machine.state import MachineState
 from replicas.objects.base import Replicated
 
-__all__ = ["SnapshotWriter", "without_secrets"]
+__all__ = ["SnapshotWriter", "snapshot_parts", "unwritable_objects", "without_secrets"]
 
+
+PART_BYTES: Final = 1024 * 1024
+"""How much `snapshot_parts` encodes at a time."""
 
 _SESSION_FIELDS: Final = 7
 """How many fields follow the type in a session's record: see `image_of_session`."""
@@ -31,13 +35,18 @@ class SnapshotWriter:
 
     Args:
         state: calls `save_session` or `save_object` before each change, until the writer is done.
+        omitted: the numbers of objects to leave out. Only `lenient_loader` can read such a snapshot.
 
     """
 
-    def __init__(self, state: MachineState) -> None:
+    def __init__(self, state: MachineState, omitted: Iterable[int] = ()) -> None:
         self._state = state
         self._sessions = dict(state.sessions)
         self._objects = dict(state.registry.numbers)
+        for number in omitted:
+            self._objects.pop(number, None)
+        self._current: Replicated | None = None
+        """The object whose records are being written; None before the first."""
         # Invariant: what is in _unsaved_... has not changed since the snapshot began.
         self._unsaved_sessions = dict(self._sessions)
         self._unsaved_objects = dict(self._objects)
@@ -74,7 +83,22 @@ class SnapshotWriter:
         """The next slice, of about `budget` in `weight`; b"" when all is written, which closes the writer.
 
         `budget` must be positive, since an empty slice means the end.
+
+        Raises:
+            UnusableState: a bug keeps the snapshot from being written, which closes the writer too. It is an
+                `UnwritableObject` if the bug is in an object.
+
         """
+        try:
+            return self._next_slice(budget)
+        except Exception as error:
+            self.close()
+            if self._current is not None and is_bug(error):
+                raise UnwritableObject(_fault_of(self._current, error)) from error
+            with blaming("a snapshot of it cannot be written"):
+                raise
+
+    def _next_slice(self, budget: int) -> bytes:
         chunks: list[bytes] = []
         size = 0
         while size < budget:
@@ -103,6 +127,7 @@ class SnapshotWriter:
             self.save_session(session)
             yield from self._session_images.pop(session.id)
         for obj in self._objects.values():
+            self._current = obj
             self.save_object(obj)
             yield from self._object_images.pop(obj.number)
         yield (RecordType.END,)
@@ -112,6 +137,31 @@ def _raising(error: Exception) -> Image:
     """An image that raises `error` when it is written."""
     yield from ()
     raise error
+
+
+def _fault_of(obj: Replicated, error: Exception) -> Fault:
+    return Fault(ObjectName.of(obj), describe_error(error))
+
+
+def snapshot_parts(state: MachineState, omitted: Iterable[int] = ()) -> Iterator[bytes]:
+    """Yields a snapshot of a state that does not change meanwhile. `omitted` is as for `SnapshotWriter`."""
+    writer = SnapshotWriter(state, omitted)
+    while part := writer.step(PART_BYTES):
+        yield part
+
+
+def unwritable_objects(state: MachineState) -> Faults:
+    """All objects for which a writer would raise `UnwritableObject`. The writer itself stops at the first."""
+    faults: Faults = {}
+    for obj in state.registry.numbers.values():
+        try:
+            for record in image_of_object(obj):
+                pack_state(record)
+        except Exception as error:
+            if not is_bug(error):
+                raise
+            faults[obj.number] = _fault_of(obj, error)
+    return faults
 
 
 def without_secrets(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -28,7 +28,15 @@ from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import NO_BALLOT, Configuration, Entry, EntryKind
 from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader
 
-__all__ = ["join_group", "load", "raise_fence_floor", "restore", "snapshot_to_save"]
+__all__ = [
+    "encode_snapshot",
+    "exit_on_database_error",
+    "join_group",
+    "load",
+    "raise_fence_floor",
+    "restore",
+    "snapshot_to_save",
+]
 
 RETRY_S: Final = 0.5
 """The pause between attempts of a starting server to reach the database."""
@@ -72,7 +80,7 @@ def _create_group(tables: Tables) -> None:
     machine = Machine(configuration)
     machine.apply(Entry(slot=1, ballot=NO_BALLOT, kind=int(EntryKind.NOOP), value=b""))
     header = SnapshotHeader(slot=1, configuration=configuration, chain=0, digest=machine.digest)
-    _retrying(lambda: tables.create_group(*_encode_snapshot(header, machine)))
+    _retrying(lambda: tables.create_group(*encode_snapshot(header, machine)))
 
 
 def _check_secret(tables: Tables, secret_names: list[str]) -> None:
@@ -93,13 +101,13 @@ def restore(url: str, machine: Machine, former: str, fence: int) -> str:
     `former` is the id of the group that was backed up. The new group's fences start above `fence`.
     """
     tables = Tables(url)
-    with _exit_on_database_error():
+    with exit_on_database_error():
         group = descendant(former, secrets.token_hex(8))
         header = move_to_new_group(machine, group, members=(), fence=fence)
         is_created = False
         has_group = tables.set_up()
         if not has_group:
-            is_created = tables.create_group(*_encode_snapshot(header, machine))
+            is_created = tables.create_group(*encode_snapshot(header, machine))
         if not is_created:
             message = f"{tables.name} holds a group already: name another schema or database, or drop its tables"
             raise FatalError(ExitCode.REFUSED, message)
@@ -138,7 +146,7 @@ def _renewed_snapshot(
     end_sessions(machine)
     fence = fence_floor(machine.fence, int(time.time()))
     header = move_to_new_group(machine, group, configuration.members, fence)
-    return _encode_snapshot(header, machine)
+    return encode_snapshot(header, machine)
 
 
 def raise_fence_floor(settings: bytes, last: int) -> bytes:
@@ -147,7 +155,7 @@ def raise_fence_floor(settings: bytes, last: int) -> bytes:
     return replace(Limits.from_settings(settings), fence_floor=floor).to_settings()
 
 
-def _encode_snapshot(header: SnapshotHeader, machine: Machine) -> tuple[SnapshotHeader, bytes]:
+def encode_snapshot(header: SnapshotHeader, machine: Machine) -> tuple[SnapshotHeader, bytes]:
     """The machine's snapshot: its completed header, and its contents."""
     contents = machine.dump()
     # Writing to a scratch storage fills in the header's size and checksum.
@@ -159,7 +167,7 @@ def _encode_snapshot(header: SnapshotHeader, machine: Machine) -> tuple[Snapshot
 def _retrying(work: Callable[[], T]) -> T:
     """Repeats `work` for as long as the database is unreachable."""
     logged_reason = ""
-    with _exit_on_database_error():
+    with exit_on_database_error():
         while True:
             try:
                 return work()
@@ -174,7 +182,8 @@ def _retrying(work: Callable[[], T]) -> T:
 
 
 @contextlib.contextmanager
-def _exit_on_database_error() -> Iterator[None]:
+def exit_on_database_error() -> Iterator[None]:
+    """Turns an error of the database into a `FatalError`."""
     try:
         yield
     except psycopg.Error as error:

@@ -30,6 +30,7 @@ from replicas.daemon.server import Daemon
 from replicas.database.database_log import DatabaseLog
 from replicas.database.requests import Doubt, Found, Save, SnapshotTask
 from replicas.machine.core import Machine
+from replicas.machine.faults import NewerFormat
 from replicas.storage import MemoryStorage, SnapshotHeader
 
 __all__ = ["SnapshotTasks"]
@@ -162,7 +163,7 @@ class SnapshotTasks:
             return _Loaded(header, restore_machine(self._storage))
         except (psycopg.Error, FatalError) as error:
             return error
-        except RuntimeError as error:  # an unknown machine version
+        except NewerFormat as error:
             return FatalError(ExitCode.REFUSED, f"the group's snapshot cannot be loaded: {error}")
 
     def _on_load_done(self, result: _Loaded | _Failure) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What to do about a damaged data directory: the sentences that end each refusal. None of it erases a file."""
+"""What to do about damaged data: the sentences that end each refusal. None of it erases a file."""
 
 from __future__ import annotations
 
@@ -14,14 +14,28 @@ from dthreading._system.embedded_folder import EmbeddedFolder
 from dthreading._system.version_file import has_unmarked_release
 from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
+from replicas.daemon.settings.options import PASSWORD, Options
+from replicas.machine.faults import UnusableState
 
-__all__ = ["RUNBOOK", "access_cure", "embedded_cure", "history_cure", "is_embedded", "server_cure", "unfinished_cure"]
+__all__ = [
+    "RUNBOOK",
+    "access_cure",
+    "embedded_cure",
+    "explain_unusable",
+    "explain_unusable_directory",
+    "history_cure",
+    "is_embedded",
+    "server_cure",
+    "unfinished_cure",
+]
 
 RUNBOOK: Final = f"See {DISK_RUNBOOK}."
 
 _RECOVERED: Final = "recovered-"
 _DAMAGED: Final = "damaged-"
 """The prefixes of the folders that the embedded group's cure makes beside its data directory. A number follows."""
+
+_KEEP_OTHERS: Final = "If other replicas still answer, keep them running, remove the cause that their status names"
 
 _MOVE: Final = "move" if sys.platform == "win32" else "mv"
 
@@ -43,14 +57,47 @@ def is_embedded(directory: Path, address: str | None = None) -> bool:
 
 def server_cure(directory: Path, address: Address | None = None) -> str:
     """The cure for a server. It covers a member and a lone replica, since damage may hide which of them this is."""
-    command = "dthreading recover-unsafe"
-    if address is not None:
-        (new,) = _unused_names(directory, f"{directory.name}-{_RECOVERED}")
-        command = _recover_command(directory, new, address)
+    command = _server_command(directory, address)
     return (
         "Keep this directory. If the group has other members, replace this one: start it on an empty directory with"
         f" --join and --replace. If it is the only one, `{command}` saves all that can be read in a new directory,"
         f" on which to start it. {RUNBOOK}"
+    )
+
+
+def explain_unusable(error: UnusableState, options: Options) -> str:
+    """What a replica says when a bug keeps it from going on with its state: the fault, and the cure."""
+    if options.database:
+        cure = (
+            f"{_KEEP_OTHERS}, and then start this one again. Otherwise stop all servers:"
+            f" `{_database_command(options)}` saves all but what is at fault, and they can start as before. {RUNBOOK}"
+        )
+    elif options.memory:
+        cure = f"{_KEEP_OTHERS}, and then replace this one. Otherwise restore a backup. {RUNBOOK}"
+    elif options.embedded:
+        cure = embedded_cure(options.data_dir)
+    else:
+        cure = _unusable_server_cure(options.data_dir, options.address)
+    return f"{_describe_unusable(error)} {cure}"
+
+
+def explain_unusable_directory(error: UnusableState, directory: Path) -> str:
+    """As `explain_unusable`, for a command that knows only the directory."""
+    cure = embedded_cure(directory) if is_embedded(directory) else _unusable_server_cure(directory, address=None)
+    return f"{_describe_unusable(error)} {cure}"
+
+
+def _describe_unusable(error: UnusableState) -> str:
+    # Clients of the embedded group look for " is damaged", and then start no replica until a file has changed.
+    return f"The group's state is damaged by a bug in dthreading: {error}."
+
+
+def _unusable_server_cure(directory: Path, address: Address | None) -> str:
+    """Unlike damage of a disk, a bug strikes all members alike, so a replacement alone would meet it again."""
+    return (
+        f"Keep this directory. {_KEEP_OTHERS}, and then start this one on an empty directory with --join and --replace."
+        f" Otherwise stop all replicas: `{_server_command(directory, address)}` saves all but what is at fault in a new"
+        f" directory, on which to start it. {RUNBOOK}"
     )
 
 
@@ -119,6 +166,24 @@ def _embedded_address(directory: Path) -> Address:
         return address
     # Any address will do, since a group of one takes the one that it starts at.
     return Address("", 0, EmbeddedFolder(directory.anchor).socket)
+
+
+def _server_command(directory: Path, address: Address | None) -> str:
+    """The command that recovers a server's directory; only its name if the server's address is unknown."""
+    if address is None:
+        return "dthreading recover-unsafe"
+    (new,) = _unused_names(directory, f"{directory.name}-{_RECOVERED}")
+    return _recover_command(directory, new, address)
+
+
+def _database_command(options: Options) -> str:
+    """The command that recovers this server's database. It goes into a log, so it never shows a password."""
+    source: tuple[object, ...] = ("--database", options.database)
+    if options.database_config is not None:
+        source = ("--config", options.database_config)
+    elif PASSWORD.search(options.database):  # the file was a pipe
+        source = ("--config", "FILE")
+    return shell_line(sys.executable, "-m", "replicas.cli", *source, "--recover-database")
 
 
 def _recover_command(directory: Path, new: Path, address: Address) -> str:

@@ -19,8 +19,10 @@ from replicas.daemon.disk.data_directory import (
 )
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.disk.unclean_end import configuration_after
+from replicas.daemon.disk.usable_state import require_loadable
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.machine.core import Machine
+from replicas.machine.faults import NewerFormat, blaming
 from replicas.paxos.values import Configuration, Durable, Entry
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.replica.members.admission import Admission
@@ -32,7 +34,7 @@ from replicas.storage.read_only import ReadOnlyDirectory
 from replicas.storage.segments import segment_indexes
 from replicas.storage.snapshot_file import SNAPSHOT_NAME
 
-__all__ = ["DirectoryContents", "admission_and_mark", "read_directory", "refusing_unreadable"]
+__all__ = ["DirectoryContents", "admission_and_mark", "read_directory", "refusing_unreadable", "try_to_go_on"]
 
 
 class DirectoryContents(NamedTuple):
@@ -61,6 +63,7 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
     Raises:
         DirectoryDamaged: a replica would refuse it for damage, or would start with a warning that data is lost.
         FatalError: the directory is in use, may not be read, or is not that of a member that this release can run.
+        UnusableState: a bug keeps its snapshot from being loaded, or an entry from being applied.
 
     """
     _require_data_directory(path)
@@ -70,6 +73,20 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
             raise DirectoryDamaged(ExitCode.DATA_GONE, damage)
         require_finished(path, storage)
         return _replay(path, storage, include_unchosen=include_unchosen)
+
+
+def try_to_go_on(path: Path, contents: DirectoryContents) -> None:
+    """Does with `contents.machine` what a replica would do next: applies the rest of the log, and takes a snapshot.
+
+    Raises:
+        UnusableState: either fails, or that snapshot could not be loaded.
+
+    """
+    machine = contents.machine
+    entries = _entries_to_apply(contents.durable, include_unchosen=True)
+    with refusing_unreadable(path):
+        _apply(machine, [entry for entry in entries if entry.slot > machine.applied])
+    require_loadable(machine)
 
 
 def _require_data_directory(path: Path) -> None:
@@ -89,7 +106,7 @@ def refusing_unreadable(path: Path) -> Iterator[None]:
             yield
         except StorageLocked as error:
             raise FatalError(ExitCode.TAKEN, f"{error} Stop that replica first.") from None
-        except (ProtocolError, RuntimeError) as error:  # an unknown format of the snapshot, or machine version
+        except (ProtocolError, NewerFormat) as error:
             raise FatalError(ExitCode.REFUSED, f"{path} holds no state of a group for this version: {error}") from None
 
 
@@ -106,10 +123,7 @@ def _load_snapshot(path: Path, storage: Storage, genesis: Configuration) -> Mach
     """The state at which the log begins."""
     if storage.snapshot is None:
         return Machine(genesis)
-    try:
-        machine = restore_machine(storage)
-    except ProtocolError as error:
-        raise FatalError(ExitCode.DATA_GONE, f"the snapshot in {path} cannot be loaded: {error}") from None
+    machine = restore_machine(storage)
     if machine.digest != storage.snapshot.digest:
         raise FatalError(ExitCode.DATA_GONE, f"the snapshot in {path} holds another state than its header says")
     return machine
@@ -124,8 +138,7 @@ def _replay(path: Path, storage: Storage, *, include_unchosen: bool) -> Director
     admission, mark = admission_and_mark(identity)
     machine = _load_snapshot(path, storage, admission.genesis)
     entries = list(_entries_to_apply(durable, include_unchosen=include_unchosen))
-    for entry in entries:
-        machine.apply(entry)
+    _apply(machine, entries)
     return DirectoryContents(
         replica=admission.replica,
         genesis=admission.genesis,
@@ -136,6 +149,15 @@ def _replay(path: Path, storage: Storage, *, include_unchosen: bool) -> Director
         mark=mark,
         doubt=storage.recovered.doubt,
     )
+
+
+def _apply(machine: Machine, entries: list[Entry]) -> None:
+    for entry in entries:
+        try:
+            machine.apply(entry)
+        except Exception:
+            with blaming(f"the entry of slot {entry.slot} cannot be applied"):
+                raise
 
 
 def _entries_to_apply(durable: Durable, *, include_unchosen: bool) -> Iterator[Entry]:

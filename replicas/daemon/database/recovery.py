@@ -1,0 +1,172 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`--recover-database`: replaces a group whose state a bug has made unusable with a new group, in the same tables.
+
+The servers then start with the options that they had. One transaction copies the former rows into tables beside them,
+stores the new group's snapshot, and empties the log. So an interrupted recovery changes nothing, and nothing is erased.
+
+The new group's id descends from the former one, and its term is higher. So a server that was merely cut off can write
+no more, and follows the new group as it does after a restored database (see `requests.Doubt`).
+"""
+
+# ruff: noqa: S608 - statements are put together of constants, and values are parameters
+
+from __future__ import annotations
+
+import itertools
+import secrets
+import time
+from typing import Final, NamedTuple
+
+import psycopg
+
+from dthreading.wire.group_ids import descendant
+from replicas.daemon.database import saved_states, snapshot_rows
+from replicas.daemon.database.dialing import DatabaseConnection, first_row, reason
+from replicas.daemon.database.pacing import Pacer
+from replicas.daemon.database.statements import IS_CONNECTED
+from replicas.daemon.database.tables import FORMAT, Tables, location_of
+from replicas.daemon.disk.lenient_replay import StoredState, replay_leniently
+from replicas.daemon.disk.new_group import move_to_new_group
+from replicas.daemon.process.exits import ExitCode, FatalError
+from replicas.database.database_log import verified_entries
+from replicas.database.requests import NO_LEADER, Doubt, EntryBatch
+from replicas.machine.faults import NewerFormat
+from replicas.objects.fence_floors import fence_floor
+from replicas.paxos.values import NO_BALLOT, Ballot, Entry
+from replicas.storage import MemoryStorage, SnapshotHeader
+
+__all__ = ["DatabaseRecovery"]
+
+COPY_S: Final = 3600
+"""How long the database may take to copy or empty one table, during which it sends nothing."""
+
+_STATE_TABLES: Final = ("dthreading_group", "dthreading_snapshot", "dthreading_log")
+
+
+class _Position(NamedTuple):
+    """What changes whenever a server changes the stored state."""
+
+    group: str
+    term: int
+    snapshot_slot: int
+    last_slot: int
+
+
+class DatabaseRecovery:
+    """Reads the group in the database, and works out the new one's state. Only `replace_group` writes.
+
+    Raises:
+        FatalError: the database is unusable, has no group or a newer one, a server runs, or there is nothing to cure.
+        UnusableState: see `replay_leniently`.
+
+    """
+
+    def __init__(self, url: str) -> None:
+        self._tables = Tables(url)
+        storage = MemoryStorage()
+        with saved_states.exit_on_database_error():
+            self._tables.fix_schema()
+            with self._tables.connect() as connection:
+                self._position = self._position_at_rest(connection)
+            header = saved_states.load(self._tables, storage)
+            with self._tables.connect() as connection:  # the first would have been idle for too long
+                entries = _read_log(connection, header)
+        self.database = self._tables.name
+        self.configuration = header.configuration
+        stored = StoredState(storage.whole_snapshot, header.configuration, entries, self._position.last_slot)
+        try:
+            replayed = replay_leniently(stored)
+        except NewerFormat as error:
+            raise FatalError(ExitCode.REFUSED, f"{self.database} holds no state for this version: {error}") from None
+        if replayed.is_whole:
+            message = f"nothing was done: all of the state in {self.database} is usable, so start its servers as before"
+            raise FatalError(ExitCode.REFUSED, message)
+        self._machine = replayed.machine
+        self.report = replayed.report
+        """What is kept and what is lost, as lines for the operator."""
+        self.fence = fence_floor(self._machine.fence, int(time.time()))
+        """The new group's fences start above this."""
+
+    def _position_at_rest(self, connection: DatabaseConnection) -> _Position:
+        """Raises FatalError unless there is a group of our format, and none of its servers is connected."""
+        name = self._tables.name
+        has_tables = connection.execute("SELECT WHERE to_regclass('dthreading_group') IS NOT NULL").rowcount
+        stored_format = first_row(connection, "SELECT format FROM dthreading_group") if has_tables else ()
+        if not stored_format:
+            raise FatalError(ExitCode.REFUSED, f"{name} holds no group")
+        if stored_format != (FORMAT,):
+            raise FatalError(ExitCode.REFUSED, f"a newer version has made the tables in {name}: upgrade")
+        servers = connection.execute(f"SELECT address FROM dthreading_server s WHERE EXISTS ({IS_CONNECTED})")
+        if addresses := [address for (address,) in servers]:
+            raise FatalError(
+                ExitCode.REFUSED,
+                f"nothing was done: {name} is in use by the server at {' and '.join(addresses)}. If that answers, it"
+                " still has the whole state: remove the cause that its status names. Otherwise stop it first",
+            )
+        last_slot = "greatest(slot, (SELECT max(last) FROM dthreading_log))"
+        return _Position(*first_row(connection, f"SELECT id, term, slot, {last_slot} FROM dthreading_group"))
+
+    def replace_group(self) -> list[str]:
+        """Stores the new group. Returns the names of the tables that keep the former rows."""
+        group = descendant(self._position.group, secrets.token_hex(8))
+        promised = Ballot(self._position.term + 1, NO_LEADER)
+        header = move_to_new_group(self._machine, group, members=(), fence=self.fence, promised=promised)
+        header, contents = saved_states.encode_snapshot(header, self._machine)
+        with saved_states.exit_on_database_error(), self._tables.connect() as connection, connection.transaction():
+            connection.execute("SELECT FROM dthreading_group FOR UPDATE")  # every append locks this row too
+            if self._position_at_rest(connection) != self._position:
+                message = f"nothing was done: a server has written to {self.database} meanwhile. Stop all of them first"
+                raise FatalError(ExitCode.REFUSED, message)
+            copies = _copy_tables(connection)
+            connection.group = self._position.group
+            _store_group(connection, header, contents)
+        return copies
+
+
+def _read_log(connection: DatabaseConnection, snapshot: SnapshotHeader) -> dict[int, Entry]:
+    """The entries after the snapshot, by slot, up to the first row that is missing or damaged."""
+    statement = "SELECT first, last, chain, entries FROM dthreading_log WHERE last > %s ORDER BY last"
+    by_slot: dict[int, Entry] = {}
+    slot, chain = snapshot.slot, snapshot.chain
+    for batch in itertools.starmap(EntryBatch, connection.execute(statement, (slot,), binary=True)):
+        entries = verified_entries(batch, slot, chain, NO_BALLOT)
+        if entries is None:
+            break
+        by_slot.update((entry.slot, entry) for entry in entries)
+        slot, chain = batch.last, batch.chain
+    return by_slot
+
+
+def _copy_tables(connection: DatabaseConnection) -> list[str]:
+    """Copies the tables of the state to unused names, and returns those."""
+    is_taken = "SELECT FROM unnest(%s::text[]) name WHERE to_regclass(name) IS NOT NULL"
+    candidates = ([f"damaged_{number}_{table}" for table in _STATE_TABLES] for number in itertools.count(1))
+    copies = next(names for names in candidates if not connection.execute(is_taken, (names,)).rowcount)
+    connection.execute("SET LOCAL enable_seqscan = on")
+    try:
+        for table, copy in zip(_STATE_TABLES, copies, strict=True):
+            connection.execute_slow(f"CREATE TABLE {copy} AS TABLE {table}", COPY_S)
+    except psycopg.errors.InsufficientPrivilege as error:
+        advice = "run the command as a role that may create tables there"
+        message = f"nothing was done, since the former state cannot be kept ({reason(error)}): {advice}"
+        raise FatalError(ExitCode.REFUSED, message) from None
+    return copies
+
+
+def _store_group(connection: DatabaseConnection, header: SnapshotHeader, contents: bytes) -> None:
+    """Replaces the snapshot and the log. The secret stays, and so does the time from which servers' ids count."""
+    connection.execute_slow("DELETE FROM dthreading_log; DELETE FROM dthreading_snapshot", COPY_S)
+    name = snapshot_rows.new_name()
+    is_written = snapshot_rows.write_parts(connection, name, header, contents, Pacer(waits=False))
+    assert is_written, "the group's row is locked"
+    statement = """
+        UPDATE dthreading_group SET id = %(id)s, term = %(term)s, leader = %(leader)s, doubt = %(doubt)s,
+            snapshot = %(name)s, slot = %(slot)s, chain = %(chain)s, system = %(system)s, timeline = %(timeline)s"""
+    values = {
+        **snapshot_rows.snapshot_values(name, header),
+        **location_of(connection)._asdict(),
+        "term": header.promised.round,
+        "leader": NO_LEADER,
+        "doubt": int(Doubt.NONE),
+    }
+    connection.execute(statement, values)
