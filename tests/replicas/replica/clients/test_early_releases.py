@@ -11,7 +11,7 @@ from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
 from replicas.paxos.messages import Accept, Accepted
-from replicas.replica import core
+from replicas.replica.clients import rounds
 from replicas.replica.clients.early_releases import HOLD_MS, LATE_MS
 from tests.replicas.replica.harness import Group
 
@@ -289,7 +289,7 @@ def test_early_answered_release_can_fail_after_in_flight_release() -> None:
 
 
 def test_early_replies_per_client_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(core, "EARLY_MAX", 1)
+    monkeypatch.setattr(rounds, "EARLY_MAX", 1)
     two = Two("Semaphore", 2)
     two.call(ANN, "acquire", True, 1)
     assert two.call(ANN, "release", 1, two.sessions[ANN], tell=True) == [EARLY]
