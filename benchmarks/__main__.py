@@ -36,6 +36,7 @@ MODULES = (
     "latency.tls",
     "latency.database",
     "latency.wide_area",
+    "latency.wake_ups",
     "latency.failover",
     "latency.startup_and_kill",
     "cost.opcodes",
