@@ -1,0 +1,221 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Applies a log to a machine and to restored *twins* of it, and checks these properties.
+
+    raises      `Machine.apply` never raises, and its replies can be read
+    quarantine  no object breaks without a planted bug, and a planted bug breaks at most one
+    restore     every snapshot can be restored, and the twin writes the same snapshot
+    twin        the twin gives the same replies, snapshots, audits and counters from then on
+    touch       a snapshot that is written while entries are applied holds the state of its first slot
+    state       the invariants hold
+    report      reports, reads and predictions work on every state, and change nothing
+    leak        after all sessions have ended and a day has passed, only permanent data is left
+
+The name of a failure begins with its property. It has no slot or object, so that it stays while a log shrinks.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from dthreading.wire import messages
+from dthreading.wire.codec import decode, encode, unpack_state
+from dthreading.wire.versions import PACKED_ITEMS_SINCE
+from replicas.machine import lifetimes, log_commands
+from replicas.machine.audit import AuditCursor, AuditDigester
+from replicas.machine.core import Effects, Machine
+from replicas.machine.snapshot import SnapshotWriter
+from replicas.machine.snapshot_records import split_records
+from replicas.objects.owners import UNUSED_US_MAX
+from replicas.paxos.values import Ballot, Entry, EntryKind
+from tests.replicas.machine.random_logs import invariants, known_defects, reports
+from tests.replicas.machine.random_logs.drawing import time_after
+from tests.replicas.machine.random_logs.logs import Log, PlantedBug
+
+INVARIANTS_EVERY: Final = 4
+SNAPSHOT_EVERY: Final = 16
+REPORTS_EVERY: Final = 48
+"""In slots. Each is a multiple of the one before."""
+
+_ALWAYS_CHECKED: Final = ("raises", "restore")
+"""The properties that even a log with a known defect has."""
+
+_ALARM_ENTRIES_MAX: Final = 200
+_SLICE_BYTES: Final = 1 << 20
+
+
+def failures_of(log: Log) -> dict[str, str]:
+    """Returns the details of each failure, by its name."""
+    checker = _Checker(log)
+    with log.thresholds(), checker.checking("raises"):
+        for entry in log.entries:
+            checker.apply(entry)
+        checker.wind_down()
+    return checker.failures
+
+
+class _Checker:
+    def __init__(self, log: Log) -> None:
+        self.failures: dict[str, str] = {}
+        self._log = log
+        self._machine = Machine(log.configuration)
+        self._twins: list[Machine] = []
+        """The oldest one that still agrees, and the newest."""
+        self._slow_snapshot: tuple[SnapshotWriter, bytes] | None = None
+        """A snapshot that is written only at the next check, and the bytes that it must have."""
+        self._has_known_defect = False
+        self._has_had_bug = False
+
+    def _fail(self, name: str, details: str = "") -> None:
+        if not self._has_known_defect or name.startswith(_ALWAYS_CHECKED):
+            self.failures.setdefault(name, f"at slot {self._machine.applied}: {details}")
+
+    def _fail_with(self, rule: str, error: BaseException) -> None:
+        frames = traceback.extract_tb(error.__traceback__)[-2:]
+        places = " > ".join(f"{Path(frame.filename).stem}.{frame.name}" for frame in frames)
+        self._fail(f"{rule}: {type(error).__name__} in {places}", "".join(traceback.format_exception(error)[-10:]))
+
+    @contextmanager
+    def checking(self, rule: str) -> Iterator[None]:
+        """Records an exception of its block as a failure of that property."""
+        try:
+            yield
+        except Exception as error:
+            self._fail_with(rule, error)
+
+    # --- entries
+
+    def apply(self, entry: Entry) -> None:
+        """Applies the entry to the machine and to its twins, and makes the checks that are due."""
+        machine = self._machine
+        command = log_commands.decode_or_none(entry.value) if entry.kind == EntryKind.COMMAND else None
+        with self.checking("report"):
+            reports.look_ahead(machine, command)
+        self._has_known_defect |= known_defects.meets_defect(machine, command)
+        options = known_defects.options_in_use(machine)
+        broken = set(machine.registry.broken)
+        effects = self._log.apply(machine, entry)
+        self._has_known_defect |= known_defects.has_met_defect(machine, effects, options)
+        for _, message in effects.replies:
+            decode(encode(message))
+        self._check_faults(effects, newly_broken=len(machine.registry.broken - broken))
+        self._twins = [twin for twin in self._twins if self._replies_agree(twin, entry, effects)]
+        if entry.slot % INVARIANTS_EVERY == 0:
+            self._check_state(has_snapshot=entry.slot % SNAPSHOT_EVERY == 0)
+
+    def _check_faults(self, effects: Effects, newly_broken: int) -> None:
+        for error in effects.faults:
+            if isinstance(error, PlantedBug):
+                self._has_had_bug = True
+                self._twins.clear()  # a twin may call other functions, and so would have the bug elsewhere
+                if newly_broken > 1:
+                    self._fail_with("quarantine of several objects", error)
+        if not any(isinstance(error, PlantedBug) for error in effects.faults):
+            for error in effects.faults:
+                self._fail_with("quarantine", error)
+
+    def _replies_agree(self, twin: Machine, entry: Entry, effects: Effects) -> bool:
+        replies = twin.apply(entry).replies
+        if twin.digest != self._machine.digest:
+            self._fail("twin: other replies", f"{effects.replies}\n{replies}")
+        return twin.digest == self._machine.digest
+
+    def _log_command(self, command: log_commands.Logged) -> None:
+        self.apply(
+            Entry(self._machine.applied + 1, Ballot(1, 1), EntryKind.COMMAND, log_commands.codec.encode(command))
+        )
+
+    # --- states
+
+    def _check_state(self, *, has_snapshot: bool) -> None:
+        with self.checking("state"):
+            for violation in invariants.violations(self._machine):
+                self._fail(f"state: {violation}")
+        if has_snapshot:
+            with self.checking("restore"):
+                self._check_snapshots()
+
+    def _check_snapshots(self) -> None:
+        machine = self._machine
+        if self._slow_snapshot is not None:
+            self._finish_slow_snapshot(*self._slow_snapshot)
+        snapshot = machine.dump()
+        self._slow_snapshot = machine.snapshot(), snapshot
+        self._twins = [twin for twin in self._twins[:1] if self._states_agree(twin, snapshot, "twin")]
+        twin = Machine.restore([snapshot])
+        if self._states_agree(twin, snapshot, "restore"):
+            self._twins.append(twin)
+        if machine.applied % REPORTS_EVERY == 0:
+            with self.checking("report"):
+                self._report(machine)
+                self._report(twin)
+            self._compare("report", snapshot, machine.dump())
+
+    def _finish_slow_snapshot(self, writer: SnapshotWriter, expected: bytes) -> None:
+        written = b"".join(iter(lambda: writer.step(_SLICE_BYTES), b""))
+        if written != expected and self._log.version < PACKED_ITEMS_SINCE:
+            # After an upgrade meanwhile, the same items are written in the packed form.
+            written = Machine.restore([written]).dump()
+        self._compare("touch", expected, written)
+
+    def _report(self, machine: Machine) -> None:
+        for _, answer in reports.answers(machine):
+            decode(encode(messages.QueryAnswer(1, answer)))
+        reports.observe(machine)
+
+    def _states_agree(self, twin: Machine, snapshot: bytes, rule: str) -> bool:
+        if not self._compare(rule, snapshot, twin.dump()):
+            return False
+        if _audit_of(twin) != _audit_of(self._machine):
+            self._fail("twin: another audit")
+        # The counters are not replicated, and those of a broken object may have been left halfway.
+        if not self._has_had_bug and _counters_of(twin) != _counters_of(self._machine):
+            self._fail("twin: other counters", f"{_counters_of(self._machine)}\n{_counters_of(twin)}")
+        return True
+
+    def _compare(self, rule: str, expected: bytes, snapshot: bytes) -> bool:
+        """Returns whether the snapshots are equal, and otherwise records the first record that differs."""
+        if snapshot == expected:
+            return True
+        pairs = zip(split_records([expected]), split_records([snapshot]), strict=False)
+        one, other = next((one, other) for one, other in pairs if one != other)
+        self._fail(f"{rule}: another snapshot", f"{unpack_state(one)}\n{unpack_state(other)}")
+        return False
+
+    def wind_down(self) -> None:
+        """Ends all sessions and runs, and then deletes all objects. Nothing may be left."""
+        machine = self._machine
+        owners = machine.registry.owners
+        self._check_state(has_snapshot=True)
+        for session in list(machine.sessions):
+            self._log_command(messages.Close(session))
+        for _ in range(2):  # the end of a process may leave a run idle
+            for owner in list(owners.idle):
+                if owner in owners.idle:
+                    self._log_command(lifetimes.ending(machine, owner))
+            self._log_command(time_after(machine, 2 * UNUSED_US_MAX))
+        for _ in range(_ALARM_ENTRIES_MAX):
+            if machine.clock.alarms.due:
+                self._log_command(time_after(machine, UNUSED_US_MAX))
+        self._check_state(has_snapshot=True)
+        for leftover in invariants.leftovers(machine):
+            self._fail(f"leak: {leftover}")
+        for namespace, name in list(machine.registry.objects):
+            self._log_command(log_commands.Delete(namespace, name))
+        for leftover in invariants.leftovers_without_objects(machine):
+            self._fail(f"leak: `{leftover}` after the last deletion")
+
+
+def _audit_of(machine: Machine) -> bytes:
+    """The digests of the head, and of all sessions and objects."""
+    digester = AuditDigester(machine, AuditCursor().next(machine))
+    assert digester.step(_SLICE_BYTES)
+    return digester.parts
+
+
+def _counters_of(machine: Machine) -> object:
+    usages = machine.registry.usages
+    return machine.registry.total.bytes, {name: (use.objects, use.waiters, use.bytes) for name, use in usages.items()}

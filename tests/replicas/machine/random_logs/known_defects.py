@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Recognises the entries at which an older machine version goes wrong.
+
+Such a version must keep the replies and snapshots of its release, so the defect stays. After such an entry a log is
+still applied, and each of its snapshots must still be restored, but the other properties are no longer checked.
+"""
+
+from __future__ import annotations
+
+from dthreading.wire import messages
+from dthreading.wire.kinds.item_refs import is_item_ref
+from dthreading.wire.versions import BLAME_SINCE, CLEAN_DROPS_SINCE, LARGE_ITEMS_SINCE, STRICT_DELIVERIES_SINCE
+from replicas.machine import log_commands
+from replicas.machine.core import Effects, Machine
+from replicas.objects.kinds.queues.deliveries import call_slot_of
+from replicas.objects.kinds.queues.queue import Queue
+from replicas.objects.kinds.user_object import UserObject
+from replicas.objects.registry import GONE
+from tests.replicas.machine.random_logs.logs import PlantedBug
+
+
+def meets_defect(machine: Machine, command: object) -> bool:
+    """Whether applying the command next may go wrong."""
+    version = machine.limits.machine_version
+    match command:
+        case log_commands.Define() if version < CLEAN_DROPS_SINCE:
+            targets = (obj for session in machine.sessions.values() for obj in session.handles.values())
+            return any(isinstance(obj, UserObject) and obj.fault is GONE for obj in targets)
+        case messages.Call(arguments=arguments) if version < LARGE_ITEMS_SINCE:  # the item is not yet a reference
+            return any(type(argument) is bytes and is_item_ref(argument) for argument in arguments)
+        case messages.Call(operation="arrived", arguments=(bytes(item_ref),)) if version < STRICT_DELIVERIES_SINCE:
+            return _has_arrived_in_block(machine, command.session, item_ref)
+    return False
+
+
+def _has_arrived_in_block(machine: Machine, session: int, item_ref: bytes) -> bool:
+    call_slot = call_slot_of(item_ref)
+    deliveries = (queue.contents.deliveries for queue in _queues(machine))
+    return any(
+        each.is_in_block(session, call_slot) and not each.unacknowledged(session, call_slot) for each in deliveries
+    )
+
+
+def _queues(machine: Machine) -> list[Queue]:
+    return [obj for obj in machine.registry.numbers.values() if isinstance(obj, Queue)]
+
+
+def options_in_use(machine: Machine) -> dict[Queue, bool]:
+    """The option `redeliver` of each queue that has deliveries, if this version may change it."""
+    if machine.limits.machine_version >= STRICT_DELIVERIES_SINCE:
+        return {}
+    return {queue: queue.contents.options.redeliver for queue in _queues(machine) if queue.contents.deliveries.takers}
+
+
+def has_met_defect(machine: Machine, effects: Effects, former_options: dict[Queue, bool]) -> bool:
+    """Whether the last entry has gone wrong. `former_options` is the result of `options_in_use` before it."""
+    version = machine.limits.machine_version
+    if any(queue.contents.options.redeliver != redeliver for queue, redeliver in former_options.items()):
+        return True
+    if version < BLAME_SINCE and any(isinstance(fault, PlantedBug) for fault in effects.faults):
+        return True
+    if version >= CLEAN_DROPS_SINCE:
+        return False
+    if any("whoever attaches joins the run" in str(fault) for fault in effects.faults):
+        return True
+    waiters = [waiter for session in machine.sessions.values() for waiter in session.waits.values()]
+    twins = [twin for waiter in waiters for twin in waiter.twins or [waiter]]
+    return any(twin.owner.fault is GONE or (twin.queue and twin.queue.owner.fault is GONE) for twin in twins)
