@@ -15,9 +15,12 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
+from replicas.machine.faults import UnwritableObject
+from replicas.objects import KINDS
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot
 from replicas.replica import snapshot_policy
+from replicas.replica.core import Replica
 from replicas.replica.output import BeginSnapshot, FinishSnapshot, SnapshotChunk
 from replicas.replica.snapshot_policy import ENTRIES, LOG_BYTES, SnapshotTaker
 from tests.replicas.replica.harness import Group
@@ -265,3 +268,43 @@ def test_optional_request_does_not_make_another_snapshot_optional(reason: str) -
     taker.want(is_optional=True)
     (begun,) = taker.work(replica.machine, replica.paxos)
     assert not begun.is_optional
+
+
+# --- an object that cannot be written ---------------------------------------------------------------------------------
+
+
+def _with_unwritable_lock(monkeypatch: pytest.MonkeyPatch) -> Replica:
+    group = Group(1)
+    leader = group.leader()
+    group.attach(leader, 7, group.open(leader, 7))
+    monkeypatch.setattr(KINDS["Lock"], "dump", lambda _: {}["planted"])
+    return group.replicas[leader]
+
+
+def _write(taker: SnapshotTaker, replica: Replica) -> None:
+    while taker.busy:
+        taker.work(replica.machine, replica.paxos)
+
+
+def test_optional_snapshot_is_given_up_for_an_unwritable_object(monkeypatch: pytest.MonkeyPatch) -> None:
+    replica = _with_unwritable_lock(monkeypatch)
+    taker = SnapshotTaker(0)
+    taker.want(is_optional=True)
+    _write(taker, replica)
+    assert (taker.failed.slot, taker.failed.fault.subject.name) == (replica.machine.applied, "x")
+    monkeypatch.undo()
+    taker.want(is_optional=True)
+    _write(taker, replica)
+    assert taker.failed is None
+
+
+def test_snapshot_that_was_given_up_does_not_delay_the_due_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the log, which is in memory too, would grow without bound."""
+    replica = _with_unwritable_lock(monkeypatch)
+    taker = SnapshotTaker(0)
+    taker.count_applied(LOG_BYTES - 1)
+    taker.want(is_optional=True)
+    _write(taker, replica)
+    taker.count_applied(1)
+    with pytest.raises(UnwritableObject):
+        _write(taker, replica)
