@@ -101,7 +101,8 @@ class DeadlocksSimulation(CoroutinesSimulation):
             mock.patch.object(deadlock_reports, "logger", SimpleNamespace(warning=self._warned)),
             mock.patch.object(with_statement, "logger"),
             mock.patch.object(locks, "logger"),
-            mock.patch.multiple(long_waits, logger=SimpleNamespace(is_enabled=lambda _: False), _wait=wait, endless={}),
+            mock.patch.multiple(long_waits, _wait=wait, endless={}),
+            mock.patch.object(long_waits.holder_log, "is_wanted", return_value=False),
             mock.patch.object(stacks, "_OURS", (stacks._OURS, processes.__file__, virtual_threads.__file__)),
         ):
             super().run()
