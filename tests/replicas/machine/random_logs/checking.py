@@ -4,6 +4,7 @@
     raises      `Machine.apply` never raises, and its replies can be read
     quarantine  no object breaks without a planted bug, and a planted bug breaks at most one
     restore     every snapshot can be restored, and the twin writes the same snapshot
+    proof       the trial of such a snapshot finds no fault
     twin        the twin gives the same replies, snapshots, audits and counters from then on
     touch       a snapshot that is written while entries are applied holds the state of its first slot
     state       the invariants hold
@@ -29,6 +30,7 @@ from replicas.machine.audit import AuditCursor, AuditDigester
 from replicas.machine.core import Effects, Machine
 from replicas.machine.snapshot import SnapshotWriter
 from replicas.machine.snapshot_records import split_records
+from replicas.machine.snapshot_trial import faults_in
 from replicas.objects.owners import UNUSED_US_MAX
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.replicas.machine.random_logs import invariants, known_defects, reports
@@ -40,7 +42,7 @@ SNAPSHOT_EVERY: Final = 16
 REPORTS_EVERY: Final = 48
 """In slots. Each is a multiple of the one before."""
 
-_ALWAYS_CHECKED: Final = ("raises", "restore")
+_ALWAYS_CHECKED: Final = ("raises", "restore", "proof")
 """The properties that even a log with a known defect has."""
 
 _ALARM_ENTRIES_MAX: Final = 200
@@ -149,6 +151,8 @@ class _Checker:
         if self._states_agree(twin, snapshot, "restore"):
             self._twins.append(twin)
         if machine.applied % REPORTS_EVERY == 0:
+            if faults := faults_in([snapshot]):
+                self._fail("proof: a false alarm", "; ".join(map(str, faults.values())))
             with self.checking("report"):
                 self._report(machine)
                 self._report(twin)
