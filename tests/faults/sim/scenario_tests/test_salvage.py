@@ -50,3 +50,8 @@ def test_entry_that_was_never_chosen_returns_if_the_snapshot_that_replaced_it_is
 @pytest.mark.deep
 def test_identity_file_whose_version_is_damaged_can_be_moved_away_as_advised() -> None:
     assert run_group(2381494112, SALVAGE).kernel.seen["salvage: the identity file had to be moved away"]
+
+
+@pytest.mark.deep
+def test_object_in_its_initial_state_may_be_missing_if_only_a_lost_call_has_kept_it() -> None:
+    run_group(2749021538, SALVAGE)
