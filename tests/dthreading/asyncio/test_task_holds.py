@@ -2,13 +2,24 @@
 """The record of what each task has acquired, and which grant a release means."""
 
 import asyncio
+import itertools
 
 import pytest
 
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.process_records import outliving
 from dthreading.asyncio import task_holds
-from dthreading.asyncio.task_holds import Grants, HoldingTask, TaskGrant, acting_as, new_ticket, releaser, task_token
+from dthreading.asyncio.task_holds import (
+    NO_SESSION,
+    Grants,
+    HoldingTask,
+    TaskGrant,
+    acting_as,
+    new_ticket,
+    releaser,
+    task_token,
+)
+from tests.system.situations.interrupts import Interrupt
 
 OURS, THEIRS, THIRD = -1, -2, -3
 OLD, NEW = 1, 2
@@ -27,6 +38,10 @@ def note(grants, task, session=NEW):
     return grant
 
 
+def give_back(grants, task, session=NO_SESSION):
+    return next(iter(grants.give_back_permits(task, session, 1)), None)
+
+
 async def test_task_token_is_stable_and_differs_between_tasks():
     async def token():
         return task_token()
@@ -42,12 +57,12 @@ def test_task_token_outside_a_task_is_the_threads():
 def test_give_back_takes_own_grants_of_latest_session_first(grants):
     theirs, lost, first, second = note(grants, THEIRS), note(grants, OURS, OLD), note(grants, OURS), note(grants, OURS)
     assert grants.releasable(OURS, 3) == [first, second, lost]
-    assert [grants.give_back(OURS) for _ in range(5)] == [first, second, lost, theirs, None]
+    assert [give_back(grants, OURS) for _ in range(5)] == [first, second, lost, theirs, None]
 
 
 def test_give_back_in_given_session_takes_no_other_grant(grants):
     lost, _ = note(grants, OURS, OLD), note(grants, OURS)
-    assert [grants.give_back(OURS, OLD) for _ in range(2)] == [lost, None]
+    assert [give_back(grants, OURS, OLD) for _ in range(2)] == [lost, None]
     assert (grants.is_held_by(OURS, OLD), grants.is_held_by(OURS, NEW)) == (False, True)
 
 
@@ -75,11 +90,25 @@ def test_forking_thread_releases_no_grant_of_childs_tasks(grants):
     note(grants, OURS)
     grants.leave_to_parent(0)
     of_child = note(grants, THEIRS)
-    assert grants.give_back(thread_token()) is None
-    assert grants.give_back(THIRD) == of_child
+    assert give_back(grants, thread_token()) is None
+    assert give_back(grants, THIRD) == of_child
 
 
 def test_acting_as_applies_to_one_object_during_one_call(grants):
     holder, own, another = HoldingTask(THEIRS, OLD), HoldingTask(task_token()), Grants(outlives_proxies=False)
     assert acting_as(grants, holder, lambda: (releaser(grants), releaser(another))) == (holder, own)
     assert releaser(grants) == own
+
+
+@pytest.mark.parametrize("n", [1, 3])
+def test_interrupted_release_takes_its_own_permits_off_the_record_or_none(grants, n):
+    for step in itertools.count(1):
+        grants.forget_all()
+        grants.note(TaskGrant(OURS, new_ticket(), NEW, permits=3))
+        interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
+        interrupt.call(lambda record: record.give_back_permits(OURS, NEW, n), grants)
+        if interrupt.left > 0:
+            break
+        left = sum(grant.permits for grant in grants.give_back_permits(OURS, NEW, 9))
+        assert left in {3, 3 - n}, str(interrupt)
+    assert step > 1
