@@ -19,7 +19,7 @@ from typing import Any
 import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.settings import config
-from tests.system.situations import interrupts, kept_locks, pauses, second_process
+from tests.system.situations import connected, interrupts, kept_locks, pauses, second_process
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.table import Subject, Use
 from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run, try_use
@@ -99,6 +99,11 @@ def kept(subjects: list[Subject]) -> None:
     """Make each use of a kept object, and interrupt it everywhere but in the client, which has its own such tests."""
     for subject in subjects:
         report(subject, interrupts.check_interrupted(kept_locks.kept(subject), {"acquire", "release", "resize"}))
+
+
+def interrupt_connected(subjects: list[Subject]) -> None:
+    for subject in subjects:
+        report(subject, connected.check_interrupted(subject))
 
 
 def _use_for_parent(objects: Objects, parent: Connection) -> None:

@@ -16,6 +16,7 @@ from dthreading.testing import local
 from tests.system.situations import (
     bound_methods,
     cancellations,
+    connected,
     in_flight,
     interrupts,
     other_holders,
@@ -134,6 +135,7 @@ SITUATIONS = [
     Situation("plain", each_use(trials.check_plain)),
     Situation("interrupt", in_process(lambda subject, _: interrupts.check_interrupted(subject)), why_no_interrupt),
     Situation("interrupt_beside_holder", in_process(interrupt_beside_holder), other_holders.why_no_other_holder),
+    in_child("interrupt_connected", connected.why_not_connected),
     Situation("cancel", each_use(cancellations.check_cancelled), tasks_only),
     Situation("cancel_in_loop", each_use(cancellations.check_cancelled_in_loop), tasks_only),
     Situation("cancel_swallowed", each_use(cancellations.check_cancellation_swallowed), tasks_only),
