@@ -6,20 +6,24 @@ from __future__ import annotations
 import _thread
 import itertools
 from collections import deque
+from typing import Any
 
 import pytest
 
+import dthreading
 from dthreading._client.calls.client import Client
 from dthreading._client.primitives import kept_locks as module
-from dthreading._client.primitives.kept_locks import KeptLock
-from dthreading._client.process.thread_ids import thread_token
-from dthreading._client.proxies.holding import fencing
+from dthreading._client.primitives.kept_locks import Kept, KeptLock, KeptSemaphore
+from dthreading._client.process.thread_ids import new_token, thread_token
+from dthreading._client.proxies.holding import fencing, permits_and_tasks
 from dthreading._client.proxies.holding.holds import Hold, Holds, KeptWaiter
 from dthreading._client.proxies.lifetimes import Pin
+from dthreading._client.proxies.process_records import KeepableRecord
 from dthreading._client.session.calls import Target
 from dthreading._client.session.core import ClientSession
 from dthreading._client.settings.config import Settings
 from dthreading.wire.messages import Lifetime, Opened, Reply, Status
+from tests.system.situations.interrupts import Interrupt
 from tests.tracing import calling_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -27,19 +31,23 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 FENCE, SESSION, THREAD = 7, 3, 1
 
 
-def kept(now: list[float]) -> tuple[KeptLock, Holds]:
+def open_line(cls: type[Kept], record: KeepableRecord, target: Target, now: list[float]) -> Any:
     client = Client(Settings(servers=("nowhere:1",)), threaded=False)
     client._clock = lambda: now[0]
     client._service.session = session = ClientSession(namespace="", label="", ttl_ms=10_000)
     client._service._clock = client._clock
     session.connected(deque(), b"nonce", 0.0)
     session.step(Opened(b"nonce", SESSION, 10_000), 0.0)
-    holds = Holds(outlives_proxies=False)
-    local = KeptLock(client, session, holds, Pin(Target("", "x", "Lock", (), Lifetime.NAMED)))
+    local = cls(client, session, record, Pin(target))
     local.step(0.0)
     session.step(Reply(0, 1, Status.OK, FENCE), 0.0)
     local.release()
-    return local, holds
+    return local
+
+
+def kept(now: list[float]) -> tuple[KeptLock, Holds]:
+    holds = Holds(outlives_proxies=False)
+    return open_line(KeptLock, holds, Target("", "x", "Lock", (), Lifetime.NAMED), now), holds
 
 
 def test_thread_detects_lease_expiry_without_service_thread() -> None:
@@ -79,3 +87,35 @@ def test_holder_is_fenced_before_and_after_recall() -> None:
         local.close()
     holds.forget_all()
     assert fencing._oldest_of_thread() is None
+
+
+def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process is paused beyond its lease just after the thread has joined the line, beside another holder."""
+    monkeypatch.setattr(permits_and_tasks, "is_own", lambda _: True)
+    semaphore = dthreading.Semaphore(2, name="x")
+
+    def acquire_with_pause(step: int) -> Interrupt:
+        now = [0.0]
+        taken = permits_and_tasks.Taken(outlives_proxies=False)
+        line = open_line(KeptSemaphore, taken, semaphore._proxy_target, now)
+        assert line.enter(KeptWaiter(new_token(), _thread.allocate_lock(), 0))
+
+        def enter_and_pause(waiter: KeptWaiter) -> bool:
+            KeptSemaphore.enter(line, waiter)
+            now[0] = 10.0
+            return False
+
+        line.enter = enter_and_pause
+        interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
+        interrupt.call(lambda line: semaphore._acquire_kept(line, thread_token(), 0, True, -1), line)
+        if now[0]:
+            line.close()
+            assert taken.takers(SESSION) == {}, str(interrupt)
+            assert taken.counts() == (0, 1), str(interrupt)
+        return interrupt
+
+    monkeypatch.setattr(dthreading.Semaphore, "_ask_to_acquire", lambda *_: False)
+    for step in itertools.count(1):
+        if acquire_with_pause(step).left > 0:
+            break
+    assert step > 1
