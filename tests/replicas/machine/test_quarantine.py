@@ -97,6 +97,17 @@ def test_deletion_of_an_object_that_broke_while_it_gained_a_holder_leaves_no_hol
     assert not bench.machine.sessions[queue.client.id].holdings
 
 
+def test_deletion_of_a_lock_that_broke_while_it_was_given_back_is_alike_on_a_restored_replica() -> None:
+    bench = loud_bench()
+    lock = bench.open().attach("Lock", "fragile")
+    lock.keep(5)
+    with bug_in(Lock, "_take_back"), pytest.raises(InternalError):
+        lock.give_back(5, 0)
+    restored = LoudBench()
+    restored.machine = Machine.restore([bench.machine.dump()])
+    assert restored.do(Delete("n", "fragile")).replies == bench.do(Delete("n", "fragile")).replies
+
+
 def test_lock_of_a_broken_condition_is_dropped_when_it_is_unused() -> None:
     bench = loud_bench()
     lock, condition, _ = wait_at_condition(bench)
