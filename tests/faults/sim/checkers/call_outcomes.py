@@ -45,6 +45,7 @@ ERRORS = {
     "retry_failed": frozenset({"shutdown"}),
     "join": frozenset({"tasks_lost"}),
     "action_done": frozenset({"runtime", "broken"}),
+    "fail_action": frozenset({"runtime"}),
     "call": frozenset({"class_mismatch", "runtime"}),
     "reset": frozenset({"class_mismatch"}),
     "reset_as": frozenset({"class_mismatch"}),

@@ -185,7 +185,9 @@ class Queries:
                 release = ("release", (rng.choice((1, 1, 2, 3)), *self._taker()))
                 return rng.choice((("acquire", (waits, thread)), release))
             case Barrier():
-                late = rng.choice((("action_done", (waits,)), ("abort", ()), ("reset", ())))
+                is_by_thread = not waits and self._reference.machine_version >= 11
+                report = ("fail_action", (thread,)) if is_by_thread else ("action_done", (waits,))
+                late = rng.choice((report, ("abort", ()), ("reset", ())))
                 return ("wait", (rng.random() < 0.3, thread)) if rng.random() < 0.6 else late
             case SimpleQueue():
                 return rng.choice(self._of_queue(model, thread, waits))

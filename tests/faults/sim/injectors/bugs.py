@@ -20,7 +20,6 @@ from replicas.machine import alarms, call_slots, core, quarantine, session_comma
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
-from replicas.objects.kinds.lock import Ownable
 
 __all__ = ["FRAGILE", "Bug", "Bugs"]
 
@@ -123,20 +122,8 @@ class Bugs:
     def _pass(self, point: str) -> None:
         if self._doomed is not None:
             self._doomed.points_left -= 1
-            if self._doomed.points_left < 0 and not _is_between_holders(self._doomed.obj):
+            if self._doomed.points_left < 0:
                 raise Bug(self._doomed.obj.name, self._doomed.method, point)
-
-
-def _is_between_holders(obj: Replicated) -> bool:
-    """Whether the object is halfway through a change of its holders, in a state that a snapshot cannot restore.
-
-    If it broke now and were deleted, an audit could stop a replica that has loaded a snapshot. A cure would change the
-    effect of a deletion, and so needs a new machine version.
-    """
-    if isinstance(obj, Ownable) and obj.owner is not None and not obj.count and not obj.kept:
-        return True
-    listed = {session.id for session in obj.machine.sessions.values() if obj.number in session.holdings}
-    return not listed.issubset(obj.holders())
 
 
 def _wrapped(name: str, wrapper: Callable[..., object]) -> AbstractContextManager[object]:

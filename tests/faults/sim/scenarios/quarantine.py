@@ -54,8 +54,6 @@ CURE_CHANCE: Final = 0.3
 """How likely a thread deletes a broken object. Otherwise it stays for later calls and snapshots."""
 ATTEMPTS_MAX: Final = 20
 """How often a thread may find an object broken or deleted after the last bug: other threads delete objects too."""
-PINNED_BY: Final = {f"{FRAGILE}guard": f"{FRAGILE}condition"}
-"""A broken Condition never unpins its lock. That lock goes on working, but stays in the state while it is unused."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -257,7 +255,7 @@ class QuarantineMonitor(TwinMonitor):
         with mock.patch.object(self.bugs, "last_slot", 0):
             cured = Bench(Machine.restore([snapshot]))
             for obj in machine.registry.objects.values():
-                if obj.fault is not None or PINNED_BY.get(obj.name) in self.broken:
+                if obj.fault is not None:
                     cured.do(log_commands.Delete(obj.namespace, obj.name))
             check_no_lost_wake_up(cured.machine)
             super()._check_state(Machine.restore([cured.machine.dump()]))

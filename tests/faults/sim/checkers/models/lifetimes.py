@@ -201,6 +201,8 @@ class Lifetimes:
         for model in self._objects(key):
             self._reference.touched.add(model.key)
             if self.run.get(model) == key:
+                if self._reference.machine_version >= 11 and (model.attached or any(model.lines)):
+                    self._reference.evict(model)
                 self._reference.drop(model, is_loss=True)
             else:
                 self.kept[model].discard(key)
