@@ -13,6 +13,8 @@ import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.session.calls import ACQUIRE, Target
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
+from dthreading.wire.versions import ACTING_THREADS_SINCE
+from replicas.objects.machine_limits import Limits
 from tests.tracing import interrupted_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
@@ -314,7 +316,7 @@ def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, unt
     interrupts = []
 
     def ask(self, operation, *arguments, **more):
-        if operation == "action_done" and arguments[0] == (False,) and len(interrupts) < 3 * again:
+        if operation == "fail_action" and len(interrupts) < 3 * again:
             interrupts.append(True)
             raise KeyboardInterrupt
         return asked(self, operation, *arguments, **more)
@@ -334,8 +336,19 @@ def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, unt
     assert step > 10, "too few lines were interrupted"
 
 
-def test_barrier_that_another_thread_breaks_during_the_action_raises_broken_barrier_error(background):
-    """A thread that was interrupted at the end of the previous round reports a failure, and the group takes it."""
+def test_barrier_ignores_a_failure_that_another_thread_reports_during_the_action(background):
+    """That thread was interrupted at the end of the previous round."""
+
+    def action():
+        background(barrier._fail_action, runtime.client().session).result()
+
+    barrier = dthreading.Barrier(1, action, name="acting")
+    assert barrier.wait() == 0
+    assert not barrier.broken
+
+
+def test_barrier_of_an_older_group_takes_another_threads_failure_and_raises_broken_barrier_error(group, background):
+    group.machine.set_limits(Limits(machine_version=ACTING_THREADS_SINCE - 1).to_settings())
 
     def action():
         background(barrier._fail_action, runtime.client().session).result()
