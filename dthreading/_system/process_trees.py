@@ -6,11 +6,8 @@ own, and a *daemon* leaves the session. `tests/system/processes/test_process_tre
 them. As for `os.kill`, a negative pid stands for a group. Windows has job objects instead, and finds nothing here.
 """
 
-from __future__ import annotations
-
 import os
 import signal
-import sys
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -21,8 +18,8 @@ from dthreading._system.os_calls import getpid, monotonic
 from dthreading._system.platforms import IS_LINUX, IS_POSIX
 
 __all__ = [
-    "Orphans", "descendants", "group_of", "groups_in", "kill_session", "process_tree", "session_of", "signal_all",
-    "signal_group", "stop_tree",
+    "become_subreaper", "descendants", "group_of", "groups_in", "kill_session", "own_children", "process_tree",
+    "session_of", "signal_all", "signal_group", "stop_tree",
 ]  # fmt: skip
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -52,17 +49,15 @@ def descendants(parent: int, unrelated: Collection[int] = ()) -> Iterator[int]:
                 yield from descendants(child, unrelated)
 
 
-class Orphans:
-    """On Linux, makes this process the parent of the descendants that it starts from now on, if they become orphans."""
+def become_subreaper() -> None:
+    """On Linux, makes this process, instead of init, the parent of its descendants that become orphans."""
+    _call_libc("prctl", _PR_SET_CHILD_SUBREAPER, 1)
 
-    def __init__(self) -> None:
-        self._unrelated = {str(child) for child in _own_children()}
-        _call_libc("prctl", _PR_SET_CHILD_SUBREAPER, 1)
 
-    def running(self) -> list[int]:
-        """The pids of our new children, which include those orphans, except for daemons."""
-        pids = [child.pid for child in _own_children() if str(child) not in self._unrelated]
-        return [pid for pid in pids if session_of(pid) == session_of(getpid())]
+def own_children() -> list[processes.Process]:
+    """On Linux, the children of this process. Elsewhere it adopts no orphans, so they are not worth listing."""
+    found = map(processes.find, _visible_pids() if IS_LINUX else [])
+    return [process for process in found if process and process.parent == getpid()]
 
 
 def group_of(pid: int) -> int | None:
@@ -132,11 +127,6 @@ def _visible_pids() -> list[int]:
     return processes.pids() if IS_POSIX and processes.find(getpid()) else []
 
 
-def _own_children() -> list[processes.Process]:
-    found = map(processes.find, _visible_pids()) if IS_LINUX else []
-    return [process for process in found if process and process.parent == getpid()]
-
-
 def _is_for_main_thread(pid: int, number: int) -> bool:
     """Whether this is SIGTERM for a process with a handler, whose main thread is alive and does not block it."""
     if number != signal.SIGTERM or not processes.is_our_proc():
@@ -152,7 +142,7 @@ def _is_for_main_thread(pid: int, number: int) -> bool:
 
 def _call_libc(name: str, *arguments: int) -> bool:
     """Calls a function of Linux that Python lacks, and returns whether it has succeeded."""
-    if sys.platform == "linux":
+    if IS_LINUX:
         with suppress(ImportError, OSError, AttributeError):  # ctypes or the function may be missing
             import ctypes  # noqa: PLC0415
 

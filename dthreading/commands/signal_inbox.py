@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Collects the signals that `dthreading lock` is to forward, and on Linux tells the terminal's from the others."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -86,11 +86,9 @@ else:
 def ids_in_own_session() -> set[int]:
     """The ids of the processes and groups in this runner's session. A group may outlive all its present members."""
     try:
-        last_pid = Path("/proc/sys/kernel/ns_last_pid").read_bytes()
+        groups = _own_groups_at(Path("/proc/sys/kernel/ns_last_pid").read_bytes())
     except OSError:
         groups = groups_in(getpid())
-    else:
-        groups = _own_groups_at(last_pid)
     return {*groups.keys(), *groups.values()}
 
 
