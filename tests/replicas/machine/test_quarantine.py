@@ -13,6 +13,7 @@ from dthreading.errors import InternalError
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions
 from dthreading.wire.versions import BLAME_SINCE, EMBEDDED_VERSION
+from replicas.machine.audit import AuditCursor, AuditDigester
 from replicas.machine.core import Machine
 from replicas.machine.faults import UnwritableObject
 from replicas.machine.log_commands import Delete
@@ -157,6 +158,25 @@ def test_bug_in_one_object_of_a_transaction_spares_the_one_that_was_called(metho
         data.transact(transactions.pack_numbers([data.number, queue.number]), steps, b"", True, 1)
     assert broken_names(bench) == {"fragile"}
     assert bench.object("data").summary()["entries"] == entries
+
+
+def audit_of(machine: Machine) -> bytes:
+    digester = AuditDigester(machine, AuditCursor().next(machine))
+    assert digester.step(1_000_000)
+    return digester.parts
+
+
+@pytest.mark.parametrize("method", ["dump_rows", "load_row", "restored"])
+def test_broken_object_whose_rows_are_unusable_leaves_the_state_restorable(method: str) -> None:
+    bench = loud_bench()
+    client = bench.open()
+    client.attach("Queue", "fragile", 0, False).put(True, b"item")
+    client.attach("Event", "other").set()
+    bench.mark_broken("fragile")
+    with bug_in(Queue, method):
+        restored = Machine.restore([bench.machine.dump()])
+    assert audit_of(restored) == audit_of(bench.machine)
+    assert (restored.registry.broken, len(restored.registry.objects)) == (bench.machine.registry.broken, 2)
 
 
 def test_bug_in_dump_fails_the_snapshot_and_not_the_entry_that_saves_the_object() -> None:

@@ -19,6 +19,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 
@@ -29,7 +30,7 @@ from replicas.machine import lifetimes, log_commands
 from replicas.machine.audit import AuditCursor, AuditDigester
 from replicas.machine.core import Effects, Machine
 from replicas.machine.snapshot import SnapshotWriter
-from replicas.machine.snapshot_records import split_records
+from replicas.machine.snapshot_records import ObjectRecord, RecordType, split_records
 from replicas.machine.snapshot_trial import faults_in
 from replicas.objects.owners import UNUSED_US_MAX
 from replicas.paxos.values import Ballot, Entry, EntryKind
@@ -142,8 +143,9 @@ class _Checker:
 
     def _check_snapshots(self) -> None:
         machine = self._machine
-        if self._slow_snapshot is not None:
-            self._finish_slow_snapshot(*self._slow_snapshot)
+        slow_snapshot, self._slow_snapshot = self._slow_snapshot, None
+        if slow_snapshot is not None:
+            self._finish_slow_snapshot(*slow_snapshot)
         snapshot = machine.dump()
         self._slow_snapshot = machine.snapshot(), snapshot
         self._twins = [twin for twin in self._twins[:1] if self._states_agree(twin, snapshot, "twin")]
@@ -173,7 +175,7 @@ class _Checker:
     def _states_agree(self, twin: Machine, snapshot: bytes, rule: str) -> bool:
         if not self._compare(rule, snapshot, twin.dump()):
             return False
-        if _audit_of(twin) != _audit_of(self._machine):
+        if not self._has_known_defect and _audit_of(twin) != _audit_of(self._machine):
             self._fail("twin: another audit")
         # The counters are not replicated, and those of a broken object may have been left halfway.
         if not self._has_had_bug and _counters_of(twin) != _counters_of(self._machine):
@@ -182,12 +184,12 @@ class _Checker:
 
     def _compare(self, rule: str, expected: bytes, snapshot: bytes) -> bool:
         """Returns whether the snapshots are equal, and otherwise records the first record that differs."""
-        if snapshot == expected:
-            return True
-        pairs = zip(split_records([expected]), split_records([snapshot]), strict=False)
-        one, other = next((one, other) for one, other in pairs if one != other)
-        self._fail(f"{rule}: another snapshot", f"{unpack_state(one)}\n{unpack_state(other)}")
-        return False
+        if snapshot != expected:
+            for one, other in zip_longest(_replicated_records(expected), _replicated_records(snapshot)):
+                if one != other:
+                    self._fail(f"{rule}: another snapshot", f"{one}\n{other}")
+                    return False
+        return True
 
     def wind_down(self) -> None:
         """Ends all sessions and runs, and then deletes all objects. Nothing may be left."""
@@ -211,6 +213,16 @@ class _Checker:
             self._log_command(log_commands.Delete(namespace, name))
         for leftover in invariants.leftovers_without_objects(machine):
             self._fail(f"leak: `{leftover}` after the last deletion")
+
+
+def _replicated_records(snapshot: bytes) -> Iterator[str]:
+    """Yields all records but the rows of broken objects, as texts, in which True differs from 1."""
+    is_broken = False
+    for record in map(unpack_state, split_records([snapshot])):
+        if record[0] == RecordType.OBJECT:
+            is_broken = record[1 + ObjectRecord._fields.index("fault")] is not None
+        if not (is_broken and record[0] == RecordType.ROW):
+            yield repr(record)
 
 
 def _audit_of(machine: Machine) -> bytes:
