@@ -23,6 +23,7 @@ __all__ = [
     "UnwritableObject",
     "blaming",
     "describe_error",
+    "ignoring_bugs",
     "is_bug",
 ]
 
@@ -43,6 +44,16 @@ def is_bug(error: BaseException) -> bool:
     of_host = MemoryError | OSError
     of_installation = ImportError | SyntaxError | SystemError
     return isinstance(error, Exception) and not isinstance(error, of_host | of_installation | NewerFormat)
+
+
+@contextmanager
+def ignoring_bugs() -> Iterator[None]:
+    """Ends its block at a bug, and lets other errors pass. It is only for objects that are in quarantine already."""
+    try:
+        yield
+    except Exception as error:
+        if not is_bug(error):
+            raise
 
 
 def describe_error(error: BaseException) -> str:

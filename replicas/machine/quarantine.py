@@ -6,6 +6,9 @@ Instead the object is put in *quarantine*: its waiters and all later calls are r
 
 `quarantine` refuses the waiters at once, and is for an operation or a hook that has been left by its exception.
 `contain` leaves that to `settle` at the end of the entry, and is for code that goes on afterwards.
+
+A broken object may be left halfway through a change, and that must not keep the whole state from being saved or loaded.
+So snapshots keep as many of its rows as they can, for an operator to look at, and audits do not compare those.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import TypeAlias
 
+from replicas.machine.faults import ignoring_bugs
 from replicas.machine.sessions import CallRecord, Session
 from replicas.machine.snapshot_records import FORMAT, NO_OBJECT, ObjectRecord, RecordType, StateRecord
 from replicas.machine.state import MachineState
@@ -117,8 +118,8 @@ def _call_slot_record(index: int, call_slot: CallRecord, is_alive: Callable[[Rep
     return (RecordType.CALL_SLOT, index, call_slot.number, reply, subject, operation)
 
 
-def image_of_object(obj: Replicated) -> Image:
-    """An object's records."""
+def image_of_object(obj: Replicated, *, has_rows: bool = True) -> Image:
+    """An object's records. Of a broken object's rows it has those that can still be read: see `quarantine`."""
     fault = None if obj.fault is None else obj.fault.value
     fields = ObjectRecord(
         obj.number, obj.namespace, obj.name, obj.kind, obj.arguments, obj.lifetime, obj.attached, fault, obj.dump()
@@ -135,5 +136,19 @@ def image_of_object(obj: Replicated) -> Image:
     due_us = obj.machine.clock.alarms.due.get(obj.number)
     if due_us is not None:
         records.append((RecordType.ALARM, obj.number, due_us))
-    rows = obj.dump_rows()
+    rows: Iterable[object] = ()
+    if has_rows:
+        rows = obj.dump_rows() if obj.fault is None else _readable_rows(obj)
     return chain(records, ((RecordType.ROW, row) for row in rows))
+
+
+def _readable_rows(broken: Replicated) -> Iterator[object]:
+    rows: Iterable[object] = ()
+    with ignoring_bugs():
+        rows = broken.dump_rows()  # at once, since that takes the copy
+    return _until_bug(rows)
+
+
+def _until_bug(rows: Iterable[object]) -> Iterator[object]:
+    with ignoring_bugs():
+        yield from rows
