@@ -76,3 +76,16 @@ def test_unnamed_queue_keeps_redeliver_until_its_tasks_are_done() -> None:
     assert edited.qsize() == 0
     assert bench.object("x").contents.options.redeliver
     assert not bench.object("x").stored
+
+
+def test_failed_items_of_a_private_queue_end_with_it_although_it_has_lost_max_deliveries() -> None:
+    bench = bench_of(MACHINE_VERSION)
+    client = bench.open()
+    queue = attach(client, handles.EDITS, "Queue", 0, False, 1, lifetime=Lifetime.PRIVATE)
+    queue.put(True, b"item")
+    queue.get_many(True, 1, 1, 11)
+    queue.end_block(11, 0, False)
+    attach(client, handles.EDITS, "Queue", 0, False, lifetime=Lifetime.PRIVATE)
+    assert bench.object("x.failed")
+    client.close()
+    assert not bench.machine.registry.objects
