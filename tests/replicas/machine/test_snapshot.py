@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Exporting, restoring and refusing snapshots. test_core_random_logs.py checks that they preserve the state."""
+"""Exporting, restoring and refusing snapshots. random_logs/ checks that they preserve the state."""
 
 from __future__ import annotations
 

@@ -67,8 +67,8 @@ class Replay:
 
 
 @contextlib.contextmanager
-def start_replayer(tree: Path) -> Generator[subprocess.Popen[bytes]]:
-    command, pipe = [sys.executable, Path(__file__).with_name("replayer.py"), str(EMBEDDED_VERSION)], subprocess.PIPE
+def start_replayer(tree: Path, version: int = EMBEDDED_VERSION) -> Generator[subprocess.Popen[bytes]]:
+    command, pipe = [sys.executable, Path(__file__).with_name("replayer.py"), str(version)], subprocess.PIPE
     with subprocess.Popen(command, env=revisions.environment(tree), stdin=pipe, stdout=pipe) as process:
         try:
             yield process
@@ -82,7 +82,7 @@ def until_upgrade(log: list[Entry]) -> list[Entry]:
 
 
 def is_upgrade(entry: Entry) -> bool:
-    if entry.kind is not EntryKind.CONFIGURATION:
+    if entry.kind != EntryKind.CONFIGURATION:
         return False
     return Limits.from_settings(decode_configuration(entry.value).settings).machine_version > EMBEDDED_VERSION
 

@@ -32,6 +32,7 @@ from replicas.machine.core import Effects, Machine
 from replicas.machine.snapshot import SnapshotWriter
 from replicas.machine.snapshot_records import ObjectRecord, RecordType, split_records
 from replicas.machine.snapshot_trial import faults_in
+from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.owners import UNUSED_US_MAX
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.replicas.machine.random_logs import invariants, known_defects, reports
@@ -104,19 +105,20 @@ class _Checker:
         self._has_known_defect |= known_defects.has_met_defect(machine, effects, options)
         for _, message in effects.replies:
             decode(encode(message))
-        self._check_faults(effects, newly_broken=len(machine.registry.broken - broken))
+        self._check_faults(command, effects, newly_broken=len(machine.registry.broken - broken))
         self._twins = [twin for twin in self._twins if self._replies_agree(twin, entry, effects)]
         if entry.slot % INVARIANTS_EVERY == 0:
             self._check_state(has_snapshot=entry.slot % SNAPSHOT_EVERY == 0)
 
-    def _check_faults(self, effects: Effects, newly_broken: int) -> None:
-        for error in effects.faults:
-            if isinstance(error, PlantedBug):
-                self._has_had_bug = True
-                self._twins.clear()  # a twin may call other functions, and so would have the bug elsewhere
-                if newly_broken > 1:
-                    self._fail_with("quarantine of several objects", error)
-        if not any(isinstance(error, PlantedBug) for error in effects.faults):
+    def _check_faults(self, command: object, effects: Effects, newly_broken: int) -> None:
+        planted = [error for error in effects.faults if isinstance(error, PlantedBug)]
+        if planted:
+            self._has_had_bug = True
+            self._twins.clear()  # a twin may call other functions, and so would have the bug elsewhere
+            if newly_broken > 1:
+                self._fail_with("quarantine of several objects", planted[0])
+        elif newly_broken or not (isinstance(command, messages.Attach) and command.kind == UserObject.kind):
+            # The exception is for a class's version of a wrong type, which only refuses its own handle.
             for error in effects.faults:
                 self._fail_with("quarantine", error)
 

@@ -83,11 +83,10 @@ def draw(seed: int, *, length: int = LENGTH, has_bugs: bool = False, has_real_th
     machine = Machine(log.configuration)
     with log.thresholds():
         for drawn in Drawer(random, machine).commands():
-            if not isinstance(drawn, _Encoded):
-                drawn = _Encoded(EntryKind.COMMAND, log_commands.codec.encode(drawn))  # noqa: PLW2901
-            entry = Entry(machine.applied + 1, Ballot(1, 1), drawn.kind, drawn.value)
+            entry = Entry(machine.applied + 1, Ballot(1, 1), *_encoded(drawn))
             log.entries.append(entry)
-            if has_bugs and random.random() < BUG_CHANCE:
+            # `Adopt` loads a snapshot, and a bug in that is a matter for recovery.
+            if has_bugs and random.random() < BUG_CHANCE and not isinstance(drawn, log_commands.Adopt):
                 log.bugs[entry.slot] = random.choice([1, 1, 2, 3, 4, 5, 6, 8, 10, 13, 17, 22, 30])
             try:
                 log.apply(machine, entry)
@@ -96,6 +95,10 @@ def draw(seed: int, *, length: int = LENGTH, has_bugs: bool = False, has_real_th
             if len(log.entries) == length:
                 break
     return log
+
+
+def _encoded(drawn: Any) -> _Encoded:
+    return drawn if isinstance(drawn, _Encoded) else _Encoded(EntryKind.COMMAND, log_commands.codec.encode(drawn))
 
 
 def time_after(machine: Machine, passed_us: int, *, is_leaders: bool = True, is_brief: bool = False) -> Any:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dthreading.wire import messages
 from dthreading.wire.kinds.item_refs import is_item_ref
+from dthreading.wire.kinds.queue_options import QueueOptions
 from dthreading.wire.versions import BLAME_SINCE, CLEAN_DROPS_SINCE, LARGE_ITEMS_SINCE, STRICT_DELIVERIES_SINCE
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
@@ -45,17 +46,28 @@ def _queues(machine: Machine) -> list[Queue]:
     return [obj for obj in machine.registry.numbers.values() if isinstance(obj, Queue)]
 
 
-def options_in_use(machine: Machine) -> dict[Queue, bool]:
-    """The option `redeliver` of each queue that has deliveries, if this version may change it."""
+def options_in_use(machine: Machine) -> dict[Queue, QueueOptions]:
+    """The options of each queue that has deliveries or failed items, if this version may go wrong when they change."""
     if machine.limits.machine_version >= STRICT_DELIVERIES_SINCE:
         return {}
-    return {queue: queue.contents.options.redeliver for queue in _queues(machine) if queue.contents.deliveries.takers}
+    return {queue: queue.contents.options for queue in _queues(machine) if _has_items_elsewhere(queue)}
 
 
-def has_met_defect(machine: Machine, effects: Effects, former_options: dict[Queue, bool]) -> bool:
+def _has_items_elsewhere(queue: Queue) -> bool:
+    return bool(queue.contents.deliveries.takers) or queue.failed.find() is not None
+
+
+def _has_changed_too_early(queue: Queue, former: QueueOptions) -> bool:
+    """The bytes of deliveries are then miscounted, or a private queue's failed items are never dropped."""
+    options = queue.contents.options
+    has_lost_limit = bool(former.max_deliveries) and not options.max_deliveries
+    return options.redeliver != former.redeliver or (has_lost_limit and queue.lifetime == messages.Lifetime.PRIVATE)
+
+
+def has_met_defect(machine: Machine, effects: Effects, former_options: dict[Queue, QueueOptions]) -> bool:
     """Whether the last entry has gone wrong. `former_options` is the result of `options_in_use` before it."""
     version = machine.limits.machine_version
-    if any(queue.contents.options.redeliver != redeliver for queue, redeliver in former_options.items()):
+    if any(_has_changed_too_early(queue, former) for queue, former in former_options.items()):
         return True
     if version < BLAME_SINCE and any(isinstance(fault, PlantedBug) for fault in effects.faults):
         return True
