@@ -17,7 +17,6 @@ rows of a large object are together is not found.
 from __future__ import annotations
 
 import gc
-import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
@@ -117,7 +116,7 @@ class _Trial(LenientLoader):
                 self._awaited.add(number)
             case RecordType.CALL_SLOT, index, call, (status, _), number, operation:
                 assert self._session is not None
-                without_value = RecordType.CALL_SLOT, index, call, (status, None), number, sys.intern(operation)
+                without_value = RecordType.CALL_SLOT, index, call, (status, None), number, operation
                 self._answered[number].append((self._session, without_value))
             case RecordType.OWNER, key, *_:
                 self.load_record(record)
