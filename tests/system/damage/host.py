@@ -94,6 +94,10 @@ class Host:
             "DTHREADING_NAMESPACE": "damage",
             "DTHREADING_KEEP_LOCKS": "0",
         }
+        self.prefix = OBEYING_MODES
+        """The words before each command."""
+        self.python = sys.executable
+        """The interpreter of its replicas."""
         self.fence = 0
         """The last that was granted before the fault."""
         self._servers: list[Server] = []
@@ -109,7 +113,7 @@ class Host:
     def run(self, *command: object, servers: str = "", told: str = "") -> Result:
         environment = self.environment | ({"DTHREADING_SERVERS": servers} if servers else {})
         result = subprocess.run(
-            [*OBEYING_MODES, *map(str, command)],
+            [*self.prefix, *map(str, command)],
             cwd=self.home, env=environment, input=told, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
             timeout=PATIENCE_S, check=False,
         )  # fmt: skip
@@ -118,7 +122,7 @@ class Host:
     def serve(self, *options: object, program: str = "replicas.cli") -> Server:
         log = self.home / f"server-{len(self._servers)}.log"
         with log.open("w") as errors:
-            command = [*OBEYING_MODES, sys.executable, "-m", program, *map(str, options)]
+            command = [*self.prefix, self.python, "-m", program, *map(str, options)]
             process = subprocess.Popen(command, cwd=ROOT, env=self.environment, stdout=subprocess.PIPE, stderr=errors)
         self._servers.append(Server(process, log))
         return self._servers[-1]
