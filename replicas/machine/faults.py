@@ -18,7 +18,7 @@ __all__ = [
     "Fault",
     "Faults",
     "NewerFormat",
-    "ObjectName",
+    "ObjectIdentity",
     "UnusableState",
     "UnwritableObject",
     "blaming",
@@ -72,15 +72,13 @@ def blaming(failure: str, *, unless: tuple[type[Exception], ...] = ()) -> Iterat
     """
     try:
         yield
-    except (UnusableState, *unless):
-        raise
     except Exception as error:
-        if not is_bug(error):
+        if not is_bug(error) or isinstance(error, (UnusableState, *unless)):
             raise
         raise UnusableState(f"{failure} ({describe_error(error)})") from error
 
 
-class ObjectName(NamedTuple):
+class ObjectIdentity(NamedTuple):
     """How an operator knows an object."""
 
     namespace: str
@@ -88,7 +86,7 @@ class ObjectName(NamedTuple):
     kind: str
 
     @classmethod
-    def of(cls, obj: Replicated) -> ObjectName:
+    def of(cls, obj: Replicated) -> ObjectIdentity:
         """The name that `obj` has now."""
         return cls(obj.namespace, obj.name, obj.kind)
 
@@ -99,7 +97,7 @@ class ObjectName(NamedTuple):
 class Fault(NamedTuple):
     """What a bug has struck, and its error."""
 
-    subject: ObjectName | str
+    subject: ObjectIdentity | str
     """An object, or the description of a record or an entry."""
     error: str
     """See `describe_error`. The exception is not kept, since its frames would keep a whole state alive."""

@@ -19,7 +19,7 @@ import msgpack
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import unpack_state
 from replicas.machine.core import Machine
-from replicas.machine.faults import Fault, Faults, ObjectName, describe_error, is_bug
+from replicas.machine.faults import Fault, Faults, ObjectIdentity, describe_error, is_bug
 from replicas.machine.orphans import may_be_in_no_queue
 from replicas.machine.sessions import Session, error_reply
 from replicas.machine.snapshot_loader import OF_OBJECT, Loader
@@ -104,7 +104,7 @@ class LenientLoader(Loader):
     def _end_object(self) -> None:
         """For subclasses: called before each object's first record, and after the last record of all."""
 
-    def _blame(self, error: Exception, subject: ObjectName | str, number: int | None = None) -> None:
+    def _blame(self, error: Exception, subject: ObjectIdentity | str, number: int | None = None) -> None:
         """Records the fault of the object with that number, or of a record. Raises `error` if it is no bug."""
         if not is_bug(error):
             raise error
@@ -151,7 +151,7 @@ class LenientLoader(Loader):
     def _blame_record(self, error: Exception, record: tuple[Any, ...]) -> None:
         if record[0] in _LOST_WITH_OBJECT:
             _, number, namespace, name, kind = self._head[:_NAMING_FIELDS]
-            self._blame(error, ObjectName(namespace, name, kind), number)
+            self._blame(error, ObjectIdentity(namespace, name, kind), number)
         elif record[0] == RecordType.CLASS and record[1:]:
             self._blame(error, f"the source of a class in namespace {record[1]!r}")
         else:
@@ -187,11 +187,11 @@ class LenientLoader(Loader):
         queued = []
         for call in self._queued:
             if call.queue_index >= len(call.obj.queues):
-                self._blame(IndexError("it has no such wait queue"), ObjectName.of(call.obj), call.obj.number)
+                self._blame(IndexError("it has no such wait queue"), ObjectIdentity.of(call.obj), call.obj.number)
             if call.obj.number not in self._faults and (call.session, call.call_slot) in self._waiters:
                 queued.append(call)
             elif is_whole and call.session not in self._state.sessions:
-                self._blame(LookupError("it has no session"), f"a call that waits for {ObjectName.of(call.obj)}")
+                self._blame(LookupError("it has no session"), f"a call that waits for {ObjectIdentity.of(call.obj)}")
         self._queued = queued
         places = {(call.session, call.call_slot) for call in queued}
         for session_id, index in sorted(self._waiters.keys() - places):
@@ -216,7 +216,7 @@ class LenientLoader(Loader):
             if obj.number not in self._faults:
                 super()._finish_object(obj)
         except Exception as error:  # noqa: BLE001 - `_blame` raises what is no bug
-            self._blame(error, ObjectName.of(obj), obj.number)
+            self._blame(error, ObjectIdentity.of(obj), obj.number)
 
 
 def _decodable_beginning(body: bytes) -> tuple[Any, ...]:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dthreading.wire.codec import pack_state, unpack_state
-from replicas.machine.faults import Fault, Faults, ObjectName, UnwritableObject, blaming, describe_error, is_bug
+from replicas.machine.faults import Fault, Faults, ObjectIdentity, UnwritableObject, blaming, describe_error, is_bug
 from replicas.machine.sessions import Session
 from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_owners, image_of_session
 from replicas.machine.snapshot_records import RecordType, length_prefix, split_records, weight
@@ -140,7 +140,7 @@ def _raising(error: Exception) -> Image:
 
 
 def _fault_of(obj: Replicated, error: Exception) -> Fault:
-    return Fault(ObjectName.of(obj), describe_error(error))
+    return Fault(ObjectIdentity.of(obj), describe_error(error))
 
 
 def snapshot_parts(state: MachineState, omitted: Iterable[int] = ()) -> Iterator[bytes]:

@@ -22,11 +22,11 @@ from dthreading.wire.kinds.deletions import deletion_in
 from dthreading.wire.messages import Attach, Call, Close, Open
 from dthreading.wire.versions import DELETE_ONCE_SINCE
 from replicas.classes.worker_messages import CallOutcome, leaver_of
-from replicas.daemon.disk.usable_state import describe_loss, without_sessions
+from replicas.daemon.disk.usable_state import describe_loss, describe_quarantine, without_sessions
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.effects import Effects
-from replicas.machine.faults import Fault, Faults, ObjectName, blaming, describe_error, is_bug
+from replicas.machine.faults import Fault, Faults, ObjectIdentity, blaming, describe_error, is_bug
 from replicas.machine.lenient_loader import restore_leniently
 from replicas.machine.logged_objects import LoggedObjects, calls_of, commands_in
 from replicas.machine.lost_objects import LostObjects
@@ -88,6 +88,7 @@ def replay_leniently(stored: StoredState) -> Replayed:
         _describe_kept(replay, machine),
         *describe_loss(faults),
         *_describe_consequences(replay, machine, attempts.entry_faults.keys()),
+        *describe_quarantine(machine),
         f"ended: {_counted(session_count, 'session', 'sessions')}; whatever was held is free",
     ]
     return Replayed(machine, last_slot, report, is_whole=not faults and not replay.gaps)
@@ -314,12 +315,12 @@ def _describe_entry(entry: Entry, machine: Machine) -> str:
     session = machine.sessions.get(getattr(command, "session", 0))
     action = type(command).__name__
     if isinstance(command, Attach):
-        action += f" of {ObjectName(command.namespace, command.name, command.kind)}"
+        action += f" of {ObjectIdentity(command.namespace, command.name, command.kind)}"
     elif isinstance(command, Call) and session is not None:
-        names = [str(ObjectName.of(obj)) for obj in objects_of(session, command)]
+        names = [str(ObjectIdentity.of(obj)) for obj in objects_of(session, command)]
         action = f"the call {command.operation!r} of {' and '.join(dict.fromkeys(names)) or 'no object'}"
     elif isinstance(command, log_commands.Ran) and (obj := machine.registry.numbers.get(command.object)):
-        action = f"calls of {ObjectName.of(obj)}"
+        action = f"calls of {ObjectIdentity.of(obj)}"
     if session is not None:
         action += f", for the program {session.label!r}"
     return f"{subject}: {action}"

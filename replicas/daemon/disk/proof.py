@@ -21,7 +21,7 @@ from typing import IO, Final
 from dthreading.wire.admin.status import ProofResult, ShownFault
 from replicas import __version__
 from replicas.daemon.process.memory_limit import MB, killing_limit_mb, used_mb
-from replicas.machine.faults import Fault, ObjectName
+from replicas.machine.faults import Fault, ObjectIdentity
 
 __all__ = ["ANSWER_MARK", "CHILD_MB_MAX", "PART_BYTES", "Proof", "no_verdict", "shown_fault"]
 
@@ -52,7 +52,7 @@ def no_verdict(reason: str) -> ProofResult:
 def shown_fault(fault: Fault, *, is_unwritable: bool = False) -> ShownFault:
     """The fault as operators get it."""
     shown: ShownFault = {"text": str(fault), "is_unwritable": is_unwritable}
-    if isinstance(fault.subject, ObjectName):
+    if isinstance(fault.subject, ObjectIdentity):
         shown["namespace"], shown["name"] = fault.subject.namespace, fault.subject.name
     return shown
 

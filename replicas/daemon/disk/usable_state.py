@@ -12,14 +12,15 @@ import gc
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from dthreading._system.control_characters import escape_controls
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine.core import Machine
-from replicas.machine.faults import Fault, Faults, ObjectName, UnusableState, blaming, describe_error
+from replicas.machine.faults import Fault, Faults, ObjectIdentity, UnusableState, blaming, describe_error
 from replicas.machine.lenient_loader import restore_leniently
 from replicas.machine.snapshot import snapshot_parts, unwritable_objects
 from replicas.machine.snapshot_trial import faults_in
 
-__all__ = ["describe_loss", "require_loadable", "without_sessions"]
+__all__ = ["describe_loss", "describe_quarantine", "require_loadable", "without_sessions"]
 
 
 def require_loadable(machine: Machine) -> None:
@@ -61,6 +62,13 @@ def describe_loss(faults: Iterable[Fault]) -> list[str]:
     return [f"lost to a bug in dthreading: {fault}" for fault in by_subject.values()]
 
 
+def describe_quarantine(machine: Machine) -> list[str]:
+    """A line about the objects that are kept but refuse all calls, if any. Ending a session may have broken them."""
+    broken = [obj for obj in machine.registry.objects.values() if obj.fault is not None]
+    names = ", ".join(f"{obj.kind} {escape_controls(obj.name)}" for obj in broken)
+    return [f"quarantined objects: {names}"] if broken else []
+
+
 def _is_loadable(machine: Machine) -> bool:
     try:
         require_loadable(machine)
@@ -86,7 +94,7 @@ def _end_sessions_leniently(machine: Machine, error: str) -> tuple[Machine, list
 
     def attempt(omitted: list[int]) -> tuple[Machine, list[Fault]]:
         objects = machine.registry.numbers
-        faults: Faults = {number: Fault(ObjectName.of(objects[number]), error) for number in omitted}
+        faults: Faults = {number: Fault(ObjectIdentity.of(objects[number]), error) for number in omitted}
         gc.collect()  # the copy of the last attempt has cycles
         copy = _copy(machine, faults)
         end_sessions(copy)

@@ -11,7 +11,7 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack_state, unpack_state
 from replicas.machine.core import Machine
-from replicas.machine.faults import Faults, NewerFormat, ObjectName
+from replicas.machine.faults import Faults, NewerFormat, ObjectIdentity
 from replicas.machine.lenient_loader import LenientLoader, restore_leniently
 from replicas.machine.snapshot_records import RecordType, length_prefix, split_records
 from replicas.objects import KINDS
@@ -32,8 +32,8 @@ def busy_machine(seed: int = 1) -> Machine:
     return chaos.machine
 
 
-def contents(machine: Machine) -> dict[ObjectName, object]:
-    return {ObjectName.of(obj): (obj.dump(), list(obj.dump_rows())) for obj in machine.registry.numbers.values()}
+def contents(machine: Machine) -> dict[ObjectIdentity, object]:
+    return {ObjectIdentity.of(obj): (obj.dump(), list(obj.dump_rows())) for obj in machine.registry.numbers.values()}
 
 
 def joined(bodies: list[bytes]) -> list[bytes]:
@@ -74,8 +74,8 @@ def test_bug_in_one_object_loses_only_that_object(seed: int, method: str) -> Non
             plant(patch, victim, method, KeyError("planted"))
             machine = restore_leniently(snapshot.copy, faults)
         expected = contents(whole)
-        del expected[ObjectName.of(victim)]
-        assert [str(fault) for fault in faults.values()] == [f"{ObjectName.of(victim)} (KeyError('planted'))"]
+        del expected[ObjectIdentity.of(victim)]
+        assert [str(fault) for fault in faults.values()] == [f"{ObjectIdentity.of(victim)} (KeyError('planted'))"]
         assert contents(Machine.restore([machine.dump()])) == expected
 
 

@@ -12,7 +12,7 @@ import pytest
 from dthreading.wire.codec import pack_state, unpack_state
 from replicas.machine import snapshot_trial
 from replicas.machine.core import Machine
-from replicas.machine.faults import ObjectName
+from replicas.machine.faults import ObjectIdentity
 from replicas.machine.snapshot_records import RecordType, split_records
 from replicas.machine.snapshot_trial import faults_in
 from replicas.objects import KINDS
@@ -41,7 +41,7 @@ def test_bug_in_one_object_is_blamed_on_that_object_alone(method: str) -> None:
     for victim in victims:
         with pytest.MonkeyPatch.context() as patch:
             plant(patch, victim, method, KeyError("planted"))
-            assert [fault.subject for fault in faults_in(snapshot).values()] == [ObjectName.of(victim)]
+            assert [fault.subject for fault in faults_in(snapshot).values()] == [ObjectIdentity.of(victim)]
 
 
 def test_error_of_the_host_is_no_fault(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_le
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import session_commands
 from replicas.machine.core import Machine
-from replicas.machine.faults import ObjectName, UnusableState
+from replicas.machine.faults import ObjectIdentity, UnusableState
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.machine_limits import Limits
@@ -55,9 +55,9 @@ def plant(patch: pytest.MonkeyPatch, kind: str, method: str, is_struck: Callable
     patch.setattr(KINDS[kind], method, planted)
 
 
-def contents(machine: Machine) -> dict[ObjectName, object]:
+def contents(machine: Machine) -> dict[ObjectIdentity, object]:
     objects = [obj for obj in machine.registry.numbers.values() if obj.kind not in LOCKS]
-    return {ObjectName.of(obj): (obj.dump(), list(obj.dump_rows())) for obj in objects}
+    return {ObjectIdentity.of(obj): (obj.dump(), list(obj.dump_rows())) for obj in objects}
 
 
 def losses(result: Replayed) -> list[str]:
@@ -84,9 +84,9 @@ def test_bug_in_one_object_of_a_random_log_loses_only_that(seed: int, method: st
     log = draw(seed, has_real_thresholds=True)
     recover = replayed(log.entries, snapshot_slot=len(log.entries) * 2 // 3, configuration=log.configuration)
     truth = recover().machine
-    for victim in map(ObjectName.of, truth.registry.numbers.values()):
+    for victim in map(ObjectIdentity.of, truth.registry.numbers.values()):
         with pytest.MonkeyPatch.context() as patch:
-            plant(patch, victim.kind, method, lambda obj, victim=victim: ObjectName.of(obj) == victim)
+            plant(patch, victim.kind, method, lambda obj, victim=victim: ObjectIdentity.of(obj) == victim)
             result = recover()
             kept = contents(Machine.restore([result.machine.dump()]))
         assert losses(result) == [f"{victim} (KeyError('planted'))"]
@@ -118,6 +118,12 @@ def test_objects_that_hinder_the_end_of_a_session_are_found_among_others(monkeyp
     assert names(result.machine) == ["a", "b", "c", "d"]
     assert [loss.partition(" in namespace")[0] for loss in losses(result)] == ["Event 'faulty 1'", "Event 'faulty 2'"]
     assert not result.machine.sessions
+
+
+def test_object_that_breaks_at_the_end_of_a_session_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    recover = replayed(with_events("a", "faulty").log)
+    plant(monkeypatch, "Event", "is_initial", lambda obj: obj.name == "faulty")
+    assert "quarantined objects: Event faulty" in recover().report
 
 
 def test_bug_that_no_object_causes_drops_no_object(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ import pytest
 from replicas.daemon.disk import snapshot_prover
 from replicas.daemon.disk.proof import no_verdict
 from replicas.daemon.disk.snapshot_prover import HINDERED_PAUSE_S, PAUSE_S, SnapshotProver
-from replicas.machine.faults import Fault, ObjectName
+from replicas.machine.faults import Fault, ObjectIdentity
 from replicas.replica.snapshot_policy import FailedSnapshot
 
 FAULT = {"text": "Event 'x'", "is_unwritable": False}
@@ -134,7 +134,7 @@ def test_proof_without_a_verdict_keeps_the_fault_and_is_repeated(daemon: FakeDae
 
 
 def test_unwritable_object_is_reported_and_tried_again_once_the_state_has_changed(daemon: FakeDaemon) -> None:
-    daemon.unwritable = FailedSnapshot(1, Fault(ObjectName("n", "x", "Event"), "KeyError()"))
+    daemon.unwritable = FailedSnapshot(1, Fault(ObjectIdentity("n", "x", "Event"), "KeyError()"))
     daemon.wait(100)
     ((fault,), _) = daemon.facts()
     assert (fault["name"], fault["is_unwritable"], daemon.requests) == ("x", True, 0)
