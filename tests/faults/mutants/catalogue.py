@@ -64,6 +64,7 @@ SIMULATIONS: Final = {
     "uploads": ("uploads",),
     "sharing": ("quotas",),
     "keeping": ("keeping",),
+    "interrupts": ("interrupted-tasks", "keeping"),
     "operators": ("operators", "members"),
     "partitions": ("partitions",),
     "slow_disks": ("slow-disks",),

@@ -27,7 +27,7 @@ def test_kept_lock_or_semaphore_never_has_too_many_holders(seed: int) -> None:
 
 @pytest.mark.deep
 def test_interrupted_acquire_takes_no_other_holders_permit_off_the_record() -> None:
-    assert run_group(2749021523, Options("keeping")).kernel.seen["keeping: interrupted"]
+    assert run_group(2749021523, Options("keeping")).kernel.seen["program: interrupted"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

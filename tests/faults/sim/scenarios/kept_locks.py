@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which each process keeps a busy lock or semaphore, and sometimes asks for another process's.
 
-Threads are preempted, and interrupted by Ctrl-C, between any two lines of that code.
+Threads are preempted, and interrupted by Ctrl-C, anywhere in that code: see `preempter`.
 """
 
 from __future__ import annotations
@@ -12,21 +12,18 @@ import random
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from types import FrameType
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 from unittest import mock
 
 import dthreading
-from dthreading._client.calls import keep_protocol
-from dthreading._client.primitives import keepable, kept_locks, locks, signals
+from dthreading._client.primitives import kept_locks
 from dthreading._client.proxies import process_records
-from dthreading._client.proxies.holding import forks, holds
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.machine_limits import Limits
-from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.sim.checkers.models.locks import Lock
 from tests.faults.sim.checkers.models.signals import Semaphore
+from tests.faults.sim.clients.preempter import Preempter
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import Program
 from tests.faults.sim.group.plan import Part, Plan
@@ -42,9 +39,6 @@ __all__ = ["KeepingSimulation", "plan_of"]
 FAULTS_US: Final = 12_000_000
 USES: Final = 3
 """Replaces the product's threshold, so that a simulation starts and stops keeping more often."""
-STOPPED_IN: Final = frozenset(
-    module.__file__ for module in (keep_protocol, forks, holds, keepable, kept_locks, locks, signals)
-)
 PARTS: Final = ("c1", "c2")
 
 
@@ -59,48 +53,6 @@ def plan_of(seed: int) -> Plan:
         faults=strikes,
         moments=tuple(strike.at_us for strike in strikes),
     )
-
-
-class Preempter:
-    """Preempts or interrupts one thread between two lines."""
-
-    def __init__(self, process: Process, rng: random.Random) -> None:
-        self._process, self._rng = process, rng
-        self._lines_to_strike = -1
-
-    @contextlib.contextmanager
-    def watching(self, *, strikes: bool) -> Iterator[None]:
-        """Trace the body. If `strikes`, raise KeyboardInterrupt in it at most once."""
-        self._lines_to_strike = self._rng.randint(1, 120) if strikes else -1
-        before = sys.gettrace()
-        sys.settrace(self._call)
-        try:
-            yield
-        except KeyboardInterrupt:
-            self._process.saw("keeping: interrupted")
-        finally:
-            sys.settrace(before)
-
-    @staticmethod
-    def may_strike() -> bool:
-        """Return whether a KeyboardInterrupt is still pending for the calling thread."""
-        stops = getattr(sys.gettrace(), "__self__", None)
-        return isinstance(stops, Preempter) and stops._lines_to_strike > 0
-
-    def _call(self, frame: FrameType, *_: object) -> Any:
-        return self._line if frame.f_code.co_filename.partition(MUTANT_MARK)[0] in STOPPED_IN else None
-
-    def _line(self, frame: FrameType, event: str, _argument: object) -> Any:
-        if event == "line" and self._process.alive:
-            # After an interrupted release it cannot be known whether the permit reached the group.
-            name = frame.f_code.co_qualname
-            if name != "Semaphore._release_permits" and (name != "Semaphore.release" or "parts" not in frame.f_locals):
-                self._lines_to_strike -= 1
-                if not self._lines_to_strike:
-                    raise KeyboardInterrupt
-            if self._rng.random() < 0.04:
-                self._process.sleep(self._rng.choice((0.0, 0.0002, 0.002, 0.01)))
-        return self._line
 
 
 @dataclasses.dataclass
