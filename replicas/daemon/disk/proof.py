@@ -23,7 +23,7 @@ from replicas import __version__
 from replicas.daemon.process.memory_limit import MB, killing_limit_mb, used_mb
 from replicas.machine.faults import Fault, ObjectIdentity
 
-__all__ = ["ANSWER_MARK", "CHILD_MB_MAX", "PART_BYTES", "Proof", "no_verdict", "shown_fault"]
+__all__ = ["ANSWER_MARK", "CHILD_MB_MAX", "PART_BYTES", "SnapshotProof", "no_verdict", "shown_fault"]
 
 CHILD_MB_MAX: Final = 48
 """The most memory that the child may take. It is not started unless so much is left below the memory limit."""
@@ -61,7 +61,7 @@ class _Hindered(Exception):
     """The proof gives no verdict, for this reason."""
 
 
-class Proof:
+class SnapshotProof:
     """Begins to prove the snapshot with these chunks. It never raises, and `result` is set in the end."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
@@ -142,9 +142,9 @@ class Proof:
 
 
 def _parts(chunks: Iterator[bytes]) -> Iterator[memoryview]:
-    for chunk in map(memoryview, chunks):
+    for chunk in chunks:
         for start in range(0, len(chunk), PART_BYTES):
-            yield chunk[start : start + PART_BYTES]
+            yield memoryview(chunk)[start : start + PART_BYTES]
 
 
 def _start_child() -> subprocess.Popen[bytes]:

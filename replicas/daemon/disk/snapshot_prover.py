@@ -15,7 +15,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from dthreading.wire.admin.status import ProofResult, ReplicaStatus, ShownFault
-from replicas.daemon.disk.proof import Proof, shown_fault
+from replicas.daemon.disk.proof import SnapshotProof, shown_fault
 from replicas.daemon.process.log_output import log
 from replicas.storage import SnapshotHeader
 
@@ -46,7 +46,7 @@ class _Daemon(Protocol):
 
 class _StoredProof(NamedTuple):
     header: SnapshotHeader | None
-    proof: Proof
+    proof: SnapshotProof
 
 
 def opened_snapshot(storage: Storage | MemoryStorage) -> Iterator[bytes]:
@@ -81,7 +81,7 @@ class SnapshotProver:
         """The slot at which a new snapshot was last requested."""
         self._latest: _StoredProof | None = None  # set on the snapshots' thread
         self._noted: _StoredProof | None = None
-        self._unfinished: list[Proof] = []  # the snapshots' thread appends, and the loop removes
+        self._unfinished: list[SnapshotProof] = []  # the snapshots' thread appends, and the loop removes
 
     def facts(self, core: Replica) -> ReplicaStatus:
         """The fields of the status."""
@@ -90,13 +90,13 @@ class SnapshotProver:
             faults.append(shown_fault(core.unwritable.fault, is_unwritable=True))
         return {"snapshot_faults": faults, "snapshot_unproven": self._hindrance}
 
-    def prove(self, chunks: Iterable[bytes]) -> Proof:
+    def prove(self, chunks: Iterable[bytes]) -> SnapshotProof:
         """Begins to prove any snapshot. The result does not go into the status."""
-        proof = Proof(chunks)
+        proof = SnapshotProof(chunks)
         self._unfinished.append(proof)
         return proof
 
-    def prove_stored(self) -> Proof:
+    def prove_stored(self) -> SnapshotProof:
         """The proof of the stored snapshot, which all its backups share. Call it on the snapshots' thread."""
         storage = self._daemon.storage
         latest = self._latest

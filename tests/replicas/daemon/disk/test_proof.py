@@ -13,7 +13,7 @@ import pytest
 
 from dthreading.wire.admin.status import ProofResult
 from replicas.daemon.disk import proof as module
-from replicas.daemon.disk.proof import Proof
+from replicas.daemon.disk.proof import SnapshotProof
 from replicas.storage import SnapshotDamaged
 from tests.replicas.machine.harness import Bench
 from tests.system.programs import until
@@ -41,7 +41,7 @@ def at_start(source: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def result_of(chunks: Iterable[bytes]) -> ProofResult:
-    proof = Proof(chunks)
+    proof = SnapshotProof(chunks)
     until(lambda: proof.stop_if_stuck() or proof.result is not None)
     assert proof.result is not None
     return proof.result

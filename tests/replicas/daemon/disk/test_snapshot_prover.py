@@ -33,7 +33,7 @@ class FakeDaemon:
         self.storage = SimpleNamespace(whole_snapshot=lambda: iter([b"state"]))
         self.store(1)
         monkeypatch.setattr(snapshot_prover, "time", SimpleNamespace(monotonic=lambda: self.now_s))
-        monkeypatch.setattr(snapshot_prover, "Proof", self._begin_proof)
+        monkeypatch.setattr(snapshot_prover, "SnapshotProof", self._begin_proof)
         self.prover = SnapshotProver(self)
 
     def _begin_proof(self, _chunks: Iterable[bytes]) -> SimpleNamespace:
