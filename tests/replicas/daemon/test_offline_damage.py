@@ -34,6 +34,7 @@ from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryK
 from replicas.replica.members.admission import Admission
 from replicas.storage import JournalMark, Storage, disk
 from replicas.storage.disk import Directory
+from replicas.storage.end_mark import EndMark
 from replicas.storage.files import SECTOR
 from tests.replicas.machine.random_log import Chaos, check
 from tests.replicas.storage.harness import INCARNATION
@@ -551,3 +552,16 @@ def test_random_log_with_gaps_gives_consistent_state(commands: Commands, seed: i
         zero_batch(commands.old, index)
     assert commands.recover().code == 0
     check(state(commands.new))
+
+
+@pytest.mark.parametrize("is_stop_recorded", [True, False], ids=["clean stop", "power cut"])
+def test_recovery_says_that_nothing_is_lost_only_after_a_clean_stop(
+    commands: Commands, monkeypatch: pytest.MonkeyPatch, is_stop_recorded: bool
+) -> None:
+    if not is_stop_recorded:
+        monkeypatch.setattr(EndMark, "record_stop", lambda _: None)
+    write(commands.old, queue_log())
+    (commands.old / "snapshot").write_bytes(b"damaged")
+    output = commands.recover().output
+    assert ("lost: none" in output) is is_stop_recorded
+    assert ("perhaps lost: anything after slot 12" in output) is not is_stop_recorded

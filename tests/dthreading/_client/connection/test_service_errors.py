@@ -8,9 +8,12 @@ client recovers when its cause is gone.
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from client_fake import Fake
+
+from dthreading._client.connection import service_errors
 
 SETTINGS = """
         import logging, select, socket
@@ -83,9 +86,9 @@ def test_unexpected_service_error_is_logged_once_and_survived(run: Any) -> None:
             while tick.call_count < 5:
                 time.sleep(0.01)
         call(target(), "echo", (), READ)
-        say(*[line for line in lines if "lease" not in line and "has answered for" not in line])
+        say([line for line in lines if "lease" not in line and "has answered for" not in line])
     """)
-    program.ends(says="an error in the client's service thread, which goes on trying\n")
+    program.ends(says=str(["an error in the client's service thread, which goes on trying"]))
 
 
 def test_frozen_clocks_do_not_end_the_lease(run: Any) -> None:
@@ -214,3 +217,24 @@ def test_forked_childs_reused_descriptors_are_not_closed(run: Any) -> None:
         assert os.waitpid(child, 0)[1] == 0
     """)
     program.ends()
+
+
+def test_repeated_error_is_logged_once_and_pauses_grow_until_the_thread_has_recovered(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    pauses_s: list[float] = []
+    monkeypatch.setattr(service_errors, "sleep", pauses_s.append)
+    clock = Mock(return_value=0.0)
+    errors = service_errors.ServiceErrors(Mock(), clock)
+    for _ in range(6):
+        clock.return_value += service_errors.RECOVERED_S / 2
+        errors.recover(RuntimeError("a bug"), None)
+    assert len(caplog.records) == 1
+    assert pauses_s == [0.05, 0.1, 0.2, 0.4, 0.5, 0.5]
+    errors.recover(KeyError("another bug"), None)
+    assert len(caplog.records) == 2
+
+    clock.return_value += 2 * service_errors.RECOVERED_S
+    errors.recover(RuntimeError("a bug"), None)
+    assert len(caplog.records) == 3
+    assert pauses_s[-1] == 0.05

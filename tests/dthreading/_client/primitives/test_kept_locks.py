@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import _thread
 import itertools
+import weakref
 from collections import deque
 from typing import Any
 
@@ -119,3 +120,15 @@ def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest
         if acquire_with_pause(step).left > 0:
             break
     assert step > 1
+
+
+def test_lock_stays_attached_while_a_hold_outlasts_its_keeping() -> None:
+    """`dthreading release --force` reaches only a holder that is attached."""
+    local, holds = kept([0.0])
+    pin = weakref.ref(local._pin)
+    assert local.enter(KeptWaiter(THREAD, _thread.allocate_lock(), 0))
+    local.close()
+    local.step(0.0)
+    assert local._pin is None, "the keeping has ended"
+    assert holds.of(THREAD) is not None
+    assert pin() is not None

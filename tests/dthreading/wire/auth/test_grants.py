@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 import datetime as dt
+import time
 
 import pytest
 
 from dthreading.errors import NotAllowed, NotAuthenticated, ProtocolError
-from dthreading.wire.auth.grants import Grant, key_of
+from dthreading.wire.auth.grants import Grant, key_of, moment_of
 from dthreading.wire.auth.handshake import Binding, Connector, HandshakeAcceptor, refusal
 from dthreading.wire.auth.keys import Key, Keys, read_keys
 from dthreading.wire.auth.rights import Rights
@@ -19,6 +20,7 @@ GROUP = Key.of(SECRET).group
 SHOWN = Binding.to_certificate(b"the group's")
 GRANT = Grant(GROUP, "7", "client", ("orders*",), "2027-01-01", SHOWN.text.removeprefix("tls "))
 BEFORE, AFTER = (dt.datetime(year, 6, 1, tzinfo=dt.UTC).timestamp() for year in (2026, 2027))
+DAY_S = 86_400
 
 
 def key(grant: Grant, secret: bytes = SECRET) -> Key:
@@ -121,3 +123,18 @@ def test_invalid_grant_text_raises_protocol_error(text: str) -> None:
     """An unknown field is an error too, since it may be a restriction that a newer version has added."""
     with pytest.raises(ProtocolError):
         Grant.parse(text)
+
+
+@pytest.mark.skipif(not hasattr(time, "tzset"), reason="a process cannot change its time zone here")
+@pytest.mark.parametrize("zone", ["WEST+12", "EAST-14"])
+def test_expiry_is_in_utc_whatever_the_local_time_zone(zone: str) -> None:
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("TZ", zone)
+            time.tzset()
+            assert moment_of("1970-01-02") == moment_of("1970-01-02T02:00+02:00") == DAY_S
+            rejected = meet(key(GRANT), now_s=AFTER)
+            assert isinstance(rejected, Rejected)
+            assert "here it is 2027-06-01T00:00 (UTC)" in rejected.reason
+    finally:
+        time.tzset()

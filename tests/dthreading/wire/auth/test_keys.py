@@ -144,3 +144,8 @@ def test_long_file_is_read_whole_or_refused(tmp_path: Path) -> None:
     path.write_text(f"{SECRET.hex()}\n{'#' * FILE_BYTES_MAX}\nrevoked shop\n")
     with pytest.raises(NotAuthenticated, match="is larger than"):
         load_keys(path)
+
+
+def test_file_may_hold_exactly_the_most_secrets() -> None:
+    secrets = [bytes([number]) * 32 for number in range(SECRETS_MAX)]
+    assert read_keys("\n".join(secret.hex() for secret in secrets).encode(), "x") == Keys.of(*secrets)

@@ -18,6 +18,10 @@ from dthreading.wire.messages import ConnectorRole
         ("", [""], ["x"]),
         ("a*a", ["aa", "aba"], ["a"]),
         ("a*b*c", ["abc", "a-b-c", "abbc"], ["acb", "ab", "acbd"]),
+        ("*-staging-*", ["shop-staging-eu", "-staging-"], ["shop-production-eu", "shop-staging", ""]),
+        ("*a*b*", ["ab", "-a-b-", "bab"], ["ba", "a", "b"]),
+        ("*ab*ba*", ["abba"], ["aba"]),
+        ("a*a*a", ["aaa"], ["aa", "aba"]),
         ("[a]?", ["[a]?"], ["a", "ab"]),
     ],
 )

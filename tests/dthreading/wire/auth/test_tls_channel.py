@@ -179,3 +179,24 @@ def test_dial_goes_on_with_last_certificates_while_their_files_are_unusable(tmp_
     assert dial(files, "replica", warnings.append).context is last
     (warning,) = warnings
     assert str(tmp_path) in warning
+
+
+def context_of_tls_1_2(protocol):
+    context = ssl.SSLContext(protocol)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    return context
+
+
+def test_server_refuses_client_of_tls_1_2(pem):
+    client = Channel(context_of_tls_1_2(ssl.PROTOCOL_TLS_CLIENT), "replica")
+    with pytest.raises(ProtocolError, match="no TLS connection: unsupported protocol"):
+        connect(client, server_context(pem, lambda _: None))
+
+
+def test_client_refuses_server_of_tls_1_2(pem):
+    context = context_of_tls_1_2(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pem)
+    with pytest.raises(ProtocolError, match="no TLS connection: unsupported protocol"):
+        connect(dial(None, "replica"), context)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,7 +25,7 @@ from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
 from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, fence_floor
 from replicas.replica.core import Replica
-from replicas.storage import MemoryStorage
+from replicas.storage import MemoryStorage, SnapshotDamaged
 from tests.cluster import Cluster, Node
 from tests.command_runner import run
 from tests.raw_client import Raw, Refused
@@ -323,3 +324,22 @@ def test_fences_of_two_restores_do_not_overlap() -> None:
     assert fence_floor(5, made_s + 60) >= first + 60 * FENCES_PER_S
     assert fence_floor(first, 0) == first + FENCE_LEAP, "a clock that is behind takes none back"
     assert fence_floor(5, 50 * made_s) < 2**53
+
+
+def test_backup_that_finds_stored_snapshot_damaged_waits_for_a_new_one() -> None:
+    def damaged_chunks() -> Iterator[bytes]:
+        yield b"intact"
+        raise SnapshotDamaged("a flipped bit")
+
+    storage = Mock(snapshot=Mock(slot=5), is_snapshot_damaged=False, whole_snapshot=damaged_chunks)
+    keeper = Mock(run_then=lambda job, then: then(job()))
+    keeper.report_damage = lambda _: setattr(storage, "is_snapshot_damaged", True)
+    core = Mock(paxos=Mock(chosen=5), unwritable=None)
+    prover = Mock()
+    said: list[object] = []
+    backups = Backups(storage, keeper, prover, lambda _, message: said.append(message))
+    backups.on_query(1, Query(1, "backup.begin", ()), core, Rights())
+    backups.on_query(1, Query(2, "backup.next", ()), core, Rights())
+    assert said == [QueryAnswer(1, 5), QueryAnswer(2, None)]
+    core.request_snapshot.assert_called_once()
+    prover.prove_stored.assert_not_called()

@@ -21,6 +21,8 @@ def test_top_prints_once_when_piped(group: Cluster, programs: Programs) -> None:
     until(lambda: re.search(wanted, typed(group.client_environment(), "top").stdout, re.DOTALL))
     narrowed = typed(group.client_environment(), "top", "ledg").stdout
     assert "ledger" in narrowed
+    heading, *rest = narrowed.splitlines()
+    assert heading not in rest
     assert "'stock'" not in narrowed
     assert "\x1b" not in narrowed
 

@@ -112,3 +112,18 @@ def test_idle_connections_get_408_and_excess_connections_503(monkeypatch: pytest
             pass  # the last of them are still on their way out
 
     run_scenario(scenario)
+
+
+def test_visitor_that_still_sends_after_the_response_gets_no_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reset would fail its upload, or discard the response before it is read."""
+    monkeypatch.setattr(http_server, "WRITE_S", 600)
+
+    def visit(place: Place) -> None:
+        with socket.create_connection(place, timeout=60) as visitor, visitor.makefile("rb") as responses:
+            visitor.sendall(b"POST /good HTTP/1.1\r\nContent-Length: 5\r\n\r\n")
+            assert responses.read().startswith(b"HTTP/1.1 405 ")
+            for _ in range(5):
+                visitor.sendall(b"x")
+            assert visitor.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
+
+    run_scenario(lambda place: asyncio.to_thread(visit, place))
