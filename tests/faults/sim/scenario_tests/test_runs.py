@@ -37,7 +37,7 @@ def test_invariants_hold_under_faults(seed: int) -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", [1987472390, 1987472415])
+@pytest.mark.parametrize("seed", [1987472391, 1987472415])
 def test_process_that_gives_up_its_session_early_still_begins_a_new_run(seed: int) -> None:
     simulation = RunsSimulation(plan_of(seed))
     simulation.run()
