@@ -2,6 +2,7 @@
 """The certificate that is derived from a group's secret."""
 
 import datetime as dt
+import hashlib
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -29,3 +30,9 @@ def test_certificate_names_group_and_needs_no_renewal():
     assert certificate.subject.rfc4514_string() == "CN=dthreading g1"
     assert certificate.not_valid_before_utc < dt.datetime.now(dt.UTC)
     assert certificate.not_valid_after_utc.year == 9999
+
+
+def test_certificate_is_that_of_earlier_releases():
+    """Grants name its hash, so any change would lock out their holders. Release 0.13.0 gave this value."""
+    der, _ = make_certificate(SECRET, "g1")
+    assert hashlib.sha256(der).hexdigest() == "5d9cd43e88b78d3d442fecc3be572dbdae6a8dead3cac2f9974d6c4269b04ded"

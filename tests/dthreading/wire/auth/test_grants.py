@@ -9,6 +9,7 @@ import time
 import pytest
 
 from dthreading.errors import NotAllowed, NotAuthenticated, ProtocolError
+from dthreading.wire.auth.expiry import ENDS_SOON_S
 from dthreading.wire.auth.grants import Grant, key_of, moment_of
 from dthreading.wire.auth.handshake import Binding, Connector, HandshakeAcceptor, refusal
 from dthreading.wire.auth.keys import Key, Keys, read_keys
@@ -138,3 +139,40 @@ def test_expiry_is_in_utc_whatever_the_local_time_zone(zone: str) -> None:
             assert "here it is 2027-06-01T00:00 (UTC)" in rejected.reason
     finally:
         time.tzset()
+
+
+def test_grant_ends_at_its_date_and_never_without_one() -> None:
+    grant = GRANT._replace(until="1970-01-02")
+    assert [grant.has_ended(now_s) for now_s in (DAY_S - 0.5, DAY_S, DAY_S + 1)] == [False, True, True]
+    assert not GRANT._replace(until="").has_ended(AFTER)
+
+
+@pytest.mark.parametrize(
+    ("left_s", "is_due"), [(ENDS_SOON_S, False), (ENDS_SOON_S - 1, True), (1, True), (0, False), (-1, False)]
+)
+def test_notice_is_given_only_shortly_before_expiry(left_s: int, is_due: bool) -> None:
+    now_s = moment_of(GRANT.until) - left_s
+    assert GRANT.notice(now_s).startswith("the grant 7 ends on 2027-01-01 (UTC)") is is_due
+    assert GRANT._replace(until="").notice(now_s) == ""
+
+
+@pytest.mark.parametrize(
+    "text", ["id=1 role=client", "group= id=1 role=client", "group=g role=client", "group=g id= role=client"]
+)
+def test_grant_needs_a_group_and_an_id_by_which_to_revoke_it(text: str) -> None:
+    with pytest.raises(ProtocolError, match="names its group, its id"):
+        Grant.parse(text)
+
+
+@pytest.mark.parametrize("word", ["until", "namespace"])
+def test_restriction_without_a_value_is_refused(word: str) -> None:
+    """A bare `until` would otherwise make a grant that never expires."""
+    with pytest.raises(ProtocolError, match=word):
+        Grant.parse(f"group=g id=1 role=client {word}")
+
+
+def test_group_and_key_are_those_of_earlier_releases() -> None:
+    """Otherwise an upgrade would invalidate every grant. Release 0.13.0 gave these values."""
+    derived = key_of("group=g id=7 role=client", SECRET)
+    assert derived.hex() == "7efe8ecef752473519baa82164630fcc7363f145ba869b74186e421ea08b0b8f"
+    assert GROUP == "2684c044afb70ec4"

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+from contextlib import nullcontext
+from typing import Any
 
 import pytest
 
@@ -18,15 +20,18 @@ from dthreading.wire.auth.handshake import (
     Connector,
     HandshakeAcceptor,
     Relayed,
+    is_loopback,
     refusal,
 )
 from dthreading.wire.auth.keys import Key, Keys
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import BoundChallenge, Challenge, ConnectorRole, Hello, Message, Proof, Rejected, Welcome
 
 A, B = b"a" * 16, b"b" * 16
 SECRET, OTHER = b"s" * 32, b"o" * 32
 HERE = Binding.to_address(("127.0.0.1", 7450))
 SEALED = Binding.to_certificate(b"the server's")
+CERTIFIED = Binding.to_certificate(b"the server's", certified=True)
 
 
 def connector(role: ConnectorRole = ConnectorRole.CLIENT, secret: bytes | None = SECRET) -> Connector:
@@ -167,6 +172,92 @@ def test_connector_rejection_reason_reaches_acceptor() -> None:
             other.step(connector().rejection(error))
 
 
+# --- what the connection itself proves ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("host", "is_local"),
+    [
+        ("127.0.0.1", True),
+        ("127.1.2.3", True),
+        ("::1", True),
+        ("::ffff:127.0.0.1", True),
+        ("10.0.0.1", False),
+        ("::ffff:10.0.0.1", False),
+        ("::11", False),
+        ("1.127.0.1", False),
+    ],
+)
+def test_only_loopback_address_is_local(host: str, is_local: bool) -> None:
+    assert Binding.to_address((host, 7450)).local is is_loopback(host) is is_local
+
+
+def test_ipv4_client_and_ipv6_listener_see_the_same_binding() -> None:
+    assert Binding.to_address(("::ffff:127.0.0.1", 7450, 0, 0)) == HERE
+
+
+@pytest.mark.parametrize(
+    ("binding", "is_trusted"),
+    [
+        pytest.param(UNIX, True, id="own socket"),
+        pytest.param(HERE, True, id="loopback"),
+        pytest.param(CERTIFIED, True, id="verified certificate"),
+        pytest.param(SEALED, False, id="unverified certificate"),
+        pytest.param(UNIX_OF_OTHER_USER, False, id="another user's socket"),
+        pytest.param(Binding.to_address(("10.0.0.1", 7450)), False, id="another host"),
+    ],
+)
+def test_client_without_secret_trusts_only_server_that_the_connection_authenticates(
+    binding: Binding, is_trusted: bool
+) -> None:
+    one = connector(secret=None)
+    one.hello(binding)
+    with nullcontext() if is_trusted else pytest.raises(NotAuthenticated):
+        one.answer_challenge(Challenge(1, B, b""))
+    assert one.trusts_acceptor is is_trusted
+
+
+def test_client_without_secret_rejects_server_that_expects_one() -> None:
+    one = connector(secret=None)
+    one.hello(HERE)
+    with pytest.raises(NotAuthenticated, match="secret"):
+        one.answer_challenge(Challenge(1, B, b"x" * 32))
+
+
+@pytest.mark.parametrize("secrets", [(), (SECRET,)], ids=["server without secret", "server with secret"])
+@pytest.mark.parametrize(("role", "is_admitted"), [(ConnectorRole.CLIENT, True), (ConnectorRole.ADMIN, False)])
+def test_verified_certificate_admits_client_with_its_rights_only(
+    secrets: tuple[bytes, ...], role: ConnectorRole, is_admitted: bool
+) -> None:
+    rights = Rights("client", ("shop",), "the certificate of ada")
+    one, other = connector(role, secret=None), HandshakeAcceptor(Keys.of(*secrets), B, CERTIFIED, rights=rights)
+    challenge = other.step(one.hello(CERTIFIED))
+    assert isinstance(challenge, Challenge)
+    assert (other.step(one.answer_challenge(challenge)) is None) is is_admitted
+    assert (other.role, other.rights, other.key) == (role if is_admitted else None, rights, None)
+
+
+def test_client_with_secret_and_certificate_has_to_prove_the_secret() -> None:
+    one, other = connector(), acceptor(binding=CERTIFIED)
+    assert other.step(one.answer_challenge(challenge_of(other, one, CERTIFIED))) is None
+    assert other.key == Key.of(SECRET)
+
+
+def test_encrypted_connection_may_come_from_another_host() -> None:
+    far = SEALED._replace(local=False)
+    one, other = connector(), acceptor(binding=far)
+    assert other.step(one.answer_challenge(challenge_of(other, one, far))) is None
+
+
+@pytest.mark.parametrize(("binding", "reason"), [(UNIX, "its own user alone"), (SEALED, "asks for a certificate")])
+def test_server_without_secret_says_what_it_accepts(binding: Binding, reason: str) -> None:
+    other = HandshakeAcceptor(Keys.of(), B, binding)
+    rejected = other.step(connector().hello(binding))
+    assert isinstance(rejected, Rejected)
+    assert reason in rejected.reason
+    assert isinstance(other.step(Proof(b"")), Rejected)
+
+
 # --- version 0.1.0 --------------------------------------------------------------------------------------------------
 
 
@@ -240,3 +331,18 @@ def test_step_tells_acceptor_with_another_secret_why_it_ends() -> None:
     with pytest.raises(NotAuthenticated):
         one.step(challenge_of(acceptor(OTHER), one), sent.append)
     assert sent == [Rejected("not_authenticated", "")]
+
+
+@pytest.mark.parametrize("fields", [{"nonce": KEYLESS_NONCE_PREFIX}, {"nonce": 2 * A}, {"role": 99}], ids=str)
+def test_malformed_hello_raises_protocol_error(fields: dict[str, Any]) -> None:
+    with pytest.raises(ProtocolError, match="not a dthreading client"):
+        acceptor().step(connector().hello(HERE)._replace(**fields))
+
+
+def test_proofs_are_those_of_earlier_releases() -> None:
+    """A change at both ends would pass the other tests, and split a group during its upgrade. 0.13.0 gave these."""
+    one = connector()
+    challenge = challenge_of(acceptor(), one)
+    proof = one.answer_challenge(challenge)
+    assert challenge.proofs[0].hex() == "0c5a5187ff57dd411626aa0270d7d9065480011cb8a86750f200457ed002d29d"
+    assert proof.proof.hex() == "79d553ac6d2395c9b936d1b27b88be107db7c8d8e009de4958ce33612a7f5ec4"

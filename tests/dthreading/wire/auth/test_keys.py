@@ -10,7 +10,17 @@ from pathlib import Path
 import pytest
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth.keys import FILE_BYTES_MAX, SECRETS_MAX, Keys, load_keys, make_keys, read_keys
+from dthreading.wire.auth.keys import (
+    FILE_BYTES_MAX,
+    SECRETS_MAX,
+    Keys,
+    default_secret_path,
+    keep_former_if_joined,
+    load_keys,
+    make_keys,
+    read_keys,
+)
+from tests.dthreading.wire.auth.admission import is_admitted
 
 SECRET, OTHER = bytes(range(32)), bytes(range(32, 64))
 
@@ -21,6 +31,7 @@ def test_make_keys_is_idempotent_and_uses_mode_600(tmp_path: Path) -> None:
     assert make_keys(path) == keys == load_keys(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert [entry.name for entry in path.parent.iterdir()] == ["secret"]
+    assert path.read_text() == f"{keys.first.secret.hex()}\n", "a second secret can be appended as a new line"
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o604, 0o602, 0o777])
@@ -149,3 +160,79 @@ def test_long_file_is_read_whole_or_refused(tmp_path: Path) -> None:
 def test_file_may_hold_exactly_the_most_secrets() -> None:
     secrets = [bytes([number]) * 32 for number in range(SECRETS_MAX)]
     assert read_keys("\n".join(secret.hex() for secret in secrets).encode(), "x") == Keys.of(*secrets)
+
+
+def test_file_may_have_exactly_the_largest_size() -> None:
+    assert read_keys(SECRET.hex().encode().ljust(FILE_BYTES_MAX, b"#"), "x") == Keys.of(SECRET)
+
+
+def test_mode_is_not_checked_on_windows_where_every_file_seems_readable_by_all(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "secret"
+    made = make_keys(path)
+    path.chmod(0o666)
+    monkeypatch.setattr("dthreading.wire.auth.keys.IS_POSIX", False)
+    assert load_keys(path) == made
+
+
+@pytest.mark.parametrize(
+    ("variable", "folder"),
+    [(None, "/home/ada/.config"), ("", "/home/ada/.config"), ("relative", "/home/ada/.config"), ("/xdg", "/xdg")],
+)
+def test_default_path_follows_only_an_absolute_xdg_config_home(
+    monkeypatch: pytest.MonkeyPatch, variable: str | None, folder: str
+) -> None:
+    monkeypatch.setenv("HOME", "/home/ada")
+    if variable is not None:
+        monkeypatch.setenv("XDG_CONFIG_HOME", variable)
+    assert default_secret_path() == f"{folder}/dthreading/secret"
+
+
+def test_new_secret_is_durable_before_it_gets_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a power cut could leave an empty file, which every start would refuse."""
+    path = tmp_path / "secret"
+    syncs: list[tuple[int, bool]] = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: syncs.append((os.fstat(descriptor).st_size, path.exists())))
+    make_keys(path)
+    assert (path.stat().st_size, False) in syncs
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+def test_secret_that_root_makes_belongs_to_owner_of_folder(tmp_path: Path) -> None:
+    os.chown(tmp_path, 12345, 12345)
+    make_keys(tmp_path / "secret")
+    assert (tmp_path / "secret").stat().st_uid == 12345
+
+
+THIRD, FOURTH = b"3" * 32, b"4" * 32
+
+REWRITTEN = {
+    "first load": ((), (SECRET,), (SECRET,)),
+    "replaced": ((SECRET,), (OTHER,), (OTHER,)),
+    "replaced by a longer one": ((SECRET,), (OTHER + THIRD,), (OTHER + THIRD,)),
+    "lengthened by less than a secret": ((SECRET,), (SECRET + OTHER[1:],), (SECRET + OTHER[1:],)),
+    "another is appended": ((SECRET,), (SECRET + OTHER,), (SECRET, SECRET + OTHER)),
+    "another is prepended": ((SECRET,), (OTHER + SECRET,), (SECRET, OTHER + SECRET)),
+    "both former ones are joined": ((SECRET, OTHER), (OTHER + SECRET,), (SECRET, OTHER, OTHER + SECRET)),
+    "the second is dropped": ((SECRET, THIRD), (SECRET + OTHER,), (SECRET, SECRET + OTHER)),
+    "the second has its own line too": ((SECRET, OTHER), (SECRET + OTHER, OTHER), (SECRET, SECRET + OTHER, OTHER)),
+    "the first has its own line too": ((SECRET, OTHER), (SECRET + OTHER, SECRET), (SECRET + OTHER, SECRET)),
+    "only the second is joined": ((SECRET, OTHER), (OTHER + THIRD,), (OTHER + THIRD,)),
+    "room for one": ((SECRET, OTHER), (SECRET + OTHER, THIRD, FOURTH), (SECRET, SECRET + OTHER, THIRD, FOURTH)),
+}
+"""The secrets that a file had, those that it has now, and those that are accepted afterwards."""
+
+
+@pytest.mark.parametrize("what", REWRITTEN)
+def test_former_secret_is_kept_only_if_it_is_joined_to_another(what: str) -> None:
+    former, written, accepted = (Keys.of(*secrets) for secrets in REWRITTEN[what])
+    revoked = frozenset({"shop"})
+    assert keep_former_if_joined(written._replace(revoked=revoked), former) == accepted._replace(revoked=revoked)
+
+
+@pytest.mark.parametrize(("second", "is_fallback"), [(SECRET + OTHER, True), (OTHER, False), (OTHER + THIRD, False)])
+def test_connector_falls_back_only_to_a_line_that_contains_its_secret(second: bytes, is_fallback: bool) -> None:
+    key = Keys.of(SECRET, second).for_dialing
+    assert is_admitted(key, SECRET)
+    assert is_admitted(key, second) is is_fallback

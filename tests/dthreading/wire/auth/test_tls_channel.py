@@ -1,17 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two ends of a TLS connection, joined in memory."""
 
+import os
 import ssl
+import time
+from contextlib import suppress
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from dthreading.errors import NotAuthenticated, ProtocolError
+from dthreading.wire.auth import tls_channel
 from dthreading.wire.auth.certificates import make_certificate
 from dthreading.wire.auth.handshake import Binding
 from dthreading.wire.auth.keys import Certificates, Key
 from dthreading.wire.auth.tls_channel import RECORD_BYTES, Channel, certified_context, dial, server_context
 from tests.replicas.daemon.certificate_authority import Authority
 
+DAY_S = 86_400
 SECRET = b"s" * 32
 CERTIFICATE, PEM = make_certificate(SECRET, "g1")
 
@@ -40,6 +47,8 @@ def test_binding_identifies_unverified_certificate_of_server(ends):
     client, server = ends
     assert client.binding == Binding.to_certificate(CERTIFICATE)
     assert server.other == ""
+    assert not client.ended
+    assert not client.distrusted
 
 
 @pytest.mark.parametrize("chunk", [7, RECORD_BYTES, 10**6])
@@ -200,3 +209,118 @@ def test_client_refuses_server_of_tls_1_2(pem):
     context.load_cert_chain(pem)
     with pytest.raises(ProtocolError, match="no TLS connection: unsupported protocol"):
         connect(dial(None, "replica"), context)
+
+
+def closing_record(channel):
+    """The alert with which the other end announces the end of the connection."""
+    with suppress(ssl.SSLWantReadError):
+        channel._tls.unwrap()
+    return channel.pending_output()
+
+
+@pytest.mark.parametrize("in_place", [False, True])
+@pytest.mark.parametrize(("before", "after"), [([], b""), ([b"one", b"two"], b""), ([b"one"], b"stray bytes")])
+def test_closing_alert_ends_channel_after_the_data_before_it(ends, in_place, before, after):
+    client, server = ends
+    sent = b"".join(map(server.encrypt, before)) + closing_record(server) + after
+    plain = client.decrypt_in_place(memoryview(bytearray(sent)), len(sent)) if in_place else client.decrypt(sent)
+    assert (plain or b"") == b"".join(before)
+    assert client.ended
+
+
+def test_server_sends_nothing_after_the_handshake(pem):
+    """A session ticket would make an idle connection readable."""
+    client, server = dial(None, "replica"), Channel(server_context(pem, lambda _: None))
+    client.decrypt(b"")
+    server.decrypt(client.pending_output())
+    client.decrypt(server.pending_output())
+    server.decrypt(client.pending_output())
+    assert server.established
+    assert server.pending_output() == b""
+
+
+def test_server_knows_validity_of_verified_certificate(authorities):
+    began_s = int(time.time())
+    _, server = connect_certified(authorities["ours"], authorities["ours"], authorities["root"])
+    begins_s, ends_s = server.other_validity
+    assert began_s <= begins_s + 2 * DAY_S == ends_s - 30 * DAY_S <= time.time()
+
+
+def test_client_without_certificate_has_no_validity(ends):
+    _, server = ends
+    assert server.other_validity is None
+
+
+def test_client_learns_that_server_does_not_trust_its_certificate(authorities):
+    client = dial(certificates_from(authorities["other"], "ada", authorities["root"]), "127.0.0.1")
+    files = certificates_from(authorities["ours"], "one", authorities["ours"])
+    server = Channel(certified_context(files, lambda _: None))
+    client.decrypt(b"")
+    server.decrypt(client.pending_output())
+    client.decrypt(server.pending_output())
+    with pytest.raises(ProtocolError, match="its certificate is not trusted"):
+        server.decrypt(client.pending_output())
+    with pytest.raises(ProtocolError, match=r"^it does not trust our certificate: tlsv1 alert [a-z ]+$"):
+        client.decrypt(server.pending_output())
+    assert client.distrusted
+
+
+def test_authorities_of_the_system_are_trusted_if_none_is_named(authorities, monkeypatch):
+    root = authorities["root"]
+    monkeypatch.setenv("SSL_CERT_FILE", str(root.file))
+    files = Certificates(str(root.issue("one", "127.0.0.1")))
+    client, server = connect(dial(files, "127.0.0.1"), certified_context(files, lambda _: None))
+    assert (client.binding.certified, server.other) == (True, "one")
+
+
+def test_chain_must_end_in_a_root_if_context_cannot_list_certificates(authorities, monkeypatch):
+    monkeypatch.setattr(ssl.SSLContext, "get_ca_certs", Mock(side_effect=NotImplementedError))
+    with pytest.raises(ProtocolError, match="its certificate is not trusted"):
+        connect_certified(authorities["ours"], authorities["ours"], trusted=authorities["ours"])
+
+
+@pytest.fixture
+def encrypted(tmp_path):
+    """Files whose key has the passphrase "right"."""
+    authority = Authority(tmp_path)
+    return Certificates(str(authority.issue("one", "127.0.0.1", passphrase=b"right")), "", str(authority.file))
+
+
+@pytest.fixture
+def prompt(monkeypatch):
+    """Takes the place of OpenSSL's prompt for a passphrase, which would read from the developer's terminal."""
+    prompt, load = Mock(return_value=b"right"), ssl.SSLContext.load_cert_chain
+
+    def load_with_prompt(context, certificate, key, password=prompt):
+        load(context, certificate, key, password)
+
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", load_with_prompt)
+    return prompt
+
+
+def pretend_inputs(monkeypatch, file, available):
+    """Gives `tls_channel` a system that has only the `available` input. `file` stands for a terminal or a pipe."""
+    system = Mock(wraps=os, O_RDONLY=os.O_RDONLY, devnull=os.devnull)
+    system.ctermid.return_value = file if available == "terminal" else f"{file}.missing"
+    system.fstat.side_effect = {0: Path(file if available == "stdin" else os.devnull).stat()}.get
+    if available == "closed stdin":
+        system.fstat.side_effect = OSError
+    monkeypatch.setattr(tls_channel, "os", system)
+    monkeypatch.setattr(tls_channel, "sys", Mock(platform="win32" if available == "console of Windows" else "linux"))
+
+
+@pytest.mark.parametrize("available", ["terminal", "stdin", "console of Windows"])
+@pytest.mark.usefixtures("prompt")
+def test_passphrase_is_asked_for_where_it_can_be_answered(encrypted, monkeypatch, available):
+    pretend_inputs(monkeypatch, encrypted.authority, available)
+    _, server = connect(dial(encrypted, "127.0.0.1"), certified_context(encrypted, lambda _: None))
+    assert server.other == "one"
+
+
+@pytest.mark.parametrize(("available", "prompts"), [("nothing", 0), ("closed stdin", 0), ("terminal", 1)])
+def test_encrypted_key_is_refused_without_the_right_passphrase(encrypted, prompt, monkeypatch, available, prompts):
+    pretend_inputs(monkeypatch, encrypted.authority, available)
+    prompt.return_value = b"wrong"
+    with pytest.raises(NotAuthenticated, match="is encrypted: store it without a passphrase"):
+        dial(encrypted, "127.0.0.1")
+    assert prompt.call_count == prompts
