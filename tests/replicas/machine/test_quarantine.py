@@ -26,7 +26,7 @@ from replicas.objects.kinds.queues.queue import Queue
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Handle, Pending
 from tests.replicas.machine.test_core_quarantine import LoudBench
-from tests.replicas.machine.test_orphans import upgrade
+from tests.replicas.machine.test_orphans import open_as_temporary, upgrade
 
 pytestmark = pytest.mark.no_twins
 
@@ -158,6 +158,15 @@ def test_bug_in_one_object_of_a_transaction_spares_the_one_that_was_called(metho
         data.transact(transactions.pack_numbers([data.number, queue.number]), steps, b"", True, 1)
     assert broken_names(bench) == {"fragile"}
     assert bench.object("data").summary()["entries"] == entries
+
+
+def test_broken_queue_stays_permanent_whether_or_not_it_has_items() -> None:
+    """A restored replica may have other items of it."""
+    bench = loud_bench()
+    bench.open().attach("Queue", "x", 0, False)
+    bench.mark_broken("x")
+    open_as_temporary(bench, "Queue", 0, False)
+    assert not bench.object("x").is_temporary
 
 
 def audit_of(machine: Machine) -> bytes:
