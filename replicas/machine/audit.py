@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVarTuple
 
 from dthreading._system.control_characters import escape_controls
 from dthreading.wire.codec import pack_state
-from dthreading.wire.versions import BLAME_SINCE
 from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
 from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_session
@@ -96,7 +95,7 @@ class AuditDigester:
         for number in audit.objects:
             obj = machine.registry.numbers.get(number)
             if obj is not None:
-                self._images[number] = _try_image(_object_image, machine, obj)
+                self._images[number] = _try_image(_object_image, obj)
                 self._object_names[number] = (obj.kind, obj.name, obj.namespace)
 
     def step(self, budget: int) -> bool:
@@ -167,9 +166,9 @@ def _head_image(machine: Machine) -> Image:
     return iter([counts, *image_of_head(machine)])
 
 
-def _object_image(machine: Machine, obj: Replicated) -> Image:
+def _object_image(obj: Replicated) -> Image:
     """An object's records. A snapshot may have restored only some of a broken object's rows."""
-    return image_of_object(obj, has_rows=obj.fault is None or machine.limits.machine_version < BLAME_SINCE)
+    return image_of_object(obj, has_rows=not obj.is_untrusted)
 
 
 def _is_alive(obj: Replicated) -> bool:

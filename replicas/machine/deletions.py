@@ -39,7 +39,7 @@ def on_call(state: MachineState, deletion: Deletion) -> DeletionOutcome:
 
 def _is_in_use(obj: Replicated) -> bool:
     with Guard(obj):
-        return bool(obj.attached) or any(obj.shown_holders())
+        return bool(obj.attached) or (not obj.is_untrusted and any(obj.shown_holders()))
     return True  # a bug hides its holders
 
 
