@@ -88,3 +88,9 @@ def test_late_import_explains_its_failure() -> None:
 def test_module_is_loaded_with_its_listed_importer(module: str, importer: str) -> None:
     program = f"import sys, {importer}; assert {module!r} in sys.modules"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+def test_replica_is_imported_on_a_python_without_ssl_and_ctypes() -> None:
+    """All its modules are imported at the start, but these two are optional parts of CPython."""
+    program = "import sys; sys.modules.update(ssl=None, ctypes=None); import replicas.cli, replicas.daemon.lifecycle"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -279,3 +279,49 @@ BACKGROUND_WORK = """
 
 def test_clients_threads_import_nothing_of_ours(start: Callable[[Cluster, Path], Programs], cluster: Cluster) -> None:
     start(cluster, ROOT)(BACKGROUND_WORK, DTHREADING_NAMESPACE="background").ends(says=("1",), complains=None)
+
+
+LATE_USES = """
+from dthreading.errors import ClassMismatch
+from dthreading.objects import named, replicated
+from dthreading.queue import Queue
+
+@replicated
+class Tally:
+    def one(self):
+        return 1
+
+try:
+    named("tally", Tally).one()
+except ClassMismatch:  # no operator has added the class
+    print("refused", flush=True)
+jobs = Queue(name="jobs")
+jobs.put(1)
+print(jobs.get(), flush=True)
+jobs.task_done()
+jobs.join()
+"""
+
+IMPORTS_LATE = """
+import dthreading, os, sys
+{beginning}
+print(flush=True)
+input()
+sys.path.append(os.getcwd())
+import late_uses
+"""
+
+
+@pytest.mark.parametrize("beginning", ["dthreading.configure(lease=60)", "dthreading.Lock(name='lock').locked()"])
+def test_program_of_previous_release_uses_its_first_class_and_queue_after_an_install(
+    group: Group, tmp_path: Path, tree_of: Callable[[str], Path], beginning: str
+) -> None:
+    """Modules of today's release then use the classes that the program has loaded before."""
+    site = Site(tmp_path / "site", tree_of(PREVIOUS))
+    (tmp_path / "late_uses.py").write_text(LATE_USES)
+    with Programs(group.environment(), tmp_path) as start:
+        program = start.run(["-c", IMPORTS_LATE.format(beginning=beginning)], **site.environment)
+        program.hears("")
+        site.install(ROOT)
+        program.tell()
+        program.ends(says=("refused", "1"))
