@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +17,7 @@ from client_fake import Fake
 from dthreading._client.calls.client import Client
 from dthreading._client.connection import holder_log, long_waits, session_events
 from dthreading._client.discovery import admin_client
+from dthreading._client.process import printed_warnings
 from dthreading._client.session.calls import ACQUIRE, READ, RELEASE, PendingCall
 from dthreading._client.settings.config import Settings
 from dthreading.errors import NotAllowed
@@ -121,21 +124,29 @@ def test_long_lock_wait_logs_holder_once(group: Group, logged: Any) -> None:
     assert not logged(logging.WARNING)
 
 
-def test_long_lock_wait_is_printed_in_an_interactive_process(
+def test_each_long_lock_wait_of_the_main_thread_is_printed_in_an_interactive_process(
     group: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     printed: list[str] = []
-    monkeypatch.setattr(holder_log, "warn_once", printed.append)
+    monkeypatch.setattr(printed_warnings, "_write", printed.append)
     caplog.set_level(logging.WARNING, "dthreading")
     monkeypatch.delattr("sys.ps1", raising=False)
     assert not holder_log.is_wanted()
     monkeypatch.setattr("sys.ps1", ">>> ", raising=False)
     client, lock = group.client(), target()
+
+    def release_once_printed(count: int) -> None:
+        with contextlib.suppress(AssertionError):
+            until(lambda: len(printed) == count)
+        client.call(lock, "release", (None,), RELEASE)
+
     client.call(lock, "acquire", (True, 1), ACQUIRE)
-    waiting = Caller(client, lock, "acquire", (True, 1), ACQUIRE)
-    until(lambda: printed)
-    client.call(lock, "release", (None,), RELEASE)
-    waiting.result()
+    for count in (1, 2):  # as when a cell is run yet again
+        releasing = threading.Thread(target=release_once_printed, args=(count,))
+        releasing.start()
+        client.call(lock, "acquire", (True, 1), ACQUIRE)
+        releasing.join()
+        assert len(printed) == count
     assert "is held by that very thread" in printed[0]
     assert not caplog.records
 

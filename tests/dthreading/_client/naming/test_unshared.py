@@ -69,6 +69,13 @@ def test_second_file_with_the_same_module_name_is_printed(run, capsys):
     assert "second" in line.partition(": shop.lock is private")[0]
 
 
+def test_warning_for_a_variable_that_is_assigned_twice_names_that_cause(run, capsys):
+    run("lock = Lock()\nlock = Lock()")
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "shop.py:3: shop.lock is private" in line
+    assert "the variable was assigned before" in line
+
+
 def test_subscripted_subclass_is_printed(run, capsys):
     run("import typing\nclass Jobs(Queue[typing.TypeVar('T')]): pass\njobs = Jobs[int]()")
     assert "`jobs: Jobs[int] = Jobs()`" in capsys.readouterr().err

@@ -70,6 +70,26 @@ def test_stderr_whose_class_has_no_write_is_bypassed(capfd, monkeypatch):
     assert capfd.readouterr().err == "dthreading: careful\n"
 
 
+@pytest.mark.parametrize("captures_descriptor", [False, True])
+def test_notebook_gets_warning_through_its_stream_unless_it_captures_the_descriptor(
+    capfd, monkeypatch, captures_descriptor
+):
+    shown = []
+
+    class OutStream(io.TextIOBase):
+        __module__ = "ipykernel.iostream"
+        write = staticmethod(shown.append)
+
+        def fileno(self):
+            return 3 if captures_descriptor else super().fileno()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stderr", OutStream())
+        warn_once("careful")
+    line = "dthreading: careful\n"
+    assert ("".join(shown), capfd.readouterr().err) == (("", line) if captures_descriptor else (line, ""))
+
+
 def test_missing_or_closed_stderr_is_no_error(capfd, monkeypatch):
     closed = io.StringIO()
     closed.close()
