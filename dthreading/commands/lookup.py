@@ -149,7 +149,7 @@ def own_place(settings: Settings) -> str:
     """The namespace, or the project, in which the command is typed."""
     if settings.by_project:
         return project_of(str(Path.cwd() / "here.py"))  # `project_of` takes a file, which need not exist
-    if settings.uses_embedded:
+    if settings.embedded:
         return shown(settings.namespace)  # as in `add_projects`
     return settings.namespace
 
@@ -176,6 +176,6 @@ def list_objects(settings: Settings, part: str) -> tuple[ReplicaStatus, list[Sho
 
 def add_projects(settings: Settings, objects: Iterable[ObjectName]) -> None:
     """In the embedded group a namespace is a project or one of its files: adds its short form to each object."""
-    if settings.uses_embedded:
+    if settings.embedded:
         for entry in objects:
             entry["project"] = shown(entry["namespace"])

@@ -38,7 +38,7 @@ class _DeletionUnknown(OutcomeUnknown, GroupUnreachable):
 
 def delete_object(settings: Settings, namespace: str, name: str) -> bool:
     """Deletes an object and its failed items, whatever their state. Returns whether there were any."""
-    if not settings.uses_embedded:
+    if not settings.embedded:
         status = _upgraded.pop(settings, None)
         if status is None or not runtime.is_connected(settings.key):  # the group may be down, or may have been replaced
             status = ask_any(settings, "status", ())
@@ -56,7 +56,7 @@ def try_delete(settings: Settings, status: ReplicaStatus, deletion: Deletion) ->
     """
     # An old group is not even tried: a refused call may have a copy under way, which would count after an upgrade.
     # A replica without a leader may have missed an upgrade, so its version says nothing.
-    if settings.uses_embedded or (status.get("leader") and status.get("group_machine_version", 0) < DELETE_ONCE_SINCE):
+    if settings.embedded or (status.get("leader") and status.get("group_machine_version", 0) < DELETE_ONCE_SINCE):
         return None
     if sys.is_finalizing() and not runtime.is_connected(settings.key):  # connecting needs imports, which fail by now
         return None

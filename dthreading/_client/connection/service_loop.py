@@ -114,11 +114,11 @@ class ServiceLoop(ServiceThread):
         self.wake = self._waker.wake
         """Wakes the service thread, from any thread."""
         self._finder = Finder(settings, _jitter, self.wake)
-        new_nonce = present_nonce if settings.uses_embedded else fresh_nonce
+        new_nonce = present_nonce if settings.embedded else fresh_nonce
         self.dialer = Dialer(self._finder, settings.lease, new_nonce=new_nonce)
         self.read_cache: ReadCache | None = None
         """The cache for the latest connection on which the embedded group has offered its change counts."""
-        if settings.uses_embedded and threaded:
+        if settings.embedded and threaded:
             self.dialer.on_counts = self._start_read_cache
         self._requests: deque[_Request] = deque()
         """What other threads want done in the service thread, in order."""
@@ -266,7 +266,7 @@ class ServiceLoop(ServiceThread):
             return False
         if session.unreceived_signals():
             return True
-        return bool(session.notes.runs_joined) and not self._settings.uses_embedded
+        return bool(session.notes.runs_joined) and not self._settings.embedded
 
     def _run_periodic_tasks(self, now: float) -> None:
         self.periodic_tasks_at = NEVER

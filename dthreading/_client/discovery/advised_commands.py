@@ -31,7 +31,7 @@ def advised(subcommand: str, *arguments: object, namespace: str, group: str = ""
     settings = config.of_group(group)
     servers = _servers_option(settings)
     is_project = settings.by_project and os.path.isabs(namespace)  # noqa: PTH117 - pathlib is slow to import
-    if settings.uses_embedded and not is_project:  # only the embedded group has projects
+    if settings.embedded and not is_project:  # only the embedded group has projects
         with contextlib.suppress(GroupUnreachable):  # a test's group inside the process needs no folder
             servers = [("--servers", embedded.server_name())]
     return command_line(subcommand, *arguments, options=[("--namespace", namespace), *servers, *options])
@@ -76,7 +76,7 @@ def with_group(text: str) -> str:
 def given_credentials() -> Options:
     """The options that name the credential files which were passed to `configure` or on the command line."""
     settings = config.current()
-    if settings.uses_embedded:
+    if settings.embedded:
         return []
     if settings.certificates is None:
         is_given = settings.secret and config.is_argument("secret")

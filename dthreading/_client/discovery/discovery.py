@@ -53,7 +53,7 @@ class Finder:
 
     def __init__(self, settings: Settings, jitter: Callable[[], float], wake: Callable[[], None]) -> None:
         self._settings = settings
-        self._starter = embedded_start.Starter() if settings.uses_embedded else None
+        self._starter = embedded_start.Starter() if settings.embedded else None
         """Starts the embedded group; None if servers are configured."""
         self.route = Route(settings.servers or (embedded.server_name(),), jitter)
         self.name = ""

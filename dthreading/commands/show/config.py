@@ -46,9 +46,9 @@ def _run(arguments: argparse.Namespace) -> int:
     shown = _describe_settings(settings)
     named, unnamed = _namespaces(settings, arguments.file)
     group = None if settings.has_no_group else ",".join(settings.servers) or embedded.server_name()
-    files = list(client_file.read_all(has_servers=not settings.uses_embedded))
+    files = list(client_file.read_all(has_servers=not settings.embedded))
     if arguments.json:
-        is_embedded = settings.uses_embedded and not settings.has_no_group
+        is_embedded = settings.embedded and not settings.has_no_group
         where = {"group": group, "embedded": is_embedded, "namespace": named, "unnamed_namespace": unnamed}
         print_json({"settings": shown, "files": files, "test_run": is_test_run, **where})
         return 0
@@ -59,7 +59,7 @@ def _run(arguments: argparse.Namespace) -> int:
         say(f"{escaped(arguments.file)} counts as a file of tests, so it ignores the default client.toml files")
     if group is None:
         group = "none, since no servers are set and `embedded` is false"
-    elif settings.uses_embedded:
+    elif settings.embedded:
         group += " (embedded: for this user on this host only)"
     say(f"Group: {escaped(group)}")
     say(f"Namespace of named objects: {named!r}")

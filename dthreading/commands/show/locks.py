@@ -37,7 +37,7 @@ def _run(arguments: argparse.Namespace) -> int:
         hint = similar_name_hint(settings, status["asked"], arguments.name)
         say(escaped(f"no objects whose name contains {arguments.name!r}{hint}"))
     else:
-        _print_objects(objects, is_embedded=settings.uses_embedded)
+        _print_objects(objects, is_embedded=settings.embedded)
     if len(objects) == OBJECTS_LISTED_MAX:
         _warn_of_truncation(arguments.name, status.get("objects", 0))
     return 0

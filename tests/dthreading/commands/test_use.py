@@ -106,7 +106,7 @@ def test_use_undo_removes_what_use_wrote_and_keeps_the_rest(host, capsys):
     assert main(["use", "--undo", "--namespace", "shop"]) == 2
     assert main(["use", "--undo"]) == 0
     assert host.user.read_text() == "lease = 5  # short\n"
-    assert config.current().uses_embedded
+    assert config.current().embedded
 
 
 KEY = "c0ffee15" * 8

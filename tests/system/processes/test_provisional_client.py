@@ -150,7 +150,7 @@ def test_settings_of_a_deletion_outlast_a_local_group(start):
         threading.delete("jobs")
         with local.group():
             threading.Event(name="done").set()
-        assert not runtime.bind().uses_embedded
+        assert not runtime.bind().embedded
     """
     start(source).ends()
 

@@ -76,7 +76,7 @@ def test_closed_folder_is_an_error_rather_than_the_embedded_group(host):
     with pytest.raises(ValueError, match=f"{host.user}, if there is one: this user cannot enter its folder"):
         config.current()
     os.environ["DTHREADING_CONFIG"] = os.devnull
-    assert config.current().uses_embedded
+    assert config.current().embedded
 
 
 @pytest.mark.usefixtures("closed_folder")
@@ -105,7 +105,7 @@ def test_windows_files_are_in_program_data_and_the_profile(host, monkeypatch):
 def test_variable_names_the_only_file(host):
     write(host.system, 'servers = "a:1"')
     os.environ["DTHREADING_CONFIG"] = os.devnull
-    assert config.current().uses_embedded
+    assert config.current().embedded
     os.environ["DTHREADING_CONFIG"] = "~/missing.toml"
     with pytest.raises(ValueError, match=f"cannot read the configuration {host.home}/missing.toml"):
         config.current()

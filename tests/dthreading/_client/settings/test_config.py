@@ -35,7 +35,7 @@ def unbound(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def test_defaults_are_embedded_group_and_project_namespace() -> None:
     settings = config.current()
-    assert settings.uses_embedded
+    assert settings.embedded
     assert settings.by_project
     assert (settings.lease, settings.patience) == (10.0, 2.0)
     assert not config.is_configured()
