@@ -8,7 +8,6 @@ The certificate that derives from the group's secret will not do: browsers do no
 from __future__ import annotations
 
 import hashlib
-import ssl
 
 from dthreading.wire.auth.certificates import BEGINS, ENDS
 from dthreading.wire.auth.keys import Certificates
@@ -30,6 +29,8 @@ class Certificate:
     """
 
     def __init__(self, issued: Certificates | None) -> None:
+        import ssl  # noqa: PLC0415 - a replica on loopback also runs on a Python that was built without it
+
         self._issued = issued
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.context.minimum_version = ssl.TLSVersion.TLSv1_3
