@@ -38,8 +38,9 @@ def warn_of_taken_name(frame: FrameType, instance: object, variable: str) -> Non
         silencing = "pass private=True"
     warn_once(
         f"{_line_of(frame)}: {name} is private, so no other process shares it. This process has made an object of that"
-        " name before: the file was run again, or both run and imported, or another file has the same module name."
-        f" To share it, {sharing}; no other file may use that name. To keep it private, {silencing}"
+        " name before: the file was run again, or both run and imported, or the variable was assigned before, or"
+        f" another file has the same module name. To share it, {sharing}; no other file may use that name. To keep it"
+        f" private, {silencing}"
     )
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Prints a warning once to standard error, without running any of the program's code.
+"""Prints a warning to standard error, without running any of the program's code.
 
 It is for advice that a correct program may get too, which must not make it fail. `warnings.warn` raises under
 `-W error`. A log handler may need a lock that the caller holds, or use the object that the warning is about.
@@ -9,11 +9,11 @@ import contextlib
 import io
 import os
 import sys
-from typing import Final
+from typing import Final, TextIO
 
 from dthreading._client.process.logger import WARNING, logger
 
-__all__ = ["warn_once"]
+__all__ = ["warn", "warn_once"]
 
 WARNINGS_MAX: Final = 1000
 """The most warnings that a process prints and remembers, since a program may make objects and classes without end."""
@@ -23,10 +23,16 @@ _printed: Final[dict[str, object]] = {}
 
 
 def warn_once(message: str) -> None:
-    """Prints the message, unless it is a repetition or the level of the logger `dthreading` hides warnings."""
+    """As `warn`, unless the message is a repetition."""
     claim = object()
     is_new = len(_printed) < WARNINGS_MAX and _printed.setdefault(message, claim) is claim
-    if is_new and logger.is_enabled(WARNING):
+    if is_new:
+        warn(message)
+
+
+def warn(message: str) -> None:
+    """Prints the message, unless the level of the logger `dthreading` hides warnings."""
+    if logger.is_enabled(WARNING):
         with contextlib.suppress(Exception):  # standard error may be closed or broken
             _write(f"dthreading: {message}\n")
 
@@ -40,6 +46,8 @@ def _write(line: str) -> None:
     if is_ordinary and stream is not original:
         stream.write(line)
         stream.flush()
+    elif _is_only_way_into_notebook(stream):
+        stream.write(line)  # it flushes by itself soon, whereas `flush` would wait for another thread
     elif original is not None:
         # A program that has replaced `sys.stderr` may have closed the descriptor, and opened a data file that has got
         # its number. Such a file is not inheritable, unlike a standard stream or one that was put there by `dup2`.
@@ -47,3 +55,14 @@ def _write(line: str) -> None:
             return
         # If the write fails, text that is left in the stream's buffer would change the exit status to 120.
         os.write(original.fileno(), line.encode(original.encoding, "backslashreplace"))
+
+
+def _is_only_way_into_notebook(stream: TextIO) -> bool:
+    """Whether this is the stream of an ipykernel that does not capture the descriptors, as on Windows."""
+    if type(stream).__module__ != "ipykernel.iostream":
+        return False
+    try:
+        stream.fileno()
+    except io.UnsupportedOperation:
+        return True
+    return False
