@@ -302,6 +302,13 @@ def test_leader_of_an_election_is_found_in_its_image(who: str, leader: int | Non
     assert leader_in(b"") is None
 
 
+def test_expired_caller_has_not_held_the_object(bench: Bench, cart: Handle) -> None:
+    """Otherwise a `Pool` whose workers have called it would raise the alert about lost leases."""
+    ran(bench, step(CallOutcome.ANSWERED, call(cart)), listens=True)
+    assert bench.object("cart").holders() == (cart.client.id,)
+    assert not bench.expire(cart.client).expired.holdings
+
+
 def test_worker_is_told_of_a_withdrawn_call(bench: Bench, cart: Handle) -> None:
     """Otherwise its next `Ran` could answer that call, and would be ignored."""
     pending = call(cart)
