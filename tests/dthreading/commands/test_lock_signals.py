@@ -202,22 +202,58 @@ sys.exit(count)
 """
 
 
-def test_ctrl_c_reaches_a_command_once(laptop: Laptop, tmp_path: Path) -> None:
+@contextlib.contextmanager
+def in_terminal(
+    command: list[str], laptop: Laptop, folder: Path
+) -> Iterator[tuple[int, subprocess.Popen[bytes], psutil.Process]]:
+    """Runs the command in the foreground until `COUNTER` has begun. Yields the terminal, its shell and the command."""
     terminal, far_end = pty.openpty()
-    words = [sys.executable, "-c", SHELL, *LOCK, "counted", "--", sys.executable, "-c", COUNTER]
-    options = {"cwd": tmp_path, "env": laptop.environment, "start_new_session": True}
+    words = [sys.executable, "-c", SHELL, *command]
+    options = {"cwd": folder, "env": laptop.environment, "start_new_session": True}
     with contextlib.ExitStack() as stack:
         stack.callback(os.close, terminal)
         stack.callback(os.close, far_end)
         shell = stack.enter_context(subprocess.Popen(words, stdin=far_end, stdout=subprocess.PIPE, **options))
         stack.callback(shell.kill)
-        lock = psutil.Process(int(shell.stdout.readline()))
-        stack.callback(kill, lock)
-        until((tmp_path / "job").exists, TIMEOUT_S)
+        process = psutil.Process(int(shell.stdout.readline()))
+        stack.callback(kill, process)
+        until((folder / "job").exists, TIMEOUT_S)
+        yield terminal, shell, process
+
+
+def test_ctrl_c_reaches_a_command_once(laptop: Laptop, tmp_path: Path) -> None:
+    command = [*LOCK, "counted", "--", sys.executable, "-c", COUNTER]
+    with in_terminal(command, laptop, tmp_path) as (terminal, shell, lock):
         lock.suspend()  # or the system could merge a forwarded SIGINT with the terminal's
         until(lambda: lock.status() == psutil.STATUS_STOPPED)
         os.write(terminal, b"\x03")
         until((tmp_path / "interrupted").exists)
         lock.terminate()
         lock.resume()
+        assert int(shell.stdout.readline()) == 1
+
+
+# Passes Ctrl-C on to its child, as `timeout` does. It first waits until both have taken it, or the two could merge.
+LAUNCHER = """
+import os, signal, subprocess, sys, time
+lock = subprocess.Popen(sys.argv[1:])
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+open("launched", "w").close()
+signal.sigwait({signal.SIGINT})
+def is_pending():
+    return "ShdPnd:\\t0000000000000000" not in open(f"/proc/{lock.pid}/status").read()
+while not os.path.exists("interrupted") or is_pending():
+    time.sleep(0.01)
+lock.send_signal(signal.SIGINT)
+lock.terminate()
+sys.exit(lock.wait())
+"""
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="the launcher reads /proc")
+def test_ctrl_c_reaches_a_command_once_although_a_launcher_repeats_it(laptop: Laptop, tmp_path: Path) -> None:
+    lock = [*LOCK, "counted", "--", sys.executable, "-c", COUNTER]
+    with in_terminal([sys.executable, "-c", LAUNCHER, *lock], laptop, tmp_path) as (terminal, shell, _):
+        until((tmp_path / "launched").exists)
+        os.write(terminal, b"\x03")
         assert int(shell.stdout.readline()) == 1
