@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from queue import Empty, SimpleQueue
 from typing import Final, NamedTuple
 
+from dthreading._system.process_trees import group_of
+
 SERIES_MAX: Final = 5
 """How many waiting signals are kept one by one. More are a flood, in which equal signals are merged."""
 
@@ -59,10 +61,15 @@ class SignalInbox:
             return
 
         def listen() -> None:
+            typed = set()
             # `sigtimedwait` would need no thread, but returns garbage if the process is suspended past its timeout.
             while (info := signal.sigwaitinfo(awaited)).si_signo != signal.SIGURG or info.si_pid != os.getpid():
+                if is_typed := info.si_code == _SI_KERNEL:
+                    typed.add(info.si_signo)
+                # A launcher in our group, such as `timeout`, gets the terminal's signal too, and passes it on to us.
+                is_repeated = info.si_signo in typed and group_of(info.si_pid) == os.getpgrp()
                 if info.si_signo in numbers:
-                    self.add(info.si_signo, may_be_from_terminal=info.si_code == _SI_KERNEL)
+                    self.add(info.si_signo, may_be_from_terminal=is_typed or is_repeated)
 
         awaited = numbers | {signal.SIGURG}  # we send that to end the thread; it is otherwise ignored
         were_blocked = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
