@@ -77,6 +77,26 @@ def test_accepted_client_moves_at_once_to_a_leader_that_has_just_failed() -> Non
     assert way.next(0.3) != "b:1", "a client without a connection still avoids it"
 
 
+def test_client_pauses_at_a_follower_if_connections_to_the_leader_keep_failing() -> None:
+    """The path to the leader may carry a handshake but no large answer, which a follower then needs time to send."""
+    way = route()
+    way.set_leader("b:1")
+    way.succeeded(way.next(0.0))
+    for now, pause in (10.0, 0.0), (20.0, AVOID_S), (30.0, AVOID_S):
+        way.lost(now)
+        way.failed("b:1", now)
+        follower = way.next(now)
+        way.set_leader("b:1")
+        way.succeeded(follower)
+        assert way.next_move_at(now) == (now + pause if pause else None)
+        assert way.should_move(follower, follower, now) == (not pause)
+        assert way.should_move(follower, follower, now + pause)
+        leader, _ = way.begin_move(now + pause)
+        way.lost(now + pause)
+        way.dialed(leader)
+        way.succeeded(leader)
+
+
 def test_client_of_a_group_of_one_keeps_the_address_that_works() -> None:
     way = route("published:1")
     for now in (0.0, 10.0):
