@@ -68,3 +68,15 @@ def test_dns_port_in_use_is_refused() -> None:
             port = other.getsockname()[1]
             with pytest.raises(BadOptions, match=f"127.0.0.1:{port}: another process listens there already"):
                 DnsProcess(DomainOptions("locks.example.org", Address("127.0.0.1", port), route53=""), None)
+
+
+@pytest.mark.parametrize(("zone", "arguments"), [("", []), ("Z123", ["--route53=Z123"])])
+def test_child_gets_the_domain_and_any_zone_of_route53(
+    running: Running, monkeypatch: pytest.MonkeyPatch, zone: str, arguments: list[str]
+) -> None:
+    popen = Mock(side_effect=OSError(errno.ENOMEM, "no memory"))
+    monkeypatch.setattr(subprocess, "Popen", popen)
+    with contextlib.closing(DnsProcess(DomainOptions("locks.example.org", None, zone), running.daemon)) as supervisor:
+        supervisor.start()
+    command = popen.call_args.args[0]
+    assert command[command.index("--domain") :] == ["--domain", "locks.example.org", *arguments]

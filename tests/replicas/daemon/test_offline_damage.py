@@ -34,7 +34,7 @@ from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryK
 from replicas.replica.members.admission import Admission
 from replicas.storage import JournalMark, Storage, disk
 from replicas.storage.disk import Directory
-from replicas.storage.end_mark import EndMark
+from replicas.storage.end_mark import END_MARK_NAME, EndMark
 from replicas.storage.files import SECTOR
 from tests.replicas.machine.random_log import Chaos, check
 from tests.replicas.storage.harness import INCARNATION
@@ -565,3 +565,14 @@ def test_recovery_says_that_nothing_is_lost_only_after_a_clean_stop(
     output = commands.recover().output
     assert ("lost: none" in output) is is_stop_recorded
     assert ("perhaps lost: anything after slot 12" in output) is not is_stop_recorded
+
+
+def test_recovery_does_not_trust_a_clean_stop_that_precedes_the_end_of_the_log(commands: Commands) -> None:
+    """The files may have been copied at different times."""
+    *earlier, last = queue_log()
+    write(commands.old, earlier)
+    earlier_mark = (commands.old / END_MARK_NAME).read_bytes()
+    write(commands.old, [last])
+    (commands.old / END_MARK_NAME).write_bytes(earlier_mark)
+    (commands.old / "snapshot").write_bytes(b"damaged")
+    assert "perhaps lost: anything after slot 12" in commands.recover().output

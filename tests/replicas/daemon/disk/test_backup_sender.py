@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
-from typing import cast
-from unittest.mock import Mock
+from typing import Any, cast
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -19,7 +19,8 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
 from dthreading.wire.auth.rights import OPERATOR, Rights
 from dthreading.wire.messages import Call, ConnectorRole, Query, QueryAnswer, Reply
-from replicas.daemon.disk.backup_sender import Backups
+from replicas.daemon.disk import backup_sender
+from replicas.daemon.disk.backup_sender import PROOF_WAIT_S, Backups
 from replicas.daemon.disk.snapshot_prover import SnapshotProver
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
 from replicas.machine.core import Machine
@@ -343,3 +344,21 @@ def test_backup_that_finds_stored_snapshot_damaged_waits_for_a_new_one() -> None
     assert said == [QueryAnswer(1, 5), QueryAnswer(2, None)]
     core.request_snapshot.assert_called_once()
     prover.prove_stored.assert_not_called()
+
+
+def test_backup_waits_for_its_proof_only_for_a_limited_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = Mock(wraps=time, monotonic=Mock(return_value=1000.0))
+    monkeypatch.setattr(backup_sender, "time", clock)
+    storage = MagicMock(snapshot=Mock(slot=5), is_snapshot_damaged=False)
+    keeper = Mock(run_then=lambda job, then: then(job()))
+    prover = Mock(prove_stored=lambda: Mock(result=None))
+    core = Mock(paxos=Mock(chosen=5))
+    said: list[Any] = []
+    backups = Backups(storage, keeper, prover, lambda _, message: said.append(message))
+    backups.on_query(1, Query(1, "backup.begin", ()), core, Rights())
+    for waited_s in PROOF_WAIT_S - 1, PROOF_WAIT_S + 1:
+        clock.monotonic.return_value = 1000.0 + waited_s
+        backups.on_query(1, Query(2, "backup.proof", ()), core, Rights())
+    _, waiting, given_up = said
+    assert waiting.value is None
+    assert given_up.value == {"faults": [], "hindrance": f"the attempt takes more than {PROOF_WAIT_S:g} s"}

@@ -114,3 +114,9 @@ def test_optional_read_is_answered_without_an_upgrade(embedded: Running) -> None
     client.call(cache, "store", b"sa", b"m1", None)
     assert client.call(cache, "values_at", pack_strings([b"sa", b"sb"])) == (b"m1", None)
     assert embedded.daemon.core.machine.limits.machine_version == EMBEDDED_VERSION
+
+
+def test_close_ends_the_connections_of_clients(embedded: Running) -> None:
+    client = embedded.client()
+    embedded.loop.call(embedded.daemon.close)
+    assert embedded.loop.until(lambda: client.closed)

@@ -101,3 +101,9 @@ def test_sibling_that_is_running_gives_only_the_warning_of_a_clash():
     projects, new = Projects(bench.machine), bench.open()
     assert ["in use in two" in text for _, text in projects.warnings(wanted(new, "/releases/2"))] == [True, True]
     assert projects.warnings(wanted(new, "/releases/2")) == []
+
+
+def test_unnamed_object_of_another_project_causes_no_warning():
+    bench = Bench()
+    bench.open().attach("Queue", "jobs", 0, False, namespace="/one", lifetime=Lifetime.AUTOMATIC)
+    assert Projects(bench.machine).warnings(wanted(bench.open(), "/two")) == []

@@ -5,8 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from dthreading.wire.kinds.elections import LEADING_SUFFIX
-from replicas.daemon.metrics.figures import FRESH_S, FigureReader, Figures
+from replicas.daemon.metrics.figures import FAILED_SUFFIX, FRESH_S, FigureReader, Figures
 from replicas.daemon.metrics.table import METRICS
 from tests.replicas.daemon.harness import Running
 
@@ -79,3 +81,22 @@ def test_standbys_of_election_count_only_as_waiting_calls(start_daemon: Callable
     assert figures["waiting_calls"] == {("Lock.acquire",): 2}
     for name in ("longest_line", "line_stands_still_seconds", "object_stands_still_seconds"):
         assert not figures[name]
+
+
+@pytest.mark.parametrize(("name", "counts"), [("jobs", True), (f"jobs{FAILED_SUFFIX}", False)])
+def test_age_of_backlog_leaves_out_failed_items(running: Running, name: str, counts: bool) -> None:
+    client = running.client()
+    client.call(client.attach("Queue", name, 0, False), "put", True, b"item", None)
+    read(running)
+    for _ in range(40):
+        running.loop.advance(0.5)
+    figures = read(running)
+    assert (figures["oldest_item_seconds"] > 10) is counts
+    assert (figures["backlog_unserved_seconds"] > 10) is counts
+
+
+def test_end_of_certificate_is_reported_only_if_there_is_one(running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "certificate_ends_timestamp_seconds" not in read(running)
+    facts = running.health.facts() | {"certificate_ends": 4e9}
+    monkeypatch.setattr(running.health, "facts", lambda: facts)
+    assert read(running)["certificate_ends_timestamp_seconds"] == 4e9

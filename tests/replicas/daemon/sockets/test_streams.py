@@ -237,3 +237,17 @@ def test_connect_to_unresponsive_host_times_out(monkeypatch: pytest.MonkeyPatch)
                 await connect(loop, full.getsockname(), Recorder())
 
     run(scenario)
+
+
+def test_closing_stream_ends_when_its_remaining_data_cannot_be_written() -> None:
+    """It no longer reads, so no end of input would free its descriptor."""
+
+    async def scenario(loop: Loop) -> None:
+        pair = Pair(loop)
+        pair.ours.transport.write(LARGE)
+        pair.ours.transport.close()
+        pair.theirs.transport.abort()
+        await pair.until(pair.ours.ended.is_set)
+        assert pair.ours.happened.count("lost") == 1
+
+    assert run(scenario) == []

@@ -8,10 +8,11 @@ import contextlib
 import socket
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.keys import Certificates, Keys
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
@@ -25,7 +26,7 @@ from replicas.daemon.startup.join_request import JoinRequest
 from replicas.replica.members import member_requests
 from replicas.replica.members.answers import wait
 from tests.replicas.daemon.certificate_authority import Authority
-from tests.replicas.daemon.harness import Running
+from tests.replicas.daemon.harness import ManualLoop, Running
 
 
 class Handler:
@@ -183,3 +184,29 @@ def test_each_server_is_tried_with_each_identity(running: Running, tmp_path: Pat
     is_refused = accepts == "neither"
     assert (handler.fail.called, bool(request.hindrance)) == (is_refused, is_refused), request.hindrance
     assert len(request._servers.incompatible) == (servers if is_refused else 0)
+
+
+@pytest.mark.parametrize(("replica", "count"), [(0, 0), (2, 1)], ids=["newcomer", "admitted replica"])
+def test_only_admitted_replica_warns_of_an_incompatible_server_and_only_once(
+    tmp_path: Path, loop: ManualLoop, logged: list[str], monkeypatch: pytest.MonkeyPatch, replica: int, count: int
+) -> None:
+    """A newcomer exits with the reason instead."""
+    options = options_module.parse(
+        ["--join", "127.0.0.1:1", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {}
+    )
+    handler = Mock()
+    join_request = JoinRequest(
+        options,
+        b"i",
+        replica,
+        "",
+        credentials=Credentials(None),
+        outgoing=Outgoing(loop.soon),
+        loop=loop,
+        handler=handler,
+    )
+    monkeypatch.setattr(join_request, "_ask", AsyncMock(side_effect=NotAuthenticated("another secret")))
+    for _ in range(2):
+        loop.run_until_complete(join_request._ask_and_decide(options.join[0]))
+    assert sum("another secret. This replica goes on as its directory says" in line for line in logged) == count
+    assert handler.fail.called is (replica == 0)
