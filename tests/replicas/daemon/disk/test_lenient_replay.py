@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.codec import pack
-from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
-from dthreading.wire.kinds.transactions import SET, pack_numbers
+from dthreading.wire.kinds.transactions import PUT, SET, pack_numbers
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_leniently
 from replicas.daemon.disk.new_group import end_sessions
@@ -22,7 +21,7 @@ from replicas.objects.base import Replicated
 from replicas.objects.machine_limits import Limits
 from replicas.objects.registry import Registry
 from replicas.paxos.values import Configuration, Entry
-from tests.replicas.machine.harness import Bench
+from tests.replicas.machine.harness import PARKED, Bench, Client
 from tests.replicas.machine.random_logs.drawing import draw
 from tests.replicas.machine.test_lenient_loader import without_collections  # noqa: F401 - a fixture
 
@@ -68,6 +67,15 @@ def names(machine: Machine) -> list[str]:
     return [obj.name for obj in machine.registry.numbers.values()]
 
 
+def perhaps_lost(result: Replayed) -> str:
+    return "".join(line for line in result.report if line.startswith("perhaps lost as well"))
+
+
+def transact(client: Client, handles: list[int], *steps: tuple[object, ...]) -> object:
+    """Calls the first of the handles."""
+    return client.call(handles[0], "transact", pack_numbers(handles), pack(steps), pack_numbers(()), True, 0)
+
+
 def with_events(*set_names: str) -> Bench:
     """One session has set these events."""
     bench = Bench(Machine(CONFIGURATION))
@@ -80,7 +88,7 @@ def with_events(*set_names: str) -> Bench:
 @pytest.mark.parametrize("method", ["load", "restored", "dump", "dump_rows"])
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(4, 20))])
 def test_bug_in_one_object_of_a_random_log_loses_only_that(seed: int, method: str) -> None:
-    """Another object may differ only if the report names it, or if it has the failed items of such an object."""
+    """Another object may differ only if the report names it."""
     log = draw(seed, has_real_thresholds=True)
     recover = replayed(log.entries, snapshot_slot=len(log.entries) * 2 // 3, configuration=log.configuration)
     truth = recover().machine
@@ -90,9 +98,9 @@ def test_bug_in_one_object_of_a_random_log_loses_only_that(seed: int, method: st
             result = recover()
             kept = contents(Machine.restore([result.machine.dump()]))
         assert losses(result) == [f"{victim} (KeyError('planted'))"]
-        report = "".join(result.report).replace(FAILED_SUFFIX, "")
+        report = "".join(result.report)
         for name, state in contents(truth).items():
-            assert kept.get(name) == state or repr(name.name.removesuffix(FAILED_SUFFIX)) in report
+            assert kept.get(name) == state or repr(name.name) in report
 
 
 @pytest.mark.parametrize("method", ["load", "dump"])
@@ -152,6 +160,7 @@ def test_entry_that_raises_halfway_has_no_effect(monkeypatch: pytest.MonkeyPatch
     assert names(result.machine) == ["a", "c"]
     (loss,) = losses(result)
     assert loss.startswith(f"the entry of slot {slot}: the call 'set' of Event 'b' in namespace")
+    assert "later calls" in perhaps_lost(result)
 
 
 @pytest.mark.parametrize("method", ["load", "dump"])
@@ -192,6 +201,68 @@ def test_other_objects_of_a_later_transaction_are_named(monkeypatch: pytest.Monk
     (line,) = (line for line in result.report if line.startswith("perhaps lost as well"))
     assert line.endswith("have done to Dict 'companion' in namespace 'n'")
     assert names(result.machine) == ["alone"]
+
+
+def test_objects_that_depend_on_a_lost_one_through_another_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(Machine(CONFIGURATION))
+    client = bench.open()
+    for name in ("faulty", "near", "far"):
+        client.attach("Dict", name)
+    slot = bench.machine.applied
+    for handles in ([1, 2], [2, 3]):
+        transact(client, handles, *((index, SET, b"key", b"value", None) for index in (0, 1)))
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Dict", "load", lambda obj: obj.name == "faulty")
+    assert "Dict 'far'" in perhaps_lost(recover())
+
+
+@pytest.mark.parametrize(("faulty", "other"), [("jobs", "stock"), ("stock", "jobs")])
+def test_other_objects_of_a_transaction_that_waits_in_the_snapshot_are_named(
+    faulty: str, other: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench = Bench(Machine(CONFIGURATION))
+    client = bench.open()
+    jobs = client.attach("Queue", "jobs", 1, False)
+    client.attach("Dict", "stock")
+    jobs.put(True, b"first")
+    assert transact(client, [1, 2], (0, PUT, b"second", None, 0), (1, SET, b"key", b"value", None)) is PARKED
+    slot = bench.machine.applied
+    jobs.get(True)
+    recover = replayed(bench.log, snapshot_slot=slot)
+    for kind in ("Queue", "Dict"):
+        plant(monkeypatch, kind, "load", lambda obj: obj.name == faulty)
+    assert repr(other) in perhaps_lost(recover())
+
+
+@pytest.mark.parametrize(("faulty", "other"), [("urgent", "bulk"), ("bulk", "urgent")])
+def test_other_queues_of_a_get_that_waits_in_the_snapshot_are_named(
+    faulty: str, other: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench = Bench(Machine(CONFIGURATION))
+    client = bench.open()
+    urgent, bulk = (client.attach("Queue", name, 0, False) for name in ("urgent", "bulk"))
+    urgent.parked("get_first", pack_numbers([1, 2]), True, 1, 1, False)
+    slot = bench.machine.applied
+    bulk.put(True, b"item")
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Queue", "load", lambda obj: obj.name == faulty)
+    assert repr(other) in perhaps_lost(recover())
+
+
+@pytest.mark.parametrize(("faulty", "other"), [("jobs", "jobs.failed"), ("jobs.failed", "jobs")])
+def test_lost_queue_names_the_queue_with_which_it_exchanges_failed_items(
+    faulty: str, other: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench = Bench(Machine(CONFIGURATION))
+    jobs = bench.open().attach("Queue", "jobs", 0, False, 1)
+    jobs.put(True, b"item")
+    jobs.get_many(True, 1, 1, 1)
+    jobs.fail_block(1, 0, "it failed")
+    slot = bench.machine.applied
+    assert jobs.retry_failed(-1) == 1
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Queue", "load", lambda obj: obj.name == faulty)
+    assert f"Queue {other!r}" in perhaps_lost(recover())
 
 
 def test_whole_state_is_as_after_a_plain_replay() -> None:
