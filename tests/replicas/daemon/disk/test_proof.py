@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
+import sys
 import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -124,3 +126,11 @@ def test_no_child_is_started_near_the_memory_limit(snapshot: list[bytes], monkey
     monkeypatch.setattr(module, "used_mb", lambda _: 210)
     monkeypatch.delattr(module, "_start_child")
     assert hindrance_of(snapshot) == "less than 48 MiB are left below the memory limit of 256 MiB"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the limit")
+def test_workers_count_towards_the_memory_limit(snapshot: list[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "killing_limit_mb", lambda: 256)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as worker:
+        monkeypatch.setattr(module, "used_mb", lambda pid: 110 if pid in {os.getpid(), worker.pid} else 0)
+        assert "below the memory limit" in hindrance_of(snapshot)
