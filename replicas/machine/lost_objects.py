@@ -1,17 +1,47 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the objects that a snapshot has lost through the log after it, to tell the operator what else is affected."""
+"""Follows the objects that a snapshot has lost through the log after it, to tell the operator what else is affected.
+
+Data passes between objects in two ways. One call may use several, as a transaction does, and a queue exchanges items
+with the queue of its failed items. Nobody can say what either has done if it depended on a lost object. So all objects
+that are *linked* to a lost one in these ways count as affected, directly or through others, and in whichever order.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple, TypeAlias
 
+from dthreading.wire.codec import unpack_state
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
+from dthreading.wire.kinds.several_queues import GET_FIRST
+from dthreading.wire.kinds.transactions import TRANSACT, unpack_numbers
 from dthreading.wire.messages import Call
-from replicas.machine.faults import Fault, ObjectIdentity
-from replicas.machine.sessions import handles_of, objects_of
+from replicas.machine.faults import Fault, ObjectIdentity, ignoring_bugs
+from replicas.machine.sessions import Session, handles_of
+from replicas.machine.snapshot_records import RecordType, split_records
 from replicas.machine.state import MachineState
+from replicas.objects import KINDS
+from replicas.objects.base import Replicated
+from replicas.objects.kinds.queues.getters import WantedOfSeveral
+from replicas.objects.kinds.queues.queue import Queue
 from replicas.objects.registry import GONE
 
-__all__ = ["LostObjects"]
+__all__ = ["Affected", "LostObjects"]
+
+_QUEUE_KINDS: Final = tuple(kind for kind, cls in KINDS.items() if issubclass(cls, Queue))
+"""The kinds that can have failed items."""
+
+_Used: TypeAlias = ObjectIdentity | None
+"""An object that a call has used. None is one that is gone: it may be a lost one, and its handle does not tell."""
+
+
+class Affected(NamedTuple):
+    """The objects that are linked to a lost one, by their links."""
+
+    by_calls: list[ObjectIdentity]
+    by_failed_items: list[ObjectIdentity]
+    """These may never have existed, since the options of a lost queue are lost too."""
 
 
 class LostObjects:
@@ -20,23 +50,84 @@ class LostObjects:
     def __init__(self, state: MachineState, faults: Iterable[Fault]) -> None:
         self._state = state
         self._names = dict.fromkeys(fault.subject for fault in faults if isinstance(fault.subject, ObjectIdentity))
-        self.companions: dict[ObjectIdentity, None] = {}
-        """An ordered set of the objects that one call has used together with a lost one, as a transaction does.
+        self._links: defaultdict[_Used, dict[_Used, None]] = defaultdict(dict)
+        """For each object, an ordered set of those that a call has linked to it."""
 
-        Nobody can say what such a call did, since that depended on the lost object.
-        """
+    def note_waiting_calls(self, snapshot: Iterable[bytes]) -> None:
+        """To be called before the first entry. It reads the snapshot, since the state lacks lost objects' waiters."""
+        session = None
+        for body in split_records(snapshot):
+            with ignoring_bugs():  # the loader has named such a record
+                match unpack_state(body):
+                    case RecordType.SESSION, session_id, *_:
+                        session = self._state.sessions.get(session_id)
+                    case RecordType.WAIT, *_, operation, _, payload if session is not None:
+                        self._link(self._used_by_waiter(session, operation, payload))
+                    case RecordType.OBJECT, *_:
+                        return  # all sessions come before the objects
 
     def note_call(self, call: Call) -> None:
         """To be called before a call is applied."""
         session = self._state.sessions.get(call.session)
-        if not self._names or session is None:
-            return
-        names = [ObjectIdentity.of(obj) for obj in objects_of(session, call)]
-        others = [name for name in names if name not in self._names]
-        has_lost_handle = any(session.handles.get(handle) is GONE for handle in handles_of(call))
-        if has_lost_handle or others != names:
-            self.companions.update(dict.fromkeys(others))
+        if self._names and session is not None:
+            self._link(_attached(session, handles_of(call)))
+
+    def affected(self) -> Affected:
+        """To be called after the last entry."""
+        affected = Affected([], [])
+        reached: list[_Used] = [None, *self._names]
+        seen = set(reached)
+        for used in reached:  # the list grows meanwhile
+            links = [(other, affected.by_calls) for other in self._links.get(used, ())]
+            links += [(other, affected.by_failed_items) for other in self._linked_by_failed_items(used)]
+            for other, names in links:
+                if other is not None and other not in seen:
+                    seen.add(other)
+                    reached.append(other)
+                    names.append(other)
+        return affected
 
     def successors_in(self, state: MachineState) -> list[ObjectIdentity]:
         """The names of lost objects that later attachments have made again, and that `state` still has."""
         return [name for name in self._names if (name.namespace, name.name) in state.registry.objects]
+
+    def _link(self, objects: list[_Used]) -> None:
+        for other in objects[1:]:
+            self._links[objects[0]][other] = None
+            self._links[other][objects[0]] = None
+
+    def _used_by_waiter(self, session: Session, operation: str, payload: Any) -> list[_Used]:
+        """The objects of a waiting call, if it is of an operation that may have several."""
+        if operation == TRANSACT:
+            handles, *_ = payload
+            return _attached(session, unpack_numbers(handles))
+        if operation == GET_FIRST:
+            queues = map(self._state.registry.numbers.get, WantedOfSeveral(*payload).queues)
+            return [None if queue is None else ObjectIdentity.of(queue) for queue in queues]
+        return []
+
+    def _linked_by_failed_items(self, queue: _Used) -> Iterator[ObjectIdentity]:
+        """The queue whose failed items `queue` has, and the one that may have its own, which few failed queues do."""
+        if queue is None or queue.kind not in _QUEUE_KINDS:
+            return
+        if queue.name.endswith(FAILED_SUFFIX):
+            yield self._queue_named(queue.namespace, queue.name.removesuffix(FAILED_SUFFIX))
+        failed = ObjectIdentity(queue.namespace, queue.name + FAILED_SUFFIX, Queue.kind)
+        if not queue.name.endswith(FAILED_SUFFIX) or self._state.registry.find(failed.namespace, failed.name):
+            yield failed
+
+    def _queue_named(self, namespace: str, name: str) -> ObjectIdentity:
+        """The queue of that name, with its kind if that is known. It may have been dropped for lack of its items."""
+        if obj := self._state.registry.find(namespace, name):
+            return ObjectIdentity.of(obj)
+        candidates = (ObjectIdentity(namespace, name, kind) for kind in _QUEUE_KINDS)
+        known = (queue for queue in candidates if queue in self._names or queue in self._links)
+        return next(known, ObjectIdentity(namespace, name, Queue.kind))
+
+
+def _attached(session: Session, handles: Iterable[int]) -> list[_Used]:
+    targets = [session.handles.get(handle) for handle in handles]
+    used: list[_Used] = [ObjectIdentity.of(obj) for obj in targets if isinstance(obj, Replicated)]
+    if any(target is GONE for target in targets):
+        used.append(None)
+    return used

@@ -108,6 +108,8 @@ class _Attempts:
         while True:
             entries = {slot: entry for slot, entry in self._stored.entries.items() if slot not in self.entry_faults}
             replay = _Replay(self._load(), entries, self._stored.last_slot, self.snapshot_faults)
+            if self.snapshot_faults and self._stored.read_snapshot is not None:
+                replay.lost_objects.note_waiting_calls(self._stored.read_snapshot())
             try:
                 replay.run()
             except Exception as error:
@@ -341,9 +343,13 @@ def _describe_consequences(replay: _Replay, machine: Machine, named_slots: Abstr
             f"lost: whatever was done in {_describe_gaps(gaps)}. Changes may be missing from any object,"
             " later calls may have had other results, and items that were taken may be there again"
         )
-    if companions := replay.lost_objects.companions:
-        names = ", ".join(map(str, companions))
-        lines.append(f"perhaps lost as well: what later transactions or gets on a lost object have done to {names}")
+    if named_slots and replay.entries and replay.entries[-1].slot > min(named_slots):
+        lines.append("perhaps lost as well: the effects of later calls that depended on a lost entry, on any object")
+    affected = replay.lost_objects.affected()
+    if names := ", ".join(map(str, affected.by_calls)):
+        lines.append(f"perhaps lost as well: what transactions or gets that depended on a loss have done to {names}")
+    if names := ", ".join(map(str, affected.by_failed_items)):
+        lines.append(f"perhaps lost as well: any items that have failed or were retried since the snapshot, in {names}")
     if successors := replay.lost_objects.successors_in(machine):
         lines.append(f"made again by later calls, without the earlier contents: {', '.join(map(str, successors))}")
     if replay.orphaned_calls:
