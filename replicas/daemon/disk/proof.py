@@ -18,6 +18,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import IO, Final
 
+from dthreading._system.process_trees import descendants
 from dthreading.wire.admin.status import ProofResult, ShownFault
 from replicas import __version__
 from replicas.daemon.process.memory_limit import MB, killing_limit_mb, used_mb
@@ -137,8 +138,14 @@ class SnapshotProof:
         if self._stop_reason:
             raise _Hindered(self._stop_reason)
         limit_mb = self._limit_mb
-        if limit_mb is not None and used_mb(os.getpid()) + CHILD_MB_MAX > limit_mb:
+        if limit_mb is not None and self._others_mb() + CHILD_MB_MAX > limit_mb:
             raise _Hindered(f"less than {CHILD_MB_MAX} MiB are left below the memory limit of {limit_mb} MiB")
+
+    def _others_mb(self) -> int:
+        """The memory of the processes that share the limit with the child: the replica, and its workers."""
+        own = os.getpid()
+        helpers = descendants(own, unrelated=[] if self._child is None else [self._child.pid])
+        return used_mb(own) + sum(map(used_mb, helpers))
 
 
 def _parts(chunks: Iterator[bytes]) -> Iterator[memoryview]:
