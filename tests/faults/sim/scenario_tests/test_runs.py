@@ -3,8 +3,12 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 import pytest
 
+from dthreading._client.session.attachments import Attachments
+from dthreading._client.session.calls import Target
 from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.scenarios.runs import OLD_CLIENT_SEEDS, RunsSimulation, plan_of
 
@@ -68,7 +72,25 @@ def test_object_of_a_client_without_notes_passes_to_the_run_of_its_module() -> N
 
 
 @pytest.mark.deep
-def test_loss_is_raised_once_if_the_leader_changes_before_the_group_is_told() -> None:
-    simulation = RunsSimulation(plan_of(2493879440))
+def test_loss_is_raised_once_if_the_connection_breaks_before_the_group_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The note that the loss was raised is lost together with the next attachment. Seeds rarely bring that about."""
+    simulation = RunsSimulation(plan_of(1))
+    forget_lost, attach = Attachments.forget_lost, Attachments.attach
+    broken: list[Target] = []
+
+    def lose_note(attachments: Attachments, session: int, target: Target, _outbox: deque[bytes] | None) -> None:
+        forget_lost(attachments, session, target, None)
+
+    def lose_attachment(attachments: Attachments, session: int, target: Target, outbox: deque[bytes] | None) -> None:
+        if outbox is not None and target in attachments._raised_losses:
+            (client,) = [one for one in simulation.clients if one.session._attachments is attachments]
+            client.line.link.outbox = deque()  # type: ignore[union-attr]
+            simulation.kernel.at(0, client.disconnect)
+            broken.append(target)
+        attach(attachments, session, target, outbox)
+
+    monkeypatch.setattr(Attachments, "forget_lost", lose_note)
+    monkeypatch.setattr(Attachments, "attach", lose_attachment)
     simulation.run()
+    assert broken
     assert simulation.kernel.seen["runs: a process was told of a reset"]

@@ -44,7 +44,7 @@ def test_value_whose_part_is_lost_is_not_stored() -> None:
 
 @pytest.mark.deep
 def test_entry_that_was_never_chosen_returns_if_the_snapshot_that_replaced_it_is_lost() -> None:
-    assert run_group(2493879445, SALVAGE).kernel.seen["salvage: an entry that was never chosen is applied"]
+    assert run_group(2493879469, SALVAGE).kernel.seen["salvage: an entry that was never chosen is applied"]
 
 
 @pytest.mark.deep

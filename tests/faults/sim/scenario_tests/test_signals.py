@@ -39,4 +39,4 @@ def test_waiter_that_is_paused_again_while_it_gives_a_permit_back_logs_the_loss(
 
 @pytest.mark.deep
 def test_forgotten_semaphore_gains_the_permit_of_a_holder_that_dies_before_a_release() -> None:
-    assert run_group(1987472493, Options("signals")).kernel.seen["signals: a permit returned before the first release"]
+    assert run_group(1987472548, Options("signals")).kernel.seen["signals: a permit returned before the first release"]
