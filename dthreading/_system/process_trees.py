@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds, signals and waits for trees of processes, for `dthreading lock`, its watchdog, the executor and the harness.
 
-Parents, groups and sessions each show a part of a tree. An orphan has lost its parent, `timeout` makes a group of its
-own, and a *daemon* leaves the session. `tests/system/processes/test_process_trees.py` says which user ends which of
-them. As for `os.kill`, a negative pid stands for a group. Windows has job objects instead, and finds nothing here.
+*Group* and *session* have their Unix meanings here. As for `os.kill`, a negative pid stands for a process group.
+
+Neither parents nor groups nor sessions show a whole tree: an orphan has lost its parent, a command such as `timeout`
+makes a group of its own, and a daemon leaves the session. So each caller chooses which of them it follows, and
+`tests/system/processes/test_process_trees.py` lists the kinds of descendants that each caller ends.
+
+Windows has job objects instead, and finds nothing here.
 """
 
 import os
@@ -115,7 +119,10 @@ def stop_tree(roots: Collection[int], grace_s: float, pause: Callable[[], None])
 
 
 def kill_session(session: int, spared_ids: Collection[int] = ()) -> None:
-    """Kills the session's groups, except those of the spared processes and groups, and of their descendants."""
+    """Kills the session's groups, except those of the spared processes and groups, and of their descendants.
+
+    `spared_ids` may mix pids and ids of groups. Those of the session leader's own group are ignored.
+    """
     if IS_POSIX and (groups := groups_in(session)):
         roots = [pid for pid, group in groups.items() if group != session and {pid, group}.intersection(spared_ids)]
         spared_groups = {groups.get(pid) for pid in process_tree(roots)}
@@ -136,8 +143,11 @@ def _is_for_main_thread(pid: int, number: int) -> bool:
     except OSError:
         return False
     status = {name: value for name, _, value in (line.partition(b":\t") for line in lines)}
-    handled = int(status.get(b"SigCgt", b"0"), 16) & ~int(status.get(b"SigBlk", b"0"), 16)
-    return bool(handled & 1 << (number - 1)) and not status[b"State"].startswith(b"Z")
+    # proc(5) shows sets of signals as hexadecimal masks, in which the lowest bit stands for signal 1.
+    caught = int(status.get(b"SigCgt", b"0"), 16)
+    blocked = int(status.get(b"SigBlk", b"0"), 16)
+    is_handled = bool(caught & ~blocked & (1 << (number - 1)))
+    return is_handled and not status[b"State"].startswith(b"Z")  # a zombie: the main thread has exited
 
 
 def _call_libc(name: str, *arguments: int) -> bool:

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Collects the signals that `dthreading lock` is to forward, and on Linux tells the terminal's from the others."""
+"""Collects the signals that `dthreading lock` is to forward, and on Linux tells the terminal's from the others.
+
+The terminal sends Ctrl-C to our whole process group, so forwarding it would give it to the command twice. A signal that
+a process has sent to us alone must be forwarded. Only `sigwaitinfo` shows the sender, so on Linux a thread waits for
+the signals, while all other threads block them. Elsewhere a handler adds them, and any may be the terminal's.
+"""
 
 import contextlib
 import os
@@ -20,6 +25,8 @@ _SI_KERNEL: Final = 0x80
 
 
 class Received(NamedTuple):
+    """A signal that is waiting to be forwarded."""
+
     number: int
     may_be_from_terminal: bool
 
@@ -61,9 +68,12 @@ class SignalInbox:
             return
 
         def listen() -> None:
-            typed = set()
-            # `sigtimedwait` would need no thread, but returns garbage if the process is suspended past its timeout.
-            while (info := signal.sigwaitinfo(awaited)).si_signo != signal.SIGURG or info.si_pid != os.getpid():
+            typed = set()  # the signals that the terminal has sent so far
+            while True:
+                # `sigtimedwait` would need no thread, but returns garbage if the process is suspended past its timeout.
+                info = signal.sigwaitinfo(awaited)
+                if info.si_signo == signal.SIGURG and info.si_pid == os.getpid():
+                    return  # the block has ended
                 if is_typed := info.si_code == _SI_KERNEL:
                     typed.add(info.si_signo)
                 # A launcher in our group, such as `timeout`, gets the terminal's signal too, and passes it on to us.

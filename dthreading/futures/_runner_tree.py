@@ -4,7 +4,11 @@
 A *runner* is the child process that makes an executor's calls. It calls `become_root` first, and its parent calls
 `killer_of`. The tree of processes is a job object on Windows, and a process group elsewhere. A subprocess that makes
 a group of its own, as `timeout` does, stays in the runner's session. It may be a server that later calls use, so
-it outlives its runner, and is one of the `Leftovers`.
+it outlives its runner, and is one of the `Leftovers`. *Group* and *session* have their Unix meanings here, and both
+have the runner's pid as their id.
+
+A call that exceeds its time limit also loses the groups that it has started, but not those of earlier calls. To tell
+them apart, the runner reports `ids_in_own_session` before each call that has a limit.
 """
 
 from __future__ import annotations

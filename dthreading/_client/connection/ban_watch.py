@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fails the main thread's endless waits while a test's mock or ban on sockets prevents the first connection.
 
-Only those waits would hang. The main thread is the one that ends such a patch, so other threads can wait for that. A
-call with a timeout times out, as it does in any outage, which may be just what the test is about.
+A *patch* is such a mock or ban; the dialer reports it as `BlockedByPatch`. A wait is *endless* if no timeout ends it.
+
+Only the main thread's endless waits would hang. The main thread is the one that ends a patch, so other threads can wait
+for that. A call with a timeout times out, as it does in any outage, which may be just what the test is about.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ class BanWatch:
 
         This is a periodic task of the service, and ends at the first connection. The dialer's attempts wake it.
         """
-        if self._dialer.cluster:
+        if self._dialer.cluster:  # the group's id, which is empty until a replica has answered
             self._watched.clear()
             return None
         self._watched = [each for each in self._watched if not each.call.completed and not each.call.abandoned]
@@ -74,7 +76,7 @@ class BanWatch:
         for watched in self._watched:
             if not isinstance(cause, BlockedByPatch):
                 watched.restart(now)
-            elif now >= watched.fail_at and self._dialer.current is None:
+            elif now >= watched.fail_at and self._dialer.current is None:  # an attempt under way may still succeed
                 if _is_endless(watched, timed_futures):
                     self._fail(watched.call, GroupUnreachable(f"a mock or a network ban blocks this process: {cause}"))
                 else:
@@ -83,7 +85,11 @@ class BanWatch:
 
 
 def _is_endless(watched: _WatchedCall, timed_futures: Callable[[object], set[int]]) -> bool:
-    """Whether no timeout will end the wait for the call. Deadlock detection asks the same question."""
+    """Whether no timeout will end the wait for the call. Deadlock detection asks the same question.
+
+    A coroutine's timeout is not part of its call, as with `asyncio.timeout`. So `timed_futures` takes an event loop,
+    and returns the ids of the futures that its timers may cancel.
+    """
     if not watched.call.is_from_coroutine:
         return any(wait.call is watched.call for wait in long_waits.endless.copy().values())
     if watched.task is None:  # a callback gets the outcome

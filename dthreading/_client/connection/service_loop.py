@@ -8,6 +8,14 @@ once a second to check on a replica on another machine. The decisions are in `se
 
 A lease is *in doubt* if it has run out during a pause of this process, and the group has yet to say whether the session
 has survived. The thread is *starved* while other threads keep the GIL from it for long (see `stalls`).
+
+An iteration has two parts. `do_due_work` runs the callers' requests, then the timers of the session and the dialer, and
+then writes the frames that those have made. `_poll` sleeps until the next deadline, and handles input. So new work with
+a deadline must also be listed in `_next_deadline`, or it waits for the next keepalive. Nothing here may block.
+
+The *read role* is the right to read from the socket, which this thread leaves to a lone caller (see `reader`). An
+*inner client* serves a call that begins inside another on this thread. It has no thread of its own, so this loop runs
+its iterations too.
 """
 
 from __future__ import annotations

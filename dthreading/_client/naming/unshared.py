@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Warns of a variable at the top of a file whose object is private, although its line reads like one that shares it.
 
+There are two such lines: one whose automatic name this process has used already, and one that calls its class with a
+subscript, as in `Queue[int]()`.
+
 The object stays private, since programs rely on that: a script that holds its lock while it imports itself would wait
 for ever, and a `Queue[int]()` may carry items that cannot be pickled. For the same programs' sake, the warning is only
 printed.
@@ -65,7 +68,7 @@ def warn_if_subscripted(frame: FrameType, kind: str) -> None:
 def _name_to_report(frame: FrameType, variable: str) -> str | None:
     """Returns the variable's name with its module, and notes it as reported. Returns None if no warning is due."""
     place = place_of(frame.f_globals, frame.f_code.co_filename)
-    is_typed_in = not place.module  # such code never shares its unnamed objects
+    is_typed_in = not place.module  # code without a module, as at a prompt, never shares its unnamed objects
     key = place.file, variable
     if is_typed_in or key in _reported or not is_naming_unconfigured():
         return None
