@@ -3,6 +3,11 @@
 
 `pickle` stores named tuples and frozen dataclasses with slots by position, and members of enums by value. The *place*
 of a field is its position, and that of a member its value.
+
+A *program* is the source of a replicated class with the user's code that it needs, and a *record* is any of its classes
+that has fields. After a deploy, the new program loads what the old one has pickled. Where `pickle` alone would fail or
+misread that, `former_state` *translates* it, by the `Edit` that this module finds. `serving` uses the same edits to
+judge whether programs of the old version may still call.
 """
 
 from __future__ import annotations
@@ -221,6 +226,7 @@ def nested_again(old: LoadedProgram, new: LoadedProgram) -> dict[str, str]:
     """
     names = {}
     for name, cls in old.classes.items():
+        # The bundler binds a class to which a constant refers to the global "$Name": see `bundling/binder.py`.
         is_referred_to = any(vars(module).get(f"${cls.__name__}") is cls for module in old.modules.by_name.values())
         if is_referred_to and name not in new.classes:
             source = dict(_class_sources(old)).get(name)

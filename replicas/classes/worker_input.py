@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads a leader's messages from a worker's pipe, without ever holding a large one twice.
 
-A `LOAD` has an object's whole state. In a loaded object, each entry of a table takes about twice its size: it is live,
-and pickled. If reading the message took more, an object could grow within the worker's memory limit until it could
-never be loaded again. So a large message is decoded while it arrives.
+Each message is an array that begins with its tag and the id of a *run*, which is one object's stay in the worker (see
+`worker_messages`). The message `LOAD` begins a run, and has the object's whole state.
+
+In a loaded object, each entry of a large dict takes about twice its size: it is live, and pickled. If reading the
+message took more, an object could grow within the worker's memory limit until it could never be loaded again. So a
+large message is decoded while it arrives.
 """
 
 from __future__ import annotations

@@ -4,13 +4,16 @@
 A *fault* is an object, a record or an entry at which such a bug raises. Every replica has the same state and the same
 code, so the fault comes again on each of them, and recovery has to leave it out. Nothing is left out for an error that
 another host, a repaired installation or a newer release would not have.
+
+This is for bugs that `quarantine.py` does not confine to one object. The attribute `Replicated.fault` belongs to that
+mechanism: it is the refusal of a broken or deleted object, and not a `Fault`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, Never, TypeAlias
 
 from replicas.objects.base import Replicated
 
@@ -25,6 +28,7 @@ __all__ = [
     "describe_error",
     "ignoring_bugs",
     "is_bug",
+    "raising_when_read",
 ]
 
 ERROR_CHARACTERS_MAX: Final = 200
@@ -54,6 +58,12 @@ def ignoring_bugs() -> Iterator[None]:
     except Exception as error:
         if not is_bug(error):
             raise
+
+
+def raising_when_read(error: Exception) -> Iterator[Never]:
+    """An iterator that raises `error`. It passes an error from whoever opens a stream to whoever reads it."""
+    yield from ()  # makes this a generator, whose body runs only at the first `next`
+    raise error
 
 
 def describe_error(error: BaseException) -> str:

@@ -5,6 +5,10 @@ Only a new group may be made of such a state, since it differs from that of the 
 
 To the sessions, an object that is left out is a deleted one: its handles are `GONE`, and its waiters are refused. An
 object that fails halfway has already changed counters and owners, so the snapshot is then read again without it.
+
+A record is a tuple of its type and its fields, which `RecordType` lists. This loader reads some fields by position, so
+a new type of record that refers to an object must be added to `OBJECT_AT` or `_LOST_WITH_OBJECT`. `snapshot_trial`
+extends the loader through `_take`, `_end_object` and `_connect_sessions`.
 """
 
 from __future__ import annotations
@@ -79,6 +83,12 @@ class LenientLoader(Loader):
         self._head: tuple[Any, ...] = (RecordType.OBJECT, NO_OBJECT, "", "", "")
         """The first record of the last object."""
 
+    @property
+    def _last_number(self) -> int:
+        """The number of the last object, even if that could not be loaded; NO_OBJECT before the first."""
+        number: int = self._head[1]
+        return number
+
     def load(self, chunks: Iterable[bytes]) -> None:
         """Loads all records, and connects them.
 
@@ -129,7 +139,7 @@ class LenientLoader(Loader):
             self._blame_record(error, record)
             return
         self._begin_record(record)
-        if record[0] in _LOST_WITH_OBJECT and self._head[1] in self._faults:
+        if record[0] in _LOST_WITH_OBJECT and self._last_number in self._faults:
             return
         try:
             self._take(record, body)
@@ -182,8 +192,12 @@ class LenientLoader(Loader):
             session.call_slots[index].complete(error_reply(index, number, GONE))
 
     def _drop_unmatched_waiters(self) -> None:
-        """Keeps only the calls that both their session and a wait queue have. The others are refused."""
-        is_whole = not self._faults  # otherwise the other half of such a call was left out
+        """Keeps only the calls that both their session and a wait queue have. The others are refused.
+
+        A waiting call has two records: WAIT in its session (`_waiters`), and QUEUED at its object (`_queued`). A lone
+        one is a fault of its own only if nothing else was left out, since that may have taken the other record along.
+        """
+        is_whole = not self._faults
         queued = []
         for call in self._queued:
             if call.queue_index >= len(call.obj.queues):

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What sessions still have of dropped objects below CLEAN_DROPS_SINCE, and its removal at that version.
+"""Loads the waiters that earlier machine versions leave at dropped objects, and refuses them at the upgrade.
 
-There, the end of a run drops an object without refusing its waiters. Such a waiter is an *orphan*: it waits until its
-caller gives up, and snapshots have its record, but not its object.
+Below the machine version CLEAN_DROPS_SINCE, the end of a module's run drops its objects without refusing their waiters.
+Such a waiter is an *orphan*: it waits until its caller gives up, and snapshots have its record, but not its object. A
+dropped object is recognized by its `fault`, which is `GONE`.
 
 The loader gives an orphan a *stand-in* for that object. It must not refuse the call instead: the replicas that still
 run have the orphan, so an audit would stop the one that has restarted, and no such group could be upgraded.
@@ -52,6 +53,7 @@ def stand_in_for(state: MachineState, number: int, operation: str, payload: obje
     else:
         owner = _StandIn(state)
     owner.number = number
+    # The record has only the operation's name, and a waiter needs an `Operation`. So any kind that has one supplies it.
     kind = next(kind for kind in (type(owner), *KINDS.values()) if operation in kind.operations)
     return owner, kind.operations[operation]
 

@@ -4,8 +4,15 @@
 Every replica applies the same entries, so an exception that escaped would stop them all, and again after each restart.
 Instead the object is put in *quarantine*: its waiters and all later calls are refused.
 
-`quarantine` refuses the waiters at once, and is for an operation or a hook that has been left by its exception.
-`contain` leaves that to `settle` at the end of the entry, and is for code that goes on afterwards.
+A *hook* is a method of `Replicated` that the machine calls, such as `session_ended`. There are three ways to report an
+exception of an object's code:
+
+- `quarantine` refuses the waiters at once. It is for an operation or a hook that the exception has ended.
+- `contain` leaves the waiters to `settle`, at the end of the entry. It is for a caller that goes on afterwards, and may
+  still have some of those waiters in hand. `Guard` calls it.
+- `blame` is `contain` for an object whose code another object has run, so that the right one of them breaks.
+
+All of this changes the replicated state, so the refusals and their order may change only with a machine version.
 
 A broken object may be left halfway through a change, and that must not keep the whole state from being saved or loaded.
 So snapshots keep as many of its rows as they can, for an operator to look at, and audits do not compare those.
@@ -103,6 +110,7 @@ def _note_broken(state: MachineState, broken: Replicated, error: Exception) -> N
 
 
 def _unload(broken: Replicated) -> None:
+    """If it is an object of a user's class, has the leader refuse the calls that wait only in its worker."""
     if isinstance(broken, UserObject):
         with Guard(broken):
             broken.report_quarantine()

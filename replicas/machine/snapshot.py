@@ -3,6 +3,9 @@
 
 Before a command changes a session or an object that is not written yet, its *image* is taken (copy on write). Images
 are written in a fixed order whenever they were taken, so replicas with the same history write the same bytes.
+
+That order is: the global records, the sessions, the objects. The loaders rely on it. `snapshot_records.py` has the
+format, and `snapshot_images.py` makes the records.
 """
 
 from __future__ import annotations
@@ -11,7 +14,16 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dthreading.wire.codec import pack_state, unpack_state
-from replicas.machine.faults import Fault, Faults, ObjectIdentity, UnwritableObject, blaming, describe_error, is_bug
+from replicas.machine.faults import (
+    Fault,
+    Faults,
+    ObjectIdentity,
+    UnwritableObject,
+    blaming,
+    describe_error,
+    is_bug,
+    raising_when_read,
+)
 from replicas.machine.sessions import Session
 from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_owners, image_of_session
 from replicas.machine.snapshot_records import RecordType, length_prefix, split_records, weight
@@ -70,7 +82,7 @@ class SnapshotWriter:
                 raise
             except Exception as error:  # noqa: BLE001
                 # An entry may be calling. Other replicas are not writing a snapshot now, so it must not see the error.
-                self._object_images[obj.number] = _raising(error)
+                self._object_images[obj.number] = raising_when_read(error)
 
     def save_all(self) -> None:
         """Takes all remaining images."""
@@ -131,12 +143,6 @@ class SnapshotWriter:
             self.save_object(obj)
             yield from self._object_images.pop(obj.number)
         yield (RecordType.END,)
-
-
-def _raising(error: Exception) -> Image:
-    """An image that raises `error` when it is written."""
-    yield from ()
-    raise error
 
 
 def _fault_of(obj: Replicated, error: Exception) -> Fault:

@@ -37,7 +37,7 @@ WINDOW_WEIGHT: Final = 1024 * 1024
 _OBJECT_WEIGHT: Final = 500
 """What an object without rows counts towards a garbage collection."""
 
-_UNKEPT_HEAD_FIELDS: Final = 1 + len(ObjectRecord._fields) + 1
+_FIELDS_BEFORE_KEEPERS: Final = 1 + len(ObjectRecord._fields) + 1
 """The fields of an object's first record without its keepers: the type, an `ObjectRecord`, and the run."""
 
 _NUMBERS_PER_PAGE: Final = 1024
@@ -95,7 +95,9 @@ class _Trial(LenientLoader):
         self._first_queued = 0
         """Where the last object's calls begin in `_queued`."""
         self._window_weight = 0
+        """The `weight` of the rows in the present window: about their bytes."""
         self._forgotten_weight = 0
+        """That of all that was forgotten since the last garbage collection."""
 
     def load(self, chunks: Iterable[bytes]) -> None:
         super().load(chunks)
@@ -109,6 +111,7 @@ class _Trial(LenientLoader):
         super()._connect_sessions()
 
     def _take(self, record: tuple[Any, ...], body: bytes) -> None:
+        """Loads a record, or keeps the least of it that a later check needs. `RecordType` lists the fields."""
         match record:
             case RecordType.ROW, row:
                 self._take_row(record, weight((RecordType.ROW, row), body))
@@ -157,7 +160,7 @@ class _Trial(LenientLoader):
 
     def _load_empty_copy(self) -> Replicated:
         """Makes the last object again. The copy replaces it in the registry, and gets the rows that follow."""
-        self.load_record(self._head[:_UNKEPT_HEAD_FIELDS])
+        self.load_record(self._head[:_FIELDS_BEFORE_KEEPERS])
         assert self._object is not None
         return self._object
 
@@ -171,7 +174,8 @@ class _Trial(LenientLoader):
     # --- forgetting an object
 
     def _end_object(self) -> None:
-        number = self._head[1]
+        """Finishes and forgets the last object. If calls wait at it, a copy without rows stays for `finish`."""
+        number = self._last_number
         if number == NO_OBJECT:
             return
         self._awaited.discard(number)

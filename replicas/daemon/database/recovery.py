@@ -6,6 +6,9 @@ stores the new group's snapshot, and empties the log. So an interrupted recovery
 
 The new group's id descends from the former one, and its term is higher. So a server that was merely cut off can write
 no more, and follows the new group as it does after a restored database (see `requests.Doubt`).
+
+The operator confirms the loss between reading and writing, and nothing is locked meanwhile. So `replace_group` locks
+the group's row, and checks that the `_Position` is still the one that was read. `tables.py` describes the tables.
 """
 
 # ruff: noqa: S608 - statements are put together of constants, and values are parameters
@@ -142,7 +145,7 @@ def _copy_tables(connection: DatabaseConnection) -> list[str]:
     is_taken = "SELECT FROM unnest(%s::text[]) name WHERE to_regclass(name) IS NOT NULL"
     candidates = ([f"damaged_{number}_{table}" for table in _STATE_TABLES] for number in itertools.count(1))
     copies = next(names for names in candidates if not connection.execute(is_taken, (names,)).rowcount)
-    connection.execute("SET LOCAL enable_seqscan = on")
+    connection.execute("SET LOCAL enable_seqscan = on")  # `dialing` turns it off, but a copy has to read every row
     try:
         for table, copy in zip(_STATE_TABLES, copies, strict=True):
             connection.execute_slow(f"CREATE TABLE {copy} AS TABLE {table}", COPY_S)

@@ -2,6 +2,10 @@
 """The child process of a proof (`proof.py`): tries to load the snapshot on its standard input, and prints the result.
 
 It ends with its input, so it does not outlive its replica.
+
+A replica of an earlier release starts this program if a later one was installed while it ran. So this module's path,
+the name and parameter of `main`, and the form of the answer must not change. That replica gets no verdict, since this
+code says nothing about what its own could load.
 """
 
 from __future__ import annotations

@@ -2,6 +2,15 @@
 """Rebuilds a state from what can be read of a damaged directory, or of one whose state a bug has made unusable.
 
 This module decides which files belong to the group, and what its members were. `lenient_replay.py` makes the state.
+
+The *remains* are what could be read, and any part of them may be missing or of another group:
+
+- The file `identity` has the replica's *admission*: its id, and the *genesis*, or first configuration of its group.
+  It may also have a *mark* that the replica's state has diverged.
+- The snapshot's header and the log have later configurations. The `cluster` of each is the id of its group.
+- The *end mark* records how far the log was written, and whether the replica stopped cleanly.
+
+No member's id or fence may be used twice, so both counters are raised to the highest value that any part shows.
 """
 
 from __future__ import annotations

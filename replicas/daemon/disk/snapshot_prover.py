@@ -4,7 +4,13 @@
 All replicas write the same state, so one bug gives all of them a snapshot that none could start from. The operator has
 to hear of that while the state is still in memory. Nothing depends on a proof: the log is dropped as usual.
 
+A proof ends with a *verdict*, which is a list of faults that may be empty, or with a *hindrance*, which says why there
+is none. A hindered proof is tried again later, and leaves the previous verdict in the status.
+
 While there is a fault, new snapshots are written, so that the bad one is replaced once its object has been deleted.
+
+The replica's loop and the snapshots' thread share the prover without a lock. The thread only sets `_latest` and appends
+to `_unfinished`; all other attributes belong to the loop.
 """
 
 from __future__ import annotations
@@ -17,6 +23,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from dthreading.wire.admin.status import ProofResult, ReplicaStatus, ShownFault
 from replicas.daemon.disk.proof import SnapshotProof, shown_fault
 from replicas.daemon.process.log_output import log
+from replicas.machine.faults import raising_when_read
 from replicas.storage import SnapshotHeader
 
 if TYPE_CHECKING:
@@ -58,12 +65,7 @@ def opened_snapshot(storage: Storage | MemoryStorage) -> Iterator[bytes]:
     try:
         return chain([next(chunks)], chunks)
     except Exception as error:  # noqa: BLE001 - an error on this thread would end the replica
-        return _raising(error)
-
-
-def _raising(error: Exception) -> Iterator[bytes]:
-    yield from ()  # a generator raises only when it is read
-    raise error
+        return raising_when_read(error)
 
 
 class SnapshotProver:
@@ -76,12 +78,17 @@ class SnapshotProver:
         self._faults: list[ShownFault] = []
         """Those of `_judged`."""
         self._hindrance = ""
+        """That of the last proof that has ended; empty if it had a verdict."""
         self._due_s = time.monotonic() + PAUSE_S
+        """When the pause before the next proof or new snapshot ends."""
         self._renewed_slot = 0
         """The slot at which a new snapshot was last requested."""
-        self._latest: _StoredProof | None = None  # set on the snapshots' thread
+        self._latest: _StoredProof | None = None
+        """The last proof of a stored snapshot that has begun."""
         self._noted: _StoredProof | None = None
-        self._unfinished: list[SnapshotProof] = []  # the snapshots' thread appends, and the loop removes
+        """The last one whose result is in the status. While it is not `_latest`, `check` begins no other."""
+        self._unfinished: list[SnapshotProof] = []
+        """All proofs that may still run, including those of backups in memory."""
 
     def facts(self, core: Replica) -> ReplicaStatus:
         """The fields of the status."""

@@ -51,7 +51,7 @@ def without_sessions(machine: Machine, reload: Callable[[], Machine]) -> tuple[M
         faults: Faults = {}
         machine = _copy(machine, faults)
         if not faults:
-            break  # the full load has the last word
+            break  # `_is_loadable` only loads in parts, whereas the whole state has now loaded without a fault
         lost += faults.values()
     return machine, lost
 
@@ -80,7 +80,7 @@ def _is_loadable(machine: Machine) -> bool:
 def _copy(machine: Machine, faults: Faults) -> Machine:
     """Copies the state without the objects in `faults`, and adds those that cannot be written or loaded."""
     faults.update(unwritable_objects(machine))
-    omitted = [key for key in faults if isinstance(key, int)]
+    omitted = [key for key in faults if isinstance(key, int)]  # objects' numbers; the other keys are of records
     with blaming("no part of a snapshot of it can be loaded"):
         return restore_leniently(partial(snapshot_parts, machine, omitted), faults)
 
@@ -120,6 +120,8 @@ def _fewest_to_omit(candidates: list[int], omitted: list[int], fails: Callable[[
         return candidates
     middle = len(candidates) // 2
     first, second = candidates[:middle], candidates[middle:]
+    # With the whole first half left out, a failure is due to the second. Once its culprits are left out, a failure is
+    # due to the first.
     of_second = _fewest_to_omit(second, omitted + first, fails)
     of_first = _fewest_to_omit(first, omitted + of_second, fails)
     return of_first + of_second
