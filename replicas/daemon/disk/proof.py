@@ -4,6 +4,12 @@
 A proof is only an alarm. Whatever hinders it gives *no verdict*, which is neither a fault of the state nor an error of
 the replica: a lack of memory, threads or descriptors, a damaged file, a child that hangs, or another release on disk.
 The loop never waits for a proof, and at most one child runs at a time.
+
+The child gets the snapshot on its standard input. It answers with `ANSWER_MARK` and the JSON of
+`[CPU seconds, ProofResult]`, in which the `hindrance` is the reason for no verdict, or empty. The child may be of a
+release that was installed later, so its command line and its answer must stay the same in all releases.
+
+Only the proof's own thread uses the pipes. Other threads read `result`, and end a blocked write by killing the child.
 """
 
 from __future__ import annotations
