@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from dthreading.wire.classes.program import Program
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds.transactions import PUT, SET, pack_numbers
 from dthreading.wire.versions import MACHINE_VERSION
@@ -16,6 +17,7 @@ from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import session_commands
 from replicas.machine.core import Machine
 from replicas.machine.faults import ObjectIdentity, UnusableState
+from replicas.machine.log_commands import Define
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.machine_limits import Limits
@@ -24,6 +26,7 @@ from replicas.paxos.values import Configuration, Entry
 from tests.replicas.machine.harness import PARKED, Bench, Client
 from tests.replicas.machine.random_logs.drawing import draw
 from tests.replicas.machine.test_lenient_loader import without_collections  # noqa: F401 - a fixture
+from tests.replicas.objects.kinds.test_user_object import CLASS, change, ran
 
 CONFIGURATION = Configuration("group", 1, (), Limits(machine_version=MACHINE_VERSION).to_settings())
 
@@ -263,6 +266,32 @@ def test_lost_queue_names_the_queue_with_which_it_exchanges_failed_items(
     recover = replayed(bench.log, snapshot_slot=slot)
     plant(monkeypatch, "Queue", "load", lambda obj: obj.name == faulty)
     assert f"Queue {other!r}" in perhaps_lost(recover())
+
+
+def test_lost_queue_of_failed_items_names_its_own_failed_items(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(Machine(CONFIGURATION))
+    failed = bench.open().attach("Queue", "jobs.failed", 0, False, 1)
+    slot = bench.machine.applied
+    failed.put(True, b"item")
+    failed.get_many(True, 1, 1, 1)
+    failed.fail_block(1, 0, "it failed again")
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Queue", "load", lambda obj: obj.name == "jobs.failed")
+    assert "Queue 'jobs.failed.failed'" in perhaps_lost(recover())
+
+
+def test_object_whose_timer_may_be_taken_for_that_of_another_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The lost object is made again, with the number that the log has for the other."""
+    bench = Bench(Machine(CONFIGURATION))
+    bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
+    bench.open().attach("Object", "faulty", CLASS, b"")
+    slot = bench.machine.applied
+    for name in ("faulty", "cart"):
+        bench.open().attach("Object", name, CLASS, b"")
+    assert ran(bench, change=change((0, 0, b"timer")))
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Object", "load", lambda obj: obj.number == 1)
+    assert "Object 'cart'" in perhaps_lost(recover())
 
 
 def test_whole_state_is_as_after_a_plain_replay() -> None:
