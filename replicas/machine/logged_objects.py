@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Attach, Call
 from replicas.machine.core import Machine
+from replicas.machine.faults import ObjectIdentity
 from replicas.machine.log_commands import Ran, codec
 from replicas.objects.kinds.user_object import UserObject
 from replicas.paxos.values import Entry, EntryKind
@@ -53,6 +54,8 @@ class LoggedObjects:
     """
 
     def __init__(self, machine: Machine, entries: Iterable[Entry]) -> None:
+        self.guessed: dict[ObjectIdentity, None] = {}
+        """An ordered set of the candidates of all guesses. Each may have got another's change, or missed its own."""
         self._machine = machine
         self._attachments: dict[_Handle, Attach] = {}
         """The attachments to users' objects."""
@@ -149,6 +152,7 @@ class LoggedObjects:
         fitting = [obj for obj in self._unmatched if obj.fault is None and obj.state == ran.after]
         expected = ran.object - self._shift
         candidates = heapq.nsmallest(CANDIDATES_MAX, fitting, key=lambda obj: abs(obj.number - expected))
+        self.guessed.update(dict.fromkeys(map(ObjectIdentity.of, candidates)))
 
         def agreement(candidate: UserObject) -> int:
             shift = ran.object - candidate.number

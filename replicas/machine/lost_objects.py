@@ -107,18 +107,21 @@ class LostObjects:
         return []
 
     def _linked_by_failed_items(self, queue: _Used) -> Iterator[ObjectIdentity]:
-        """The queue whose failed items `queue` has, and the one that may have its own, which few failed queues do."""
+        """The queue whose failed items `queue` has, and the one that may have its own."""
         if queue is None or queue.kind not in _QUEUE_KINDS:
             return
-        if queue.name.endswith(FAILED_SUFFIX):
+        has_failed_items = queue.name.endswith(FAILED_SUFFIX)
+        if has_failed_items:
             yield self._queue_named(queue.namespace, queue.name.removesuffix(FAILED_SUFFIX))
         failed = ObjectIdentity(queue.namespace, queue.name + FAILED_SUFFIX, Queue.kind)
-        if not queue.name.endswith(FAILED_SUFFIX) or self._state.registry.find(failed.namespace, failed.name):
+        # Failed items can fail again only in a queue that a program has opened. This also ends the series of names.
+        is_known = queue in self._names or queue in self._links
+        if not has_failed_items or is_known or self._state.registry.find(failed.namespace, failed.name):
             yield failed
 
     def _queue_named(self, namespace: str, name: str) -> ObjectIdentity:
         """The queue of that name, with its kind if that is known. It may have been dropped for lack of its items."""
-        if obj := self._state.registry.find(namespace, name):
+        if isinstance(obj := self._state.registry.find(namespace, name), Queue):
             return ObjectIdentity.of(obj)
         candidates = (ObjectIdentity(namespace, name, kind) for kind in _QUEUE_KINDS)
         known = (queue for queue in candidates if queue in self._names or queue in self._links)

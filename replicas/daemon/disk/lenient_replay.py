@@ -155,6 +155,8 @@ class _Replay:
         """Counts the readable calls whose object is unknown, because the entry that named it is lost."""
         self.stale_objects: dict[int, str] = {}
         """By number, the names of users' objects whose later changes are patches of a state that is lost."""
+        self.guessed_objects: list[ObjectIdentity] = []
+        """The users' objects whose changes may have been confused. See `LoggedObjects.guessed`."""
         self._stale_states: dict[int, tuple[int, ...]] = {}
         """By number, the state id that an object had before its latest `Ran`, if it may have missed that change."""
         self._reopened: set[int] = set()
@@ -174,6 +176,7 @@ class _Replay:
             if effects.ran is not None:
                 ran, took_effect = effects.ran
                 self._note_results(ran, took_effect=took_effect)
+        self.guessed_objects = list(objects.guessed)
         machine.applied = self._last_slot
 
     def _count_unaffected(self) -> int:
@@ -343,6 +346,8 @@ def _describe_consequences(replay: _Replay, machine: Machine, named_slots: Abstr
             f"lost: whatever was done in {_describe_gaps(gaps)}. Changes may be missing from any object,"
             " later calls may have had other results, and items that were taken may be there again"
         )
+    elif names := ", ".join(map(str, replay.guessed_objects)):
+        lines.append(f"perhaps lost as well, or confused with each other: what timers have done to {names}")
     if named_slots and replay.entries and replay.entries[-1].slot > min(named_slots):
         lines.append("perhaps lost as well: the effects of later calls that depended on a lost entry, on any object")
     affected = replay.lost_objects.affected()
