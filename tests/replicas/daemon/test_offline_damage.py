@@ -32,7 +32,7 @@ from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryKind, Member, encode_configuration
 from replicas.replica.members.admission import Admission
-from replicas.storage import JournalMark, Storage, disk
+from replicas.storage import JournalMark, SnapshotHeader, Storage, disk
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME, EndMark
 from replicas.storage.files import SECTOR
@@ -576,3 +576,15 @@ def test_recovery_does_not_trust_a_clean_stop_that_precedes_the_end_of_the_log(c
     (commands.old / END_MARK_NAME).write_bytes(earlier_mark)
     (commands.old / "snapshot").write_bytes(b"damaged")
     assert "perhaps lost: anything after slot 12" in commands.recover().output
+
+
+def test_members_are_those_of_the_snapshot_if_the_log_has_no_later_change(commands: Commands) -> None:
+    """`--recover-unsafe` asks them whether they still run."""
+    write(commands.old, queue_log())
+    machine = state(commands.old)
+    grown = ALONE._replace(epoch=2, members=(*ALONE.members, Member(2, "unix:/nowhere/2", INCARNATION)))
+    with closing(Storage.open(Directory(commands.old))) as storage:
+        writer = storage.begin_snapshot(SnapshotHeader(machine.applied, grown, chain=0, digest=machine.digest))
+        writer.write(machine.dump())
+        writer.finish()
+    assert read_directory(commands.old, include_unchosen=False).configuration == grown

@@ -6,8 +6,11 @@ from __future__ import annotations
 import contextlib
 import gc
 import logging
+import os
 import queue
 import signal
+import socket
+import sys
 import threading
 import time
 import weakref
@@ -834,3 +837,14 @@ def test_caller_paused_past_lease_sees_session_loss(
     )  # type: ignore[assignment]
     with pytest.raises(expected):
         client._handle_timeout(call, Deadline(-1.0, 0.0, client._clock()))
+
+
+@pytest.mark.parametrize(
+    ("argv", "script"), [(["/srv/report.py", "--all"], "report.py"), ([""], "python"), ([], "python")]
+)
+def test_session_is_labelled_with_script_host_and_pid(
+    fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch, argv: list[str], script: str
+) -> None:
+    monkeypatch.setattr(sys, "argv", argv)
+    make_client(fake).call(target(), "echo", (), READ)
+    assert {message.label for message in said(fake, Open)} == {f"{script} {socket.gethostname()}:{os.getpid()}"}

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
+from dthreading._client.calls import runtime
+from dthreading._client.settings.config import Settings
 from dthreading.wire.messages import CloseAtEnd, Open, Withdraw
 from tests.call_helpers import until
 
@@ -428,3 +430,25 @@ def test_condition_wait_at_shutdown_ends_with_the_time_for_calls(fake: Fake, run
         late = Late()
     """)
     program.ends(says="the interpreter is shutting down")
+
+
+def test_closed_client_is_not_current(fake: Fake, make_client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It stays in the table until the next call, and a wait that it has ended must not be repeated."""
+    used, other = make_client(fake), make_client(fake)
+    monkeypatch.setattr(runtime, "_clients", {runtime.OWN_GROUP: used})
+    assert (runtime.is_current(used), runtime.is_current(other)) == (True, False)
+    used.close()
+    assert not runtime.is_current(used)
+
+
+def test_deletions_before_the_first_call_share_a_client_and_bind_no_group(
+    nobody: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runtime, "_clients", {})
+    monkeypatch.setattr(runtime, "_provisional", {})
+    monkeypatch.setattr(runtime, "_prepare_exit", lambda _: None)
+    settings = Settings(servers=(nobody,))
+    with runtime.client_for_deletion(settings) as first, runtime.client_for_deletion(settings) as second:
+        assert first is second
+    first.close()
+    assert not runtime._clients

@@ -16,6 +16,7 @@ import threading
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from client_fake import Fake
@@ -611,3 +612,13 @@ def test_service_thread_takes_the_role_back_after_the_last_call(
     for number in range(100):
         assert client.call(lock, "echo", (number,), READ).value == (number,)
     until(lambda: role.with_service)
+
+
+def test_outer_call_no_longer_counts_as_reader_once_an_inner_call_has_released_its_role() -> None:
+    """Otherwise it would release the role a second time, perhaps that of another thread."""
+    link, wake = Mock(broken=None), Mock()
+    link.role.reader.taking = False
+    reader.release_outer_role(link, wake)
+    assert (link.role.reader, link.broken) == (None, None)
+    link.role.lock.release.assert_called_once_with()
+    wake.assert_called_once_with()

@@ -14,6 +14,8 @@ import pytest
 from client_fake import Fake
 
 from dthreading._client.connection import service_errors
+from dthreading._system.os_calls import BlockedByPatch
+from dthreading.errors import GroupUnreachable, ProtocolError
 
 SETTINGS = """
         import logging, select, socket
@@ -238,3 +240,21 @@ def test_repeated_error_is_logged_once_and_pauses_grow_until_the_thread_has_reco
     errors.recover(RuntimeError("a bug"), None)
     assert len(caplog.records) == 3
     assert pauses_s[-1] == 0.05
+
+
+@pytest.mark.parametrize(
+    ("error", "cluster", "expected"),
+    [
+        pytest.param(AssertionError("no network"), "", BlockedByPatch, id="never connected"),
+        pytest.param(AssertionError("no network"), "group", GroupUnreachable, id="connected before"),
+        pytest.param(ProtocolError("no replica"), "", GroupUnreachable, id="an error of ours"),
+    ],
+)
+def test_error_is_put_down_to_a_patch_only_if_it_is_foreign_and_precedes_any_connection(
+    monkeypatch: pytest.MonkeyPatch, error: Exception, cluster: str, expected: type[Exception]
+) -> None:
+    monkeypatch.setattr(service_errors, "sleep", lambda _: None)
+    dialer = Mock(cluster=cluster, last_error=None)
+    service_errors.ServiceErrors(dialer, lambda: 0.0).recover(error, None)
+    assert type(dialer.last_error) is expected
+    assert str(error) in str(dialer.last_error)

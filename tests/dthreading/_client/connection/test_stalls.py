@@ -4,12 +4,16 @@
 from __future__ import annotations
 
 import sys
+from contextlib import closing
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 from client_fake import Fake
 
+from dthreading._client.calls.client import Client
 from dthreading._client.connection.stalls import Stalls
+from dthreading._client.settings.config import Settings
 from dthreading.wire.messages import Open, Resume
 from tests.call_helpers import said
 
@@ -144,3 +148,24 @@ def test_thread_class_loads_primitives(run: Any) -> None:
         """
     )
     program.ends(says="False True\nTrue True")
+
+
+def test_starved_thread_without_a_connection_blames_the_group_for_its_silence(nobody: str) -> None:
+    with closing(Client(Settings(servers=(nobody,)), threaded=False)) as client:
+        service = client._service
+        service._after_starved_poll(Mock(is_answered=False, ready=False), [], 10.0)
+        assert not service.stalls.is_excused
+
+
+@pytest.mark.parametrize(
+    ("is_over", "is_excused", "is_reported"), [(True, True, True), (False, True, False), (False, False, True)]
+)
+def test_stall_delays_the_report_of_jeopardy_but_not_of_a_loss(
+    nobody: str, is_over: bool, is_excused: bool, is_reported: bool
+) -> None:
+    with closing(Client(Settings(servers=(nobody,)), threaded=False)) as client:
+        service = client._service
+        service.stalls.is_excused = is_excused
+        with patch.object(service, "_reporter") as reporter, patch.object(service, "_silence_log"):
+            service._report(Mock(over=is_over, in_doubt=lambda _: False), 10.0)
+    assert reporter.report.called is is_reported

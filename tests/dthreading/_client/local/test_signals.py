@@ -92,3 +92,27 @@ def test_semaphore_can_be_shared_after_release_of_a_float():
     semaphore = dthreading.Semaphore(0)
     semaphore.release(4 / 2)
     assert moved(semaphore)._value == 2
+
+
+@pytest.mark.usefixtures("late_group")
+def test_methods_of_semaphore_that_were_bound_before_its_move_reach_the_group():
+    semaphore = dthreading.Semaphore(1)
+    acquire, release, resize = semaphore.acquire, semaphore.release, semaphore.resize
+    shared = copy.copy(semaphore)
+    resize(2)
+    assert [acquire(False) for _ in range(3)] == [True, True, False]
+    release()
+    assert [shared.acquire(False) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.usefixtures("late_group")
+def test_methods_of_event_and_barrier_that_were_bound_before_their_move_reach_the_group():
+    event, barrier = dthreading.Event(), dthreading.Barrier(1)
+    set_, clear, is_set, abort, reset = event.set, event.clear, event.is_set, barrier.abort, barrier.reset
+    shared_event, shared_barrier = copy.copy(event), copy.copy(barrier)
+    set_()
+    abort()
+    assert (is_set(), shared_event.is_set(), shared_barrier.broken) == (True, True, True)
+    clear()
+    reset()
+    assert (is_set(), shared_event.is_set(), shared_barrier.broken) == (False, False, False)

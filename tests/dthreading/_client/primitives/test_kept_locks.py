@@ -8,6 +8,7 @@ import itertools
 import weakref
 from collections import deque
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -132,3 +133,45 @@ def test_lock_stays_attached_while_a_hold_outlasts_its_keeping() -> None:
     assert local._pin is None, "the keeping has ended"
     assert holds.of(THREAD) is not None
     assert pin() is not None
+
+
+def test_line_is_full_only_while_it_is_open_and_held() -> None:
+    local, _ = kept([0.0])
+    assert not local.is_full()
+    assert local.enter(KeptWaiter(THREAD, _thread.allocate_lock(), 0))
+    assert local.is_full()
+    local.close()
+    assert not local.is_full()
+
+
+def test_hold_that_is_no_longer_in_the_line_must_be_released_in_the_group() -> None:
+    local, _ = kept([0.0])
+    waiter = KeptWaiter(THREAD, _thread.allocate_lock(), 0)
+    assert local.enter(waiter)
+    assert local.leave(waiter)
+    assert not local.is_closed
+    assert not local.leave(waiter)
+
+
+@pytest.mark.usefixtures("group")
+def test_hold_from_the_line_is_known_to_fence_the_changes_of_its_thread() -> None:
+    local, holds = kept([0.0])
+    assert dthreading.Lock(name="x")._acquire_kept(local, thread_token(), 0, True, -1)
+    try:
+        assert holds in [hold.record for hold in fencing.own_holds()]
+    finally:
+        assert local.leave(local.holder(thread_token()))
+    assert holds not in [hold.record for hold in fencing.own_holds()]
+
+
+@pytest.mark.usefixtures("group")
+def test_several_permits_come_from_the_group_although_the_semaphore_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The line would grant only one."""
+    semaphore, line = dthreading.Semaphore(3, name="x"), Mock(is_crowded=lambda: False)
+    with semaphore:
+        pass
+    with monkeypatch.context() as patch:
+        patch.setattr(semaphore._proxy_taken, "kept", line)
+        line.close.side_effect = patch.undo
+        assert semaphore.acquire(n=2)
+    assert [semaphore.acquire(False) for _ in range(2)] == [True, False]

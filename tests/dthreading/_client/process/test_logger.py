@@ -108,3 +108,12 @@ def test_record_is_handled_by_caller_if_no_thread_can_start(handle_with, monkeyp
     with in_background():
         logger.info("text")
     assert threads == [threading.get_ident()]
+
+
+def test_record_is_printed_with_its_traceback_in_a_program_without_logging(capsys):
+    with pytest.raises(KeyError) as raised:
+        {}["missing"]
+    module._print_record("%d errors", (3,), (raised.type, raised.value, raised.tb))
+    printed = capsys.readouterr().err
+    assert printed.startswith("3 errors\nTraceback")
+    assert "missing" in printed

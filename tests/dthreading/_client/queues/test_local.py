@@ -215,3 +215,21 @@ def test_private_queues_work_with_green_threads(module, function):
         pytest.skip("it is not installed")
     program = f"import {module}; {module}.{function}()" + GREEN_PROGRAM
     subprocess.run([sys.executable, "-c", program], check=True, timeout=100)
+
+
+@pytest.mark.parametrize(
+    ("statements", "is_new"),
+    [
+        ("pass", True),
+        ("line.put(1)", False),
+        ("line.put(1); line.task_done()", False),
+        ("line.put(1); line.get()", False),
+        ("line.put(1); line.get(); line.task_done()", True),
+        ("line.shutdown()", False),
+    ],
+)
+def test_queue_is_new_only_without_items_tasks_or_shutdown(statements, is_new):
+    """A fork shares a new queue without sending its state."""
+    line = dthreading.queue.Queue()
+    exec(statements, {"line": line})
+    assert line._local_is_new() is is_new

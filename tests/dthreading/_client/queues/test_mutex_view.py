@@ -171,3 +171,18 @@ def test_interrupted_block_releases_the_mutex(make_queue, use):
         if jobs.mutex.locked() or jobs._proxy_mutex.is_owned():
             pytest.fail(str(interrupt), pytrace=False)  # a traceback would show the queue, which needs the mutex
     assert step > 5
+
+
+def test_mutex_is_released_although_an_interrupt_precedes_the_release(late_group, monkeypatch):
+    mutex = queue.Queue(name="jobs").mutex
+    release = type(mutex).release
+
+    def interrupt_once(_mutex):
+        monkeypatch.setattr(type(mutex), "release", release)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(type(mutex), "release", interrupt_once)
+    with pytest.raises(KeyboardInterrupt), mutex:
+        pass
+    with pytest.raises(RuntimeError):
+        mutex.release()

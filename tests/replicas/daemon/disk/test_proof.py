@@ -7,15 +7,19 @@ import os
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from queue import SimpleQueue
 from typing import NoReturn
+from unittest.mock import Mock, call
 
 import pytest
 
 from dthreading.wire.admin.status import ProofResult
 from replicas.daemon.disk import proof as module
-from replicas.daemon.disk.proof import SnapshotProof
+from replicas.daemon.disk import proof_child
+from replicas.daemon.disk.proof import STUCK_S, SnapshotProof
 from replicas.storage import SnapshotDamaged
 from tests.replicas.machine.harness import Bench
 from tests.system.programs import until
@@ -134,3 +138,33 @@ def test_workers_count_towards_the_memory_limit(snapshot: list[bytes], monkeypat
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as worker:
         monkeypatch.setattr(module, "used_mb", lambda pid: 110 if pid in {os.getpid(), worker.pid} else 0)
         assert "below the memory limit" in hindrance_of(snapshot)
+
+
+def test_long_proof_is_not_stuck_while_its_process_reads(
+    snapshot: list[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Mock(wraps=time, monotonic=Mock(return_value=0.0))
+    monkeypatch.setattr("replicas.daemon.disk.proof.time", clock)
+    proofs: SimpleQueue[SnapshotProof] = SimpleQueue()
+
+    def slow_chunks() -> Iterator[bytes]:
+        (whole,), running = snapshot, proofs.get(timeout=60)
+        for chunk in whole[:1], whole[1:2], whole[2:]:
+            clock.monotonic.return_value += 0.75 * STUCK_S
+            running.stop_if_stuck()
+            yield chunk
+
+    started = SnapshotProof(slow_chunks())
+    proofs.put(started)
+    until(lambda: started.result is not None)
+    assert started.result == {"faults": [], "hindrance": ""}
+
+
+def test_process_of_proof_yields_cpu_and_memory_to_the_replica(monkeypatch: pytest.MonkeyPatch) -> None:
+    nice, path = Mock(), Mock()
+    monkeypatch.setattr(proof_child, "os", Mock(nice=nice))
+    monkeypatch.setattr(proof_child, "Path", path)
+    monkeypatch.setattr(proof_child, "sys", Mock(platform="linux"))
+    proof_child._yield_to_replica()
+    nice.assert_called_once_with(proof_child.NICENESS)
+    assert path.mock_calls == [call("/proc/self/oom_score_adj"), call().write_bytes(b"1000")]

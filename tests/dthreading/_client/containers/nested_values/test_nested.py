@@ -41,6 +41,9 @@ CHANGES = [
     "old = x['log']; x['log'] = [0]; old.append(1)", "row = x['rows'][0]; x['rows'].remove(row); row['n'] = 9",
     "log = x.pop('log'); assert type(log) is list", "log = x['log']; assert x.pop('log') is log; log.append(1)",
     "x['rows'] = [row for row in x['rows'] if row['n']]; x['rows'][0]['n'] = 9",
+    "rows = x['rows']; first = rows[0]; del x['rows']; x['new'] = rows; first['n'] = 9; rows[1]['n'] = 8",
+    "rows = x['rows']; first = rows[0]; del x['rows']; x['new'] = rows; assert rows[0] is first; rows.remove(first)",
+    "x['new'] = [x['log']]; x['log'].append(1); x['new'][0].append(2)",
 ]  # fmt: skip
 
 
@@ -495,3 +498,14 @@ def test_file_is_stored_as_its_lines_and_may_be_closed():
         log.append(file)
     log.append("c")
     assert shared.copy()["log"] == [["a\n", "b"], "c"]
+
+
+def test_popped_value_that_was_put_back_is_like_any_other_read_value():
+    shared, archive = Dict(job=job()), Dict()
+    held = shared["job"]
+    log = held["log"]
+    held["log"] = held.pop("log")
+    del held["log"]
+    archive["log"] = log
+    log.append(3)
+    assert archive.copy() == {"log": [2, 1, 3]}

@@ -8,6 +8,7 @@ import pytest
 from dthreading import Dict, List
 from dthreading._client.containers import steps
 from dthreading._client.containers.nested_values import copies
+from dthreading._client.containers.nested_values.method_calls import MethodCall
 
 
 class Once:
@@ -170,3 +171,20 @@ def test_iterable_is_not_asked_for_a_length_that_plain_objects_ignore(statement)
     for value in (shared["job"], expected):
         exec(statement, {"x": value, "Counted": Counted})
     assert shared["job"] == expected != job()
+
+
+class Indexed:
+    """Iterable only through `__getitem__`, and only once."""
+
+    def __init__(self, *items):
+        self._items = list(items)
+
+    def __getitem__(self, _index):
+        return self._items.pop(0)
+
+
+def test_iterable_without_iter_gives_its_items_to_each_attempt():
+    call, attempts = MethodCall.repeatable(list, "extend", (Indexed(2, 3),), {}), [[], []]
+    for log in attempts:
+        call.apply(log)
+    assert attempts == [[2, 3], [2, 3]]

@@ -4,6 +4,7 @@
 import contextlib
 import pickle
 import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -206,3 +207,20 @@ def test_change_is_not_made_in_next_session_if_hold_is_lost_on_its_way(group, gu
     with pytest.raises(LockLost):
         guard.release()
     assert items.empty()
+
+
+@pytest.mark.parametrize(
+    ("kind", "group_key", "fence", "is_refused"),
+    [
+        pytest.param("Lock", "", 7, True, id="the forced lock"),
+        pytest.param("Lock", "", 8, False, id="another hold"),
+        pytest.param("Lock", "eu", 7, False, id="the same fence in another group"),
+        pytest.param("Semaphore", "", 7, False, id="a permit, whose number is no fence"),
+    ],
+)
+def test_forced_release_refuses_changes_only_under_that_hold(monkeypatch, items, kind, group_key, fence, is_refused):
+    hold = fencing.OwnHold(Mock(kind=kind, group=group_key), f"{kind} 'guard'", fence)
+    monkeypatch.setattr(fencing, "own_holds", lambda **_: [hold])
+    monkeypatch.setattr(fencing, "runtime", Mock(client=lambda _: Mock(forced_fences={7})))
+    with pytest.raises(LockLost, match="release --force") if is_refused else contextlib.nullcontext():
+        fencing.check_not_forced(items._proxy_target, "put", "")
