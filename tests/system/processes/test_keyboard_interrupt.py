@@ -210,6 +210,44 @@ def test_ctrl_c_interrupts_while_group_is_unreachable(group: Group, start: Progr
     waiter.ends(complains=None)
 
 
+def test_ctrl_c_ends_task_done_that_a_silent_group_has_not_answered(group: Group, start: Programs) -> None:
+    """The call waits for its answer, since another process has taken one of its items. It takes effect afterwards."""
+    other = start(
+        "jobs = queue.Queue(name='x'); jobs.put_many([1, 2]); jobs.get(); say('ready'); told()", DTHREADING_LEASE="300"
+    )
+    other.hears("ready")
+    worker = start(
+        """
+        from dthreading._client.calls import runtime
+
+        def interrupt_once_sent():
+            while not any(call.sent for call in runtime.client().service.session.pending):
+                time.sleep(0.01)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+        jobs = queue.Queue(name="x")
+        jobs.get()
+        say("ready")
+        told()
+        try:
+            threading.Thread(target=interrupt_once_sent).start()
+            jobs.task_done(2)
+        except KeyboardInterrupt:
+            say("interrupted")
+        jobs.join()
+        say(jobs._proxy_taken.counts())
+    """,
+        script="worker",
+        DTHREADING_LEASE="300",
+    )
+    worker.hears("ready")
+    group.cluster.pause()
+    worker.tell()
+    worker.hears("interrupted")
+    group.cluster.resume()
+    worker.ends(says=("(0, 0)",), complains=None)
+
+
 def test_recursion_error_during_call_leaks_no_lock(group: Group, start: Programs) -> None:
     """RecursionError may occur at any depth in our code.
 

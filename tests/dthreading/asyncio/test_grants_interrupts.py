@@ -1,0 +1,84 @@
+# SPDX-License-Identifier: Apache-2.0
+"""After an exception from a signal handler at any place, the record of permits and items agrees with the group."""
+
+import itertools
+from asyncio import create_task, sleep
+from contextlib import suppress
+
+import pytest
+
+from dthreading import asyncio
+from dthreading.asyncio._queue_calls import count_unfinished
+from dthreading.asyncio.task_holds import task_token
+from tests.system.situations.interrupts import Interrupt
+
+PERMITS = 9
+
+
+def on_record(shared):
+    return shared._proxy_granted.releasable(task_token(), PERMITS)
+
+
+def count_permits(semaphore):
+    """Return how many permits are on record, and how many the group counts as taken."""
+    return sum(grant.permits for grant in on_record(semaphore)), PERMITS - semaphore._proxy_read("value")
+
+
+def resume(coroutine):
+    with suppress(StopIteration):
+        coroutine.send(None)
+
+
+@pytest.mark.parametrize("n", [1, 2])
+async def test_acquire_that_is_interrupted_after_its_answer_takes_nothing(n):
+    for step in itertools.count(1):
+        semaphore, interrupt = (
+            asyncio.Semaphore(PERMITS, name=f"slots {step}"),
+            Interrupt(KeyboardInterrupt, step, set()),
+        )
+        await create_task(semaphore.acquire())
+        acquiring = semaphore.acquire(n=n)
+        answered = acquiring.send(None)
+        while not answered.done():
+            await sleep(0)
+        interrupt.call(resume, acquiring)
+        if interrupt.left > 0:
+            break
+        acquiring.close()
+        is_in_caller = not any(code.co_name == "_proxy_acquire" for code, _ in interrupt.stack)
+        if not (is_in_caller or interrupt.is_discarded):
+            assert count_permits(semaphore) == (1, 1), str(interrupt)
+    assert step > 5
+
+
+@pytest.mark.parametrize(("kind", "n"), [("Semaphore", 1), ("Semaphore", 3), ("BoundedSemaphore", 5)])
+async def test_interrupted_release_has_freed_its_permits_or_left_them_on_record(kind, n):
+    for step in itertools.count(1):
+        semaphore = getattr(asyncio, kind)(PERMITS, name=f"slots {step}")
+        await semaphore.acquire(n=2)
+        await semaphore.acquire(n=2)
+        semaphore._proxy.acquire()  # a thread's permit, which is not on this record
+        interrupt = Interrupt(KeyboardInterrupt, step, set())
+        interrupt.call(lambda semaphore: semaphore.release(n), semaphore)
+        if interrupt.left > 0:
+            break
+        assert count_permits(semaphore) in {(4, 5), (max(4 - n, 0), 5 - n)}, str(interrupt)
+    assert step > 5
+
+
+@pytest.mark.parametrize("n", [1, 2, 4])
+async def test_interrupted_task_done_has_finished_its_items_or_left_them_on_record(n):
+    for step in itertools.count(1):
+        jobs, interrupt = asyncio.Queue(name=f"jobs {step}"), Interrupt(KeyboardInterrupt, step, set())
+        await jobs.put_many([1, 2, 3, 4])
+        await jobs.get_many(2)
+        await jobs.get()
+        before = on_record(jobs)
+        interrupt.call(lambda jobs: jobs.task_done(n), jobs)
+        if interrupt.left > 0:
+            break
+        unfinished = jobs._proxy.unfinished_tasks
+        assert unfinished in {4, 4 - n}, str(interrupt)
+        assert sum(map(count_unfinished, on_record(jobs))) == max(unfinished - 1, 0), str(interrupt)
+        assert unfinished < 4 or on_record(jobs) == before, str(interrupt)
+    assert step > 5
