@@ -2,7 +2,7 @@
 """After an exception from a signal handler at any place, the record of permits and items agrees with the group."""
 
 import itertools
-from asyncio import create_task, sleep
+from asyncio import create_task, wait
 from contextlib import suppress
 
 import pytest
@@ -38,9 +38,7 @@ async def test_acquire_that_is_interrupted_after_its_answer_takes_nothing(n):
         )
         await create_task(semaphore.acquire())
         acquiring = semaphore.acquire(n=n)
-        answered = acquiring.send(None)
-        while not answered.done():
-            await sleep(0)
+        await wait([acquiring.send(None)])
         interrupt.call(resume, acquiring)
         if interrupt.left > 0:
             break

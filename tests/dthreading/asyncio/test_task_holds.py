@@ -39,7 +39,7 @@ def note(grants, task, session=NEW):
 
 
 def give_back(grants, task, session=NO_SESSION):
-    return next(iter(grants.give_back_permits(task, session, 1)), None)
+    return next(iter(grants.give_back_permits(task, session, 1, [])), None)
 
 
 async def test_task_token_is_stable_and_differs_between_tasks():
@@ -64,6 +64,15 @@ def test_give_back_in_given_session_takes_no_other_grant(grants):
     lost, _ = note(grants, OURS, OLD), note(grants, OURS)
     assert [give_back(grants, OURS, OLD) for _ in range(2)] == [lost, None]
     assert (grants.is_held_by(OURS, OLD), grants.is_held_by(OURS, NEW)) == (False, True)
+
+
+def test_restored_grants_regain_their_places(grants):
+    lost, first, second = note(grants, OURS, OLD), note(grants, OURS), note(grants, OURS)
+    for n in (1, 2, 3):
+        grants.give_back_permits(OURS, NO_SESSION, n, originals := [])
+        grants.restore(originals)
+        assert grants.releasable(OURS, 9) == [first, second, lost]
+        assert grants.releasable(THEIRS, 9) == [lost, first, second]
 
 
 def test_latest_prefers_own_grant(grants):
@@ -106,9 +115,9 @@ def test_interrupted_release_takes_its_own_permits_off_the_record_or_none(grants
         grants.forget_all()
         grants.note(TaskGrant(OURS, new_ticket(), NEW, permits=3))
         interrupt = Interrupt(KeyboardInterrupt, step, explored=set())
-        interrupt.call(lambda record: record.give_back_permits(OURS, NEW, n), grants)
+        interrupt.call(lambda record: record.give_back_permits(OURS, NEW, n, []), grants)
         if interrupt.left > 0:
             break
-        left = sum(grant.permits for grant in grants.give_back_permits(OURS, NEW, 9))
+        left = sum(grant.permits for grant in grants.give_back_permits(OURS, NEW, 9, []))
         assert left in {3, 3 - n}, str(interrupt)
     assert step > 1
