@@ -9,7 +9,8 @@ import pytest
 
 from tests.replicas.daemon.database.postgres import Postgres
 from tests.system.damage.host import Host, Result, Server, new_host
-from tests.system.damage.planted_bugs import BUGS, FILL, FILLED, READ, BuggyHost, refusal_of
+from tests.system.damage.planted_bugs import BUGS, FILL, FILLED, MAKE_FAULTY, READ, BuggyHost, refusal_of
+from tests.system.damage.test_snapshot_alarm import Operator
 from tests.system.programs import until
 
 STATE = """SELECT concat_ws(' ',
@@ -88,6 +89,26 @@ def test_role_that_may_create_no_table_changes_nothing(host: Host, postgres: Pos
     assert refused.code == 2
     assert "as a role that may create tables" in refused.output
     assert postgres.primary.ask(STATE.format("")) == before
+
+
+@pytest.mark.deep
+def test_server_starts_again_once_a_backup_has_shown_the_cause_to_another(host: Host, postgres: Postgres) -> None:
+    """The other server has written no snapshot, so its status names nothing at first."""
+    operator = Operator("load", host, host.address(1))
+    first = serve(host, "--database", postgres.url)
+    assert first.has_started()
+    assert host.serve("--database", postgres.url, "--listen", host.address(2), "--election-ms", 1000).has_started()
+    operator.program(FILL + MAKE_FAULTY)
+    operator.command("backup", "first")
+    until(lambda: postgres.primary.ask("SELECT slot > 1 FROM dthreading_group"))
+    first.stop()
+    assert "make a backup" in refusal_of(serve(host, "--database", postgres.url))
+
+    operator.servers = host.address(2)
+    operator.command("backup", "second")
+    operator.follow(operator.wait_for_alarm())
+    until(lambda: serve(host, "--database", postgres.url).has_started())
+    assert operator.program(READ) == FILLED
 
 
 def test_database_without_a_fault_is_left_alone(host: Host, postgres: Postgres) -> None:
