@@ -35,7 +35,10 @@ _RECOVERED: Final = "recovered-"
 _DAMAGED: Final = "damaged-"
 """The prefixes of the folders that the embedded group's cure makes beside its data directory. A number follows."""
 
-_KEEP_OTHERS: Final = "If other replicas still answer, keep them running, remove the cause that their status names"
+_KEEP_OTHERS: Final = (
+    "If other replicas still answer, keep them running, make a backup, remove any cause that their status then names"
+)
+"""A replica finds a fault only in a snapshot of its own, and a backup makes it write one."""
 
 _MOVE: Final = "move" if sys.platform == "win32" else "mv"
 
