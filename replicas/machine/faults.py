@@ -24,7 +24,7 @@ __all__ = [
     "ObjectIdentity",
     "UnusableState",
     "UnwritableObject",
-    "blaming",
+    "as_unusable_state",
     "describe_error",
     "ignoring_bugs",
     "is_bug",
@@ -72,7 +72,7 @@ def describe_error(error: BaseException) -> str:
 
 
 @contextmanager
-def blaming(failure: str, *, unless: tuple[type[Exception], ...] = ()) -> Iterator[None]:
+def as_unusable_state(failure: str, *, unless: tuple[type[Exception], ...] = ()) -> Iterator[None]:
     """Raises `UnusableState` for a bug in the block.
 
     Args:

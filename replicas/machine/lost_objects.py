@@ -4,6 +4,9 @@
 Data passes between objects in two ways. One call may use several, as a transaction does, and a queue exchanges items
 with the queue of its failed items. Nobody can say what either has done if it depended on a lost object. So all objects
 that are *linked* to a lost one in these ways count as affected, directly or through others, and in whichever order.
+
+A new operation with several objects must be known to `handles_of`, and also to `_used_by_waiter` if it can wait.
+Otherwise the report leaves out what it has affected. Nothing here changes the state.
 """
 
 from __future__ import annotations
@@ -107,7 +110,7 @@ class LostObjects:
         return []
 
     def _linked_by_failed_items(self, queue: _Used) -> Iterator[ObjectIdentity]:
-        """The queue whose failed items `queue` has, and the one that may have its own."""
+        """Yields the queue from which `queue` gets failed items, and the one to which it may send its own."""
         if queue is None or queue.kind not in _QUEUE_KINDS:
             return
         has_failed_items = queue.name.endswith(FAILED_SUFFIX)

@@ -19,7 +19,7 @@ from replicas.machine.faults import (
     Faults,
     ObjectIdentity,
     UnwritableObject,
-    blaming,
+    as_unusable_state,
     describe_error,
     is_bug,
     raising_when_read,
@@ -107,7 +107,7 @@ class SnapshotWriter:
             self.close()
             if self._current is not None and is_bug(error):
                 raise UnwritableObject(_fault_of(self._current, error)) from error
-            with blaming("a snapshot of it cannot be written"):
+            with as_unusable_state("a snapshot of it cannot be written"):
                 raise
 
     def _next_slice(self, budget: int) -> bytes:

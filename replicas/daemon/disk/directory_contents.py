@@ -22,7 +22,7 @@ from replicas.daemon.disk.unclean_end import configuration_after
 from replicas.daemon.disk.usable_state import require_loadable
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.machine.core import Machine
-from replicas.machine.faults import NewerFormat, blaming
+from replicas.machine.faults import NewerFormat, as_unusable_state
 from replicas.paxos.values import Configuration, Durable, Entry
 from replicas.replica.corruption_mark import CorruptionMark
 from replicas.replica.members.admission import Admission
@@ -156,7 +156,7 @@ def _apply(machine: Machine, entries: list[Entry]) -> None:
         try:
             machine.apply(entry)
         except Exception:
-            with blaming(f"the entry of slot {entry.slot} cannot be applied"):
+            with as_unusable_state(f"the entry of slot {entry.slot} cannot be applied"):
                 raise
 
 

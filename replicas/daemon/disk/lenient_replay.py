@@ -6,6 +6,13 @@ of the snapshot that cannot be loaded (see `replicas/machine/faults.py`).
 
 The entries after a loss are applied too. Each is a call that a program has made, but it may now have another result.
 So the state may never have existed, and is only ever made into a new group, without sessions.
+
+A later entry may depend on a lost one: on the `Open` of its session, or on the `Attach` of its handle. Where those can
+be inferred, the replay makes them up and applies them first.
+
+A user's object changes by `Ran` entries. Each is a patch, and takes effect only if the object has the *state id* that
+the entry names in `after`. An object that has missed one is *stale*: it keeps its last good state, and no later patch
+may be made to fit that. A `Ran` names its object by a number, which a gap may shift (see `logged_objects.py`).
 """
 
 from __future__ import annotations
@@ -26,7 +33,7 @@ from replicas.daemon.disk.usable_state import describe_loss, describe_quarantine
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.effects import Effects
-from replicas.machine.faults import Fault, Faults, ObjectIdentity, blaming, describe_error, is_bug
+from replicas.machine.faults import Fault, Faults, ObjectIdentity, as_unusable_state, describe_error, is_bug
 from replicas.machine.lenient_loader import restore_leniently
 from replicas.machine.logged_objects import LoggedObjects, calls_of, commands_in
 from replicas.machine.lost_objects import LostObjects
@@ -124,7 +131,7 @@ class _Attempts:
     def _load(self) -> Machine:
         if self._stored.read_snapshot is None:
             return Machine(self._stored.configuration)
-        with blaming("no part of its snapshot can be loaded", unless=(StorageError,)):
+        with as_unusable_state("no part of its snapshot can be loaded", unless=(StorageError,)):
             return restore_leniently(self._stored.read_snapshot, self.snapshot_faults)
 
 
@@ -160,6 +167,7 @@ class _Replay:
         self._stale_states: dict[int, tuple[int, ...]] = {}
         """By number, the state id that an object had before its latest `Ran`, if it may have missed that change."""
         self._reopened: set[int] = set()
+        """The sessions whose lost `Open` was made up."""
         self._readable_parts = parts_in(self.entries if self.gaps else ())
 
     def run(self) -> None:
@@ -260,6 +268,7 @@ class _Replay:
                 self._apply(_with_command(entry, Close(leaver)))
 
     def _attach_again(self, attach: Attach, entry: Entry) -> None:
+        """Applies an `Attach` that stands in for a lost one, just before `entry`."""
         self._reopen(attach.session, attach.namespace, entry)
         if session := self.machine.sessions.get(attach.session):
             top, session.handle_top = session.handle_top, 0  # otherwise it may be taken for a late duplicate
@@ -277,7 +286,7 @@ class _Replay:
         else:
             self.stale_objects[ran.object] = obj.name
             if ran.after == self._stale_states[ran.object] and self._answers_ended_session(ran):
-                del self._stale_states[ran.object]
+                del self._stale_states[ran.object]  # the group rejected this patch too, so the object has missed none
 
     def _answers_ended_session(self, ran: log_commands.Ran) -> bool:
         """Whether the results are for a session that a readable entry has ended, so that they never took effect."""

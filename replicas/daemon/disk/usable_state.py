@@ -15,7 +15,7 @@ from functools import partial
 from dthreading._system.control_characters import escape_controls
 from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine.core import Machine
-from replicas.machine.faults import Fault, Faults, ObjectIdentity, UnusableState, blaming, describe_error
+from replicas.machine.faults import Fault, Faults, ObjectIdentity, UnusableState, as_unusable_state, describe_error
 from replicas.machine.lenient_loader import restore_leniently
 from replicas.machine.snapshot import snapshot_parts, unwritable_objects
 from replicas.machine.snapshot_trial import faults_in
@@ -25,7 +25,7 @@ __all__ = ["describe_loss", "describe_quarantine", "require_loadable", "without_
 
 def require_loadable(machine: Machine) -> None:
     """Raises UnusableState unless a snapshot of the state can be written and loaded. It needs little memory."""
-    with blaming("a snapshot of it could not be loaded"):
+    with as_unusable_state("a snapshot of it could not be loaded"):
         faults = faults_in(snapshot_parts(machine))
     for fault in faults.values():
         raise UnusableState(f"a snapshot of it could not be loaded, because of {fault}")
@@ -81,7 +81,7 @@ def _copy(machine: Machine, faults: Faults) -> Machine:
     """Copies the state without the objects in `faults`, and adds those that cannot be written or loaded."""
     faults.update(unwritable_objects(machine))
     omitted = [key for key in faults if isinstance(key, int)]  # objects' numbers; the other keys are of records
-    with blaming("no part of a snapshot of it can be loaded"):
+    with as_unusable_state("no part of a snapshot of it can be loaded"):
         return restore_leniently(partial(snapshot_parts, machine, omitted), faults)
 
 
