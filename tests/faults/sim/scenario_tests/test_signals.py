@@ -34,7 +34,8 @@ def test_invariants_hold_for_further_seeds(seed: int) -> None:
 
 @pytest.mark.deep
 def test_waiter_that_is_paused_again_while_it_gives_a_permit_back_logs_the_loss() -> None:
-    assert run_group(4439910, Options("signals")).kernel.seen["signals: a permit could not be given back"]
+    """In this seed, both a thread and a task do."""
+    assert run_group(4439910, Options("signals")).kernel.seen["signals: a permit could not be given back"] == 2
 
 
 @pytest.mark.deep
