@@ -37,3 +37,8 @@ def test_removal_stops_a_replica_unless_it_is_stopping_already(running: Running,
         daemon.halt()
     daemon.on_removed("it was removed")
     assert (daemon.failure and daemon.failure.code) == (None if is_halted else ExitCode.REMOVED)
+
+
+def test_iteration_before_the_group_has_formed_does_nothing(forming: Running) -> None:
+    forming.daemon._run_once()
+    assert (forming.daemon.core, forming.daemon.failure) == (None, None)

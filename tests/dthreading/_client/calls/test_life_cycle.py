@@ -5,6 +5,7 @@ import queue
 from collections.abc import Callable
 from threading import BrokenBarrierError
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -161,3 +162,18 @@ def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) 
     assert type(client._lost(read, waited)) is GroupUnreachable
     acquire = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
     assert Deadline(10.0, 0.0, 1000.0).plan_wait(acquire, 1100.0) == -90.0, "a user's timeout is not extended"
+
+
+@pytest.mark.parametrize(
+    ("is_session_alive", "is_abandoned", "is_received"),
+    [(False, False, True), (True, False, False), (False, True, False)],
+)
+def test_interrupted_call_passes_on_its_answer_only_if_nothing_can_undo_it(
+    group, monkeypatch, is_session_alive, is_abandoned, is_received
+):
+    call = Mock(abandoned=is_abandoned, has_unread_answer=True, is_received=False, value="answer")
+    with monkeypatch.context() as patch:
+        patch.setattr(group.own, "_service", Mock(holds=lambda _: is_session_alive))
+        group.own._receive_if_final(call)
+    assert call.is_received is is_received
+    assert [given.args[0].value for given in call.policy.receiver.call_args_list] == ["answer"] * is_received

@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 import socket
 from collections.abc import Iterator
+from contextlib import nullcontext
 from unittest import mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -113,3 +116,11 @@ def test_timeout_error_of_signal_handler_reaches_the_caller(peer: UntrustedServe
     peer.link.outbox.append(b"frame")
     with mock.patch.object(socket.socket, method, side_effect=TimeoutError), pytest.raises(TimeoutError):
         (peer.link.flush if method == "send" else peer.link.receive)()
+
+
+@pytest.mark.parametrize("is_from_handler", [True, False])
+def test_check_for_input_passes_on_only_the_timeout_of_a_signal_handler(is_from_handler: bool) -> None:
+    error = TimeoutError("alarm") if is_from_handler else TimeoutError(errno.ETIMEDOUT, "timed out")
+    link = Mock(socket=Mock(recv=Mock(side_effect=error)))
+    with pytest.raises(TimeoutError, match="alarm") if is_from_handler else nullcontext():
+        assert not Link.is_open_and_drained(link)

@@ -6,6 +6,7 @@ import pickle
 import pytest
 
 from dthreading import asyncio, queue
+from dthreading._client.queues import gets
 from dthreading._client.queues import items as queue_items
 from tests.dthreading._client.queues.jobs import KINDS, drain, fill
 
@@ -90,3 +91,20 @@ def test_group_that_cannot_take_item_back_is_logged(caplog):
         jobs.get()
     assert "could not put its items back" in caplog.text
     assert "0.4.0" in caplog.text
+
+
+def test_large_item_whose_confirmation_is_interrupted_is_not_delivered_twice(late_group, monkeypatch):
+    def interrupt_once(*_):
+        monkeypatch.setattr(gets, "confirm", confirm)
+        raise KeyboardInterrupt
+
+    confirm = gets.confirm
+    monkeypatch.setattr(gets, "confirm", interrupt_once)
+    monkeypatch.setattr(queue_items, "ITEM_BYTES_MAX", 100)
+    monkeypatch.setattr(queue_items, "PART_BYTES", 100)
+    jobs = queue.Queue(name="jobs")
+    jobs.put(bytes(250))
+    with pytest.raises(KeyboardInterrupt):
+        jobs.get()
+    late_group.lose(late_group.own)
+    assert drain(jobs) == [bytes(250)]

@@ -233,3 +233,22 @@ def test_queue_is_new_only_without_items_tasks_or_shutdown(statements, is_new):
     line = dthreading.queue.Queue()
     exec(statements, {"line": line})
     assert line._local_is_new() is is_new
+
+
+def test_join_of_private_queue_returns_only_after_the_last_task(background):
+    line, waits = dthreading.queue.Queue(), threading.Event()
+    line.put(1)
+
+    def join():
+        sys.setprofile(lambda frame, *_: frame.f_code.co_name == "wait" and waits.set())
+        line.join()
+        sys.setprofile(None)
+        unfinished = line.unfinished_tasks
+        waits.set()
+        return unfinished
+
+    joining = background(join)
+    assert waits.wait(60)
+    line.get()
+    line.task_done()
+    assert joining.result() == 0

@@ -5,6 +5,7 @@ import copy
 import dataclasses
 import threading
 from contextlib import ExitStack, suppress
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +13,7 @@ import dthreading
 from dthreading import queue
 from dthreading._client.proxies.local import Local
 from dthreading._client.queues import items as queue_items
+from dthreading._client.queues import tasks
 from dthreading.errors import ItemUnreadable, LockLost
 from tests.dthreading._client.queues.jobs import KINDS, JobFailed, drain, fail, fill
 from tests.tracing import traced
@@ -262,3 +264,18 @@ def test_task_done_of_too_many_raises_every_time(make_queue):
         with pytest.raises(ValueError, match="too many"):
             jobs.task_done(3)
         assert getattr(jobs, "_proxy_taken", None) is None or jobs._proxy_taken.counts() == (2, 2)
+
+
+def test_record_outlives_proxies_if_a_block_opens_while_the_last_one_ends(monkeypatch):
+    record, ending, opening = tasks._OpenBlocks(outlives_proxies=False), Mock(), Mock()
+
+    class Outliving(set):
+        def discard(self, item):
+            record.add(opening)  # in another thread
+            super().discard(item)
+
+    monkeypatch.setattr(tasks, "outliving", Outliving())
+    monkeypatch.setattr(tasks, "block_owners", {})
+    record.add(ending)
+    record.discard(ending)
+    assert record in tasks.outliving

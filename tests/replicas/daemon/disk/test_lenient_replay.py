@@ -303,3 +303,11 @@ def test_whole_state_is_as_after_a_plain_replay() -> None:
     result = replayed(log, snapshot_slot=100)()
     assert result.is_whole
     assert result.machine.dump() == machine.dump()
+
+
+@pytest.mark.parametrize(("snapshot_slot", "source"), [(0, "from "), (2, "from the snapshot of slot 2 and ")])
+def test_report_names_a_snapshot_only_if_one_was_used(snapshot_slot: int, source: str) -> None:
+    log = draw(0, has_real_thresholds=True)
+    result = replayed(log.entries[:10], snapshot_slot, log.configuration)()
+    (kept,) = (line for line in result.report if line.startswith("kept:"))
+    assert kept.endswith(f"{source}{10 - snapshot_slot} entries of the log")

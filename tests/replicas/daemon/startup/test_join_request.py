@@ -208,5 +208,5 @@ def test_only_admitted_replica_warns_of_an_incompatible_server_and_only_once(
     monkeypatch.setattr(join_request, "_ask", AsyncMock(side_effect=NotAuthenticated("another secret")))
     for _ in range(2):
         loop.run_until_complete(join_request._ask_and_decide(options.join[0]))
-    assert sum("another secret. This replica goes on as its directory says" in line for line in logged) == count
+        assert sum("another secret. This replica goes on as its directory says" in line for line in logged) == count
     assert handler.fail.called is (replica == 0)

@@ -54,3 +54,7 @@ def test_leave_to_parent_drops_holds_and_remembers_whether_forker_held(holds, se
     holds.note(FIRST, Hold(1, session, 1))
     holds.leave_to_parent(forker)
     assert (holds.of(FIRST), holds.inherited, holds.forker_held) == (None, True, forker == FIRST)
+
+
+def test_fence_is_0_for_a_thread_whose_hold_has_just_ended():
+    assert Holds(outlives_proxies=False).fence_of(1) == 0
