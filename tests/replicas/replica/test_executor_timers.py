@@ -325,6 +325,21 @@ def test_timer_that_ends_no_wait_does_not_flood_the_log(tmp_path: Path, period_s
     assert follow_wake_ups(boxes, 1000) == pytest.approx(1000 / PERIODIC_TASKS_MS, abs=3)
 
 
+def test_rapid_timer_does_not_flood_the_log_beside_a_caller_who_polls(tmp_path: Path) -> None:
+    """The timer also rings between two waits, which must not renew its allowance."""
+    boxes = Boxes(tmp_path, RAPID)
+    boxes.call(0, "call", "start", 0.002)
+    polls, wait_ms, pause_ms = 10, 60, 40
+    entries = 0
+    for caller in range(1, polls + 1):
+        boxes.call(caller, "call", "wait", NEVER_RUNG)
+        entries += follow_wake_ups(boxes, wait_ms)
+        boxes.send(boxes.at, 1, wire.Withdraw(boxes.session, caller, 1, False))
+        entries += follow_wake_ups(boxes, pause_ms)
+    entries_per_poll = 4  # the call and its withdrawal, each with the worker's results
+    assert entries <= IDLE_RINGS_MAX + polls * ((wait_ms + pause_ms) / PERIODIC_TASKS_MS + entries_per_poll)
+
+
 def test_timer_that_stays_due_gets_no_credit_for_waits_that_calls_end(tmp_path: Path) -> None:
     """It rings before each call, and so in the same batch."""
     boxes = Boxes(tmp_path, RAPID)
