@@ -24,7 +24,8 @@ MET = (
 def test_user_class_scenario_covers_all_call_kinds() -> None:
     """The simulation fails unless each answer and state equals that of the plain class."""
     missing = set(MET)
-    for seed in range(CLASSES_FIRST, CLASSES_FIRST + 10 * CLASSES_EVERY, CLASSES_EVERY):
+    rare_seed = 446  # one of the few in which an entry does not count
+    for seed in (rare_seed, *range(CLASSES_FIRST, CLASSES_FIRST + 10 * CLASSES_EVERY, CLASSES_EVERY)):
         seen = run_group(seed).kernel.seen
         missing = {what for what in missing if not seen[what]}
         if not missing:
