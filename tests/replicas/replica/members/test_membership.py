@@ -11,7 +11,7 @@ from replicas.replica.core import Replica
 from replicas.replica.members import membership
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.reconfiguration import PARTNER_MS
-from replicas.replica.peer_messages import MemberQuery
+from replicas.replica.peer_messages import MemberQuery, MemberReply
 from tests.replicas.replica.harness import Group, other_than
 from tests.replicas.replica.members.harness import group
 
@@ -81,6 +81,24 @@ def test_follower_forgets_the_oldest_of_too_many_relayed_queries(monkeypatch: py
     made.held = set()
     made.deliver_all()
     assert [answer.number for answer in made.received[9]] == [2, 3]
+
+
+def test_restarted_follower_ignores_the_answer_to_a_query_of_its_earlier_process() -> None:
+    made, leader = group(3)
+    former = made.replicas[other_than(leader)]
+
+    def restart_and_relay(life: int) -> tuple[Replica, int]:
+        """Returns the new process, and the number under which it has relayed its first query."""
+        follower = Replica(paxos=former.paxos, machine=former.machine, namespace_term_ms=5_000, now_ms=0, life=life)
+        follower.on_client_message(9, wire.Query(1, "members.list", ()), b"")
+        (query,) = [message for _, message in follower.take().send_now if isinstance(message, MemberQuery)]
+        return follower, query.number
+
+    _, earlier = restart_and_relay(life=1 << 32)
+    follower, own = restart_and_relay(life=2 << 32)
+    follower.on_peer_message(leader, MemberReply(earlier, {"say": "earlier"}))
+    follower.on_peer_message(leader, MemberReply(own, {"say": "own"}))
+    assert follower.take().to_clients == [(9, wire.QueryAnswer(1, {"say": "own"}))]
 
 
 def test_relayed_query_that_reaches_a_follower_is_told_to_wait() -> None:
