@@ -16,7 +16,7 @@ from unittest.mock import Mock
 import pytest
 
 from replicas.classes.worker_messages import MAKING, Done, Tag, WorkerFailed
-from replicas.daemon import worker_memory
+from replicas.daemon import worker_memory, worker_processes
 from replicas.daemon.process.memory_limit import used_mb
 from replicas.daemon.worker_processes import METHOD_S_MAX, POLL_S, Workers
 from replicas.replica.worker_requests import StartWorker
@@ -133,3 +133,11 @@ def test_failure_to_start_is_reported_after_tell_returns(replica: FakeReplica, m
     failed = replica.failure()
     assert failed[:3] == (0, MAKING, "internal")
     assert "no memory" in failed.why
+
+
+@pytest.mark.parametrize(("error", "is_dead"), [(BrokenPipeError, True), (BlockingIOError, False)])
+def test_failed_read_of_results_counts_as_the_workers_death(error: type[OSError], is_dead: bool) -> None:
+    process = Mock()
+    process._worker.results.read.side_effect = error
+    worker_processes._Process._receive(process, 0)
+    assert process._report_death.called is is_dead

@@ -4,10 +4,11 @@
 import socket
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from dthreading._client.discovery import name_lookups, resolve
+from dthreading._client.discovery import embedded, embedded_start, name_lookups, resolve
 from dthreading._client.discovery.discovery import Finder
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.settings.config import Settings
@@ -250,3 +251,13 @@ def test_move_to_leader_falls_back_on_last_known_address(monkeypatch, secret_fil
     dns = FailingDns(monkeypatch, secret_file)
     dns.fault = "error"
     assert dns.finder.endpoint_of("two:7", 0, 0.0)[0].name == "192.0.2.2:7"
+
+
+def test_client_pauses_while_an_older_embedded_replica_is_replaced(
+    monkeypatch: pytest.MonkeyPatch, nobody: str
+) -> None:
+    monkeypatch.setattr(embedded, "check_socket_folder", lambda _: None)
+    finder = Finder(Settings(servers=(nobody,)), lambda: 0.0, lambda: None)
+    finder._starter = Mock(replace_older_replica=lambda _: True)
+    assert finder.next(100.0) is None
+    assert finder.route.dial_at == 100.0 + embedded_start.RETRY_S

@@ -2,6 +2,8 @@
 """The hook that prepares private objects for a fork. Real forks are in tests/system/processes."""
 
 import threading
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -52,3 +54,19 @@ def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
     assert line.qsize() == permits._value == 1
     with free:
         assert not is_local(free)
+
+
+@pytest.mark.parametrize(
+    ("is_elsewhere", "keeper", "keeper_in_child"), [(True, "", "parent"), (True, "other", "other"), (False, "", "")]
+)
+def test_queue_that_a_child_inherits_is_kept_by_its_parent(monkeypatch, is_elsewhere, keeper, keeper_in_child):
+    """If the child moved it and then owned it, its exit would take the queue from its siblings."""
+    named = dthreading.queue.Queue()._local_name()._replace(keeper=keeper)
+    lent = Mock(_proxy_named=named, _local_name=lambda: named, _local_is_elsewhere=lambda: is_elsewhere)
+    monkeypatch.setattr(forking, "_lent_queues", lambda: [lent])
+    monkeypatch.setattr(forking, "_private_proxies", list)
+    monkeypatch.setattr(forking, "local", Mock(local_objects=()))
+    monkeypatch.setattr(forking, "lending", Mock())
+    monkeypatch.setattr(forking, "lineage", SimpleNamespace(parent=lambda: "parent"))
+    forking._after_fork_in_child()
+    assert lent._proxy_named.keeper == keeper_in_child

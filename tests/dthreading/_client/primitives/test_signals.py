@@ -6,6 +6,7 @@ import sys
 import threading
 from decimal import Decimal
 from fractions import Fraction
+from unittest.mock import Mock
 
 import pytest
 
@@ -426,3 +427,23 @@ def test_barrier_breaks_on_session_loss_during_action(group):
     with pytest.raises(dthreading.BrokenBarrierError):
         barrier.wait()
     assert barrier.broken
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize("was_released", [True, False])
+def test_interrupted_exit_of_semaphore_releases_exactly_once(was_released):
+    semaphore = dthreading.Semaphore(1, name="permits")
+    semaphore.acquire()
+    before = semaphore._proxy_taken.release_count, None, None
+    if was_released:
+        semaphore.release()
+    semaphore._exit_interrupted(before)
+    assert [semaphore.acquire(False) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.usefixtures("group")
+def test_acquire_of_semaphore_fails_if_its_group_is_not_found_in_time(monkeypatch):
+    search = Mock(return_value=0.0)
+    monkeypatch.setattr(dthreading.Semaphore, "_proxy_resolve_within", search)
+    assert not dthreading.Semaphore(1, name="permits").acquire(timeout=5)
+    search.assert_called_once_with(5)

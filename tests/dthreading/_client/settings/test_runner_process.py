@@ -114,3 +114,8 @@ def test_program_that_resembles_tests_warns_once_that_it_uses_client_file(
     with process(*children, f"python {tmp_path}/{name}.py", "bash", **configured):
         assert client_file.files() == client_file.files() != []
     assert caplog.text.count("counts as a program") == warnings
+
+
+def test_remote_xdist_worker_counts_as_its_own_runner(process):
+    with process("python -c worker", "sshd", started_with={}, PYTEST_XDIST_TESTRUNUID="1"):
+        assert runner_process._environment_of_ancestor_runner() is os.environ

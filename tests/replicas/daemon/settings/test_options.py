@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from replicas.daemon.settings.address import BadOptions
+from replicas.daemon.settings.option_values import PATHS, flag
 from replicas.daemon.settings.options import parse
 from replicas.daemon.startup.initial_credentials import load_credentials
 from tests.replicas.daemon.settings.example_groups import FAR, THREE
@@ -107,3 +108,10 @@ def test_missing_home_directory_error_names_option_to_set(monkeypatch: pytest.Mo
         parse([], {})
     with pytest.raises(BadOptions, match="no home directory: name the secret's place with --secret-file"):
         load_credentials(parse(["--data-dir", "/d"], {}))
+
+
+@pytest.mark.parametrize("key", PATHS)
+def test_empty_path_is_refused(key: str) -> None:
+    """With an unset variable, `--check "$DIRECTORY"` must not start a replica instead."""
+    with pytest.raises(BadOptions, match=f"{flag(key)} is empty"):
+        parse([flag(key), ""], {})
