@@ -93,7 +93,7 @@ def test_group_that_cannot_take_item_back_is_logged(caplog):
     assert "0.4.0" in caplog.text
 
 
-def test_large_item_whose_confirmation_is_interrupted_is_not_delivered_twice(late_group, monkeypatch):
+def test_large_item_whose_confirmation_is_interrupted_goes_back_and_leaves_no_parts(late_group, monkeypatch):
     def interrupt_once(*_):
         monkeypatch.setattr(gets, "confirm", confirm)
         raise KeyboardInterrupt
@@ -106,5 +106,6 @@ def test_large_item_whose_confirmation_is_interrupted_is_not_delivered_twice(lat
     jobs.put(bytes(250))
     with pytest.raises(KeyboardInterrupt):
         jobs.get()
-    late_group.lose(late_group.own)
     assert drain(jobs) == [bytes(250)]
+    jobs.task_done()
+    assert not any(usage.bytes for usage in late_group.machine.registry.usages.values())
