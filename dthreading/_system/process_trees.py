@@ -45,7 +45,10 @@ def process_tree(roots: Collection[int]) -> list[int]:
 
 
 def descendants(parent: int, unrelated: Collection[int] = ()) -> Iterator[int]:
-    """The descendants, on Linux only. Unlike `process_tree`, it is quick enough to be polled, but may miss one."""
+    """The descendants, on Linux only. Unlike `process_tree`, it is quick enough to be polled, but may miss one.
+
+    The processes in `unrelated` are left out, together with their own descendants.
+    """
     with suppress(OSError):  # the process or one of its threads has just exited
         for file in Path(f"/proc/{parent}/task").glob("*/children"):
             for child in set(map(int, file.read_bytes().split())).difference(unrelated):

@@ -78,7 +78,7 @@ class ClassChange:
         needed = self._by_writer.keys() | self._served
         kept = {writer: former for writer, former in self._former.items() if writer in needed}
         old = self._old
-        if old is None or not old.digest:
+        if old is None or not old.digest:  # a ready-made class has no digest, and no text to keep
             return kept
         for writer, objects in self._by_writer.items():
             # An earlier release has discarded their writer, so their states have been read as those of `old`.

@@ -9,6 +9,9 @@ object that fails halfway has already changed counters and owners, so the snapsh
 A record is a tuple of its type and its fields, which `RecordType` lists. This loader reads some fields by position, so
 a new type of record that refers to an object must be added to `OBJECT_AT` or `_LOST_WITH_OBJECT`. `snapshot_trial`
 extends the loader through `_take`, `_end_object` and `_connect_sessions`.
+
+Read `snapshot_loader.py` first. Its `finish` raises at a reference that it cannot resolve, so `load` resolves or
+removes those beforehand, in the lists that the base class keeps between its two passes.
 """
 
 from __future__ import annotations
@@ -37,6 +40,8 @@ OBJECT_AT: Final = {RecordType.CALL_SLOT: 4, RecordType.WAIT: 3, RecordType.HAND
 """For the records of a session that refer to an object, the index of that object's number. The type has index 0."""
 
 _LOST_WITH_OBJECT: Final = OF_OBJECT | {RecordType.OBJECT, RecordType.ALARM}
+"""The records of the last object. An error in one of them costs the whole object, and the others are then skipped."""
+
 _NAMING_FIELDS: Final = 5
 """An object's record begins with its type, number, namespace, name and kind."""
 
@@ -61,6 +66,7 @@ def restore_leniently(read: Callable[[], Iterable[bytes]], faults: Faults) -> Ma
         except Exception as error:
             if not is_bug(error):
                 raise
+    # An attempt that finds a new fault may have left a part of it in the machine, so only one that finds none counts.
     while True:
         gc.collect()  # the state of the last attempt has cycles
         known = len(faults)
@@ -170,6 +176,7 @@ class LenientLoader(Loader):
     # --- leaving `finish` only what it can connect
 
     def _connect_sessions(self) -> None:
+        """Loads the sessions' records in place of `finish`, so that an error costs only its record."""
         records, self._session_records = self._session_records, []
         for session, record in records:
             try:
@@ -178,6 +185,9 @@ class LenientLoader(Loader):
                 self._blame(error, f"a record {_name_of_type(record[0])} of the program {session.label!r}")
 
     def _connect_session_record(self, session: Session, record: tuple[Any, ...]) -> None:
+        """Loads a session's record. If its object is left out, a handle becomes `GONE`, a call slot loses only its
+        reference to the object, and a waiting call is refused. Any other record, such as a holding, is dropped.
+        """
         record_type, *fields = record
         is_of_lost_object = record_type in OBJECT_AT and record[OBJECT_AT[record_type]] in self._faults
         if not is_of_lost_object:

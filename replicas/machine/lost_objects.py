@@ -48,11 +48,15 @@ class Affected(NamedTuple):
 
 
 class LostObjects:
-    """The objects among `faults`, which `state` was loaded without."""
+    """The objects among `faults`, which `state` was loaded without.
+
+    `lenient_replay.py` makes one for each replay, and applies the entries to `state` between the calls of its methods.
+    """
 
     def __init__(self, state: MachineState, faults: Iterable[Fault]) -> None:
         self._state = state
         self._names = dict.fromkeys(fault.subject for fault in faults if isinstance(fault.subject, ObjectIdentity))
+        """An ordered set of the lost objects."""
         self._links: defaultdict[_Used, dict[_Used, None]] = defaultdict(dict)
         """For each object, an ordered set of those that a call has linked to it."""
 
@@ -76,7 +80,12 @@ class LostObjects:
             self._link(_attached(session, handles_of(call)))
 
     def affected(self) -> Affected:
-        """To be called after the last entry."""
+        """Follows the links from the lost objects, breadth first. To be called after the last entry.
+
+        The search also begins at None, which stands for all objects that are gone. So the result may include an object
+        that was only used together with a deleted one. Each object is listed once, under the link that reached it
+        first, and the lost ones are not listed.
+        """
         affected = Affected([], [])
         reached: list[_Used] = [None, *self._names]
         seen = set(reached)
@@ -95,12 +104,16 @@ class LostObjects:
         return [name for name in self._names if (name.namespace, name.name) in state.registry.objects]
 
     def _link(self, objects: list[_Used]) -> None:
+        """Links the objects of one call. Links to the first are enough, since `affected` follows them indirectly."""
         for other in objects[1:]:
             self._links[objects[0]][other] = None
             self._links[other][objects[0]] = None
 
     def _used_by_waiter(self, session: Session, operation: str, payload: Any) -> list[_Used]:
-        """The objects of a waiting call, if it is of an operation that may have several."""
+        """The objects of a waiting call, if it is of an operation that may have several.
+
+        `payload` is the `Waiter.payload` that the operation has parked with, so this must follow changes of its form.
+        """
         if operation == TRANSACT:
             handles, *_ = payload
             return _attached(session, unpack_numbers(handles))
@@ -110,7 +123,10 @@ class LostObjects:
         return []
 
     def _linked_by_failed_items(self, queue: _Used) -> Iterator[ObjectIdentity]:
-        """Yields the queue from which `queue` gets failed items, and the one to which it may send its own."""
+        """Yields the queue from which `queue` gets failed items, and the one to which it may send its own.
+
+        Only names tell that: the failed items of a queue are in the queue whose name adds `FAILED_SUFFIX` to its own.
+        """
         if queue is None or queue.kind not in _QUEUE_KINDS:
             return
         has_failed_items = queue.name.endswith(FAILED_SUFFIX)
@@ -132,6 +148,7 @@ class LostObjects:
 
 
 def _attached(session: Session, handles: Iterable[int]) -> list[_Used]:
+    """The objects of these handles, and one None if any is gone. Unknown and refused handles are left out."""
     targets = [session.handles.get(handle) for handle in handles]
     used: list[_Used] = [ObjectIdentity.of(obj) for obj in targets if isinstance(obj, Replicated)]
     if any(target is GONE for target in targets):

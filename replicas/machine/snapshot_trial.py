@@ -12,6 +12,11 @@ but is forgotten as soon as no later record needs it:
 
 What remains grows with the sessions, their calls, the owners and the classes' source. A bug that shows only when all
 rows of a large object are together is not found.
+
+The machine that this leaves is of no use, and only the faults are returned. A new type of record is loaded and kept as
+usual, so if there can be many of them, `_Trial._take` needs a case for it. A new table of the state that refers to
+objects must be cleared in `_Trial._forget`. Otherwise a large state exceeds the memory of a proof (`CHILD_MB_MAX` in
+`replicas/daemon/disk/proof.py`), which then gives no verdict.
 """
 
 from __future__ import annotations
@@ -41,6 +46,7 @@ _FIELDS_BEFORE_KEEPERS: Final = 1 + len(ObjectRecord._fields) + 1
 """The fields of an object's first record without its keepers: the type, an `ObjectRecord`, and the run."""
 
 _NUMBERS_PER_PAGE: Final = 1024
+"""How many numbers share one integer of a `_NumberSet`. Each change copies that integer, so it has to be small."""
 
 
 def faults_in(chunks: Iterable[bytes]) -> Faults:
@@ -85,7 +91,7 @@ class _Trial(LenientLoader):
     def __init__(self, machine: Machine, faults: Faults) -> None:
         super().__init__(machine, faults)
         self._called: set[int] = set()
-        """The objects whose calls are waiting."""
+        """The numbers of the objects that waiting calls have called, even if those wait in another object's queue."""
         self._answered: defaultdict[int, list[tuple[Session, tuple[Any, ...]]]] = defaultdict(list)
         """By their objects, the records of answered calls."""
         self._any_owner = Owner(sessions=1)
@@ -114,8 +120,10 @@ class _Trial(LenientLoader):
         """Loads a record, or keeps the least of it that a later check needs. `RecordType` lists the fields."""
         match record:
             case RecordType.ROW, row:
+                # `weight` compares the type by identity, and a decoded record has a plain int there.
                 self._take_row(record, weight((RecordType.ROW, row), body))
             case (RecordType.HANDLE, _, number, None) | (RecordType.HOLDING, number):
+                # None: the handle is not refused, so its object must come.
                 self._awaited.add(number)
             case RecordType.CALL_SLOT, index, call, (status, _), number, operation:
                 assert self._session is not None
@@ -136,6 +144,7 @@ class _Trial(LenientLoader):
     # --- windows
 
     def _take_row(self, record: tuple[Any, ...], row_weight: int) -> None:
+        """Loads a row. Once the window is full, each row is tried as the first of a new one, until one can be."""
         has_begun_window = self._window_weight >= WINDOW_WEIGHT and self._try_to_begin_window(record)
         if not has_begun_window:
             self.load_record(record)
@@ -194,6 +203,7 @@ class _Trial(LenientLoader):
     def _try_answered_calls(self, number: int) -> None:
         """Connects the answered calls of the last object, and forgets them."""
         if calls := self._answered.pop(number, None):
+            # The base class connects all of `_session_records`, but the other records' objects may be still to come.
             others, self._session_records = self._session_records, calls
             super()._connect_sessions()
             self._session_records = others

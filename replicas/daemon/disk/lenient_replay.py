@@ -13,6 +13,10 @@ be inferred, the replay makes them up and applies them first.
 A user's object changes by `Ran` entries. Each is a patch, and takes effect only if the object has the *state id* that
 the entry names in `after`. An object that has missed one is *stale*: it keeps its last good state, and no later patch
 may be made to fit that. A `Ran` names its object by a number, which a gap may shift (see `logged_objects.py`).
+
+`salvaged_state.py` reads a directory for this module, and `database/recovery.py` a database. The work has three steps:
+`_Attempts` repeats a `_Replay` until no entry raises, `usable_state.py` ends the sessions, and the functions at the end
+of this file write the report. The report must name every loss, since the operator accepts the result by it.
 """
 
 from __future__ import annotations
@@ -165,12 +169,20 @@ class _Replay:
         self.guessed_objects: list[ObjectIdentity] = []
         """The users' objects whose changes may have been confused. See `LoggedObjects.guessed`."""
         self._stale_states: dict[int, tuple[int, ...]] = {}
-        """By number, the state id that an object had before its latest `Ran`, if it may have missed that change."""
+        """By number, the state id that an object had before its latest `Ran`, if it may have missed that change.
+
+        `_prepare_object` adds it before each `Ran`, and `_note_results` removes it unless the change may be missed.
+        """
         self._reopened: set[int] = set()
         """The sessions whose lost `Open` was made up."""
         self._readable_parts = parts_in(self.entries if self.gaps else ())
+        """The parts of large items and values that the readable entries send: see `unfinished_uploads.py`."""
 
     def run(self) -> None:
+        """Applies the entries before the first loss as they are, and each later one after `_make_up_for_gaps`.
+
+        If an entry raises, `entry` is that one, and the machine must not be used any more.
+        """
         machine = self.machine
         before_gap = self._count_unaffected()
         objects = LoggedObjects(machine, self.entries if before_gap < len(self.entries) else ())
@@ -221,6 +233,7 @@ class _Replay:
         if self._is_lost(entry.slot - 1):
             drop_uploads(machine, self._readable_parts)
         if entry.kind == EntryKind.CONFIGURATION:
+            # The machine ignores a configuration unless it follows the present epoch, whose entry may be lost.
             epoch = decode_configuration(entry.value).epoch
             machine.configuration_epoch = max(machine.configuration_epoch, epoch - 1)
         if entry.kind != EntryKind.COMMAND:
@@ -300,6 +313,7 @@ class _Replay:
         if slot in self._reopened or not self._is_lost(slot):
             return
         self._reopened.add(slot)
+        # No client will resume this session, so its lease and label do not matter, and its nonce need only be unique.
         opening = Open(nonce=os.urandom(16), ttl_ms=0, namespace=namespace, label="")
         self._apply(_with_command(entry._replace(slot=slot), opening))
 
@@ -348,7 +362,12 @@ def _describe_kept(replay: _Replay, machine: Machine) -> str:
 
 
 def _describe_consequences(replay: _Replay, machine: Machine, named_slots: AbstractSet[int]) -> list[str]:
-    """Describes the gaps, except for those of `named_slots` alone, and what later entries have lost."""
+    """Describes the gaps, and what later entries have lost.
+
+    `named_slots` are those of the entries that a bug has struck. `describe_loss` has a line for each, so a gap that
+    consists only of such slots is not listed again. The line for any other gap says that every object may be affected,
+    so the guessed objects are named only if there is no such line.
+    """
     lines = []
     if gaps := [gap for gap in replay.gaps if not all(slot in named_slots for slot in gap)]:
         lines.append(

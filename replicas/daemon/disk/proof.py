@@ -49,6 +49,7 @@ _CHILD_SOURCE: Final = (
 )
 
 _one_child: Final = threading.Lock()
+"""Held by a proof's thread while its child runs. Other proofs wait for it, and do not count as stuck meanwhile."""
 
 
 def no_verdict(reason: str) -> ProofResult:
@@ -77,6 +78,7 @@ class SnapshotProof:
         """What the child and the thread have taken. It is set before `result`."""
         self._child: subprocess.Popen[bytes] | None = None
         self._progress_s = 0.0
+        """When the child was started, or has last taken a part."""
         self._stop_reason = ""
         self._limit_mb: int | None = None
         try:

@@ -69,7 +69,7 @@ class ClientLocations:
         self._update_followers()
 
     def on_keepalive(self, keepalive: PendingKeepalive, machine: Machine) -> None:
-        """Notes the replica through which a keepalive has come."""
+        """Notes the replica through which a keepalive has come. Its source is None if that is this replica."""
         source, session, beat, _ = keepalive
         known = self._by_session.get(session)
         if source is None and known is None:
