@@ -325,3 +325,36 @@ def test_program_of_previous_release_uses_its_first_class_and_queue_after_an_ins
         site.install(ROOT)
         program.tell()
         program.ends(says=("refused", "1"))
+
+
+LATE_TASKS = """
+import dthreading.asyncio as asyncio
+
+async def main():
+    async with asyncio.Semaphore(1, name="permits"):
+        jobs = asyncio.Queue(name="jobs")
+        await jobs.put(1)
+        print(await jobs.get(), flush=True)
+        await jobs.task_done()
+    await jobs.join()
+    try:
+        await asyncio.wait_for(jobs.get(), 0.05)
+    except TimeoutError:
+        print("cancelled", flush=True)
+
+asyncio.run(main())
+"""
+
+
+def test_program_of_previous_release_runs_its_first_tasks_after_an_install(
+    group: Group, tmp_path: Path, tree_of: Callable[[str], Path]
+) -> None:
+    site = Site(tmp_path / "site", tree_of(PREVIOUS))
+    (tmp_path / "late_uses.py").write_text(LATE_TASKS)
+    source = IMPORTS_LATE.format(beginning="dthreading.Lock(name='lock').locked()")
+    with Programs(group.environment(), tmp_path) as start:
+        program = start.run(["-c", source], **site.environment)
+        program.hears("")
+        site.install(ROOT)
+        program.tell()
+        program.ends(says=("1", "cancelled"))
