@@ -58,7 +58,7 @@ async def cancel_during_stall(group, monkeypatch, first, turns):
     monkeypatch.setattr(group, "submit", held_back.append)
     monkeypatch.setattr(runtime.client(), "withdraw", lambda _: None)  # the write is past withdrawing
     task = plain.create_task(write())
-    while not held_back:
+    while not held_back:  # noqa: ASYNC110 - a list has no event
         await plain.sleep(0)
     if first == "anyio":
         scope.cancel()

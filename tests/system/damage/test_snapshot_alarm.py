@@ -9,6 +9,10 @@ import urllib.request
 from collections.abc import Iterator
 
 import pytest
+
+from dthreading.wire.messages import ConnectorRole
+from tests.raw_client import Raw, Refused
+from tests.system.damage.host import Host, Result, Server, new_host
 from tests.system.damage.planted_bugs import (
     BUGS,
     CAUSE_SNAPSHOT,
@@ -19,10 +23,6 @@ from tests.system.damage.planted_bugs import (
     BuggyHost,
     python_with,
 )
-
-from dthreading.wire.messages import ConnectorRole
-from tests.raw_client import Raw, Refused
-from tests.system.damage.host import Host, Result, Server, new_host
 from tests.system.damage.test_embedded_group import CREATE_FOLDER
 from tests.system.programs import until
 

@@ -51,8 +51,8 @@ BALLOTS_MAX: Final = 2
 neither hears of the other before its own promise is synced. One more is allowed if both win their round: each is then
 a leader that is refused, and raises its ballot. A hand-over to a recovered disk also adds one.
 
-So does a candidate that learns from its promises that it needs a snapshot. The copy may take any time, so its voters are
-right to elect one of themselves, which has the entries.
+So does a candidate that learns from its promises that it needs a snapshot. The copy may take any time, so its voters
+are right to elect one of themselves, which has the entries.
 """
 COPIES_MAX: Final = 2
 """How often a follower may begin to copy a snapshot. It may change its source while that loses little."""

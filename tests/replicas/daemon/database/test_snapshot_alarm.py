@@ -5,10 +5,9 @@ from __future__ import annotations
 
 import json
 
-from tests.system.damage.planted_bugs import CAUSE_SNAPSHOT, FILL, FILLED, MAKE_FAULTY, READ
-
 from tests.replicas.daemon.database.postgres import Postgres
 from tests.system.damage.host import new_host
+from tests.system.damage.planted_bugs import CAUSE_SNAPSHOT, FILL, FILLED, MAKE_FAULTY, READ
 from tests.system.damage.test_snapshot_alarm import Operator, serve
 from tests.system.programs import until
 
