@@ -8,9 +8,9 @@ situation `interrupt` notices neither.
 
 from __future__ import annotations
 
+import concurrent.futures
 import dataclasses
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import dthreading
@@ -121,5 +121,7 @@ def check_interrupted(subject: Subject, end_session: Callable[[], object], skipp
 
     uses = [use for use in row.uses if not use.is_alone]
     with_holder = dataclasses.replace(row, make=make, state=kind.state, arguments=kind.arguments, uses=uses)
-    with ThreadPoolExecutor(1) as holder, ThreadPoolExecutor(1) as bystander:
+    # Looked up only here, since one situation imports this module after the main thread has ended, when that fails.
+    pool = concurrent.futures.ThreadPoolExecutor
+    with pool(1) as holder, pool(1) as bystander:
         return interrupts.check_interrupted(Subject(with_holder, is_private=False), skipped, check_outcome)
