@@ -45,6 +45,7 @@ LOADED_BY = {
     "dthreading._client.process.loop_timers": "dthreading._client.calls.event_loops",
     "dthreading._client.process.task_waits": "dthreading._client.calls.event_loops",
     "dthreading._client.calls.event_loops": "dthreading.objects.async_proxy",
+    "dthreading._client.calls.outages": "dthreading._groups",
     "dthreading.asyncio._shareable": "dthreading.asyncio._queues",
 }
 """Modules that a function imports only where the program has already loaded the other one, which imports them."""
