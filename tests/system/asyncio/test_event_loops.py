@@ -321,7 +321,9 @@ def test_import_loads_few_modules(start: Programs) -> None:
         import asyncio, sys
         before = set(sys.modules)
         import dthreading.asyncio
-        assert len(set(sys.modules) - before) <= 12, set(sys.modules) - before
+        # What explains a failed late import has to be loaded before an install.
+        explaining = {"dthreading._system.modules", "dthreading._system.modules.installation"}
+        assert len(set(sys.modules) - before - explaining) <= 12, set(sys.modules) - before
         (lambda: dthreading.asyncio.Queue())()
         assert "dthreading._client.calls.client" not in sys.modules
     """

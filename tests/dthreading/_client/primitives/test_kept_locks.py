@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import _thread
 import itertools
+import sys
 import weakref
 from collections import deque
 from typing import Any
@@ -91,6 +92,7 @@ def test_holder_is_fenced_before_and_after_recall() -> None:
     assert fencing._oldest_of_thread() is None
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="the interrupt is SIGUSR1, which Windows lacks")
 def test_interrupted_acquire_leaves_no_lost_permit_on_record(monkeypatch: pytest.MonkeyPatch) -> None:
     """The process is paused beyond its lease just after the thread has joined the line, beside another holder."""
     monkeypatch.setattr(permits_and_tasks, "is_own", lambda _: True)
