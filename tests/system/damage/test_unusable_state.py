@@ -11,6 +11,7 @@ import pytest
 from tests.system.damage.host import new_host
 from tests.system.damage.planted_bugs import (
     BUGS,
+    CAUSE_SNAPSHOT,
     FILL,
     FILLED,
     MAKE_FAULTY,
@@ -57,7 +58,8 @@ def test_embedded_group_shows_its_program_the_cure(buggy: BuggyHost) -> None:
     assert replica.has_started()
     buggy.break_state([replica], servers="")
     host.close()
-    with buggy.running(READ) as program:
+    # A replica that cannot write its state may answer some calls before its next snapshot stops it.
+    with buggy.running(f"{READ}{CAUSE_SNAPSHOT}dthreading.Event(name='never set').wait()") as program:
         assert program.stderr is not None
         refusal = next(line for line in program.stderr if REFUSAL in line)
     host.close()
