@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from dthreading.wire import messages as wire
 from replicas.replica.core import PERIODIC_TASKS_MS
 from replicas.replica.output import BeginSnapshot
@@ -40,9 +42,12 @@ def test_follower_without_clients_applies_with_its_periodic_tasks() -> None:
     assert group.postponed == 0
 
 
-def test_follower_with_a_client_applies_at_once() -> None:
+@pytest.mark.parametrize("is_informed", [True, False], ids=["informed of each commit", "only by the next entry"])
+def test_follower_with_a_client_applies_at_once(is_informed: bool) -> None:
     group = Behind()
     group.open(group.follower_id, 2)
+    if not is_informed:  # as under steady traffic, or with a leader of an earlier release
+        group.replicas[group.leader_id]._locations.stop_leading()
     group.call(3)
     assert group.postponed == 0
 
