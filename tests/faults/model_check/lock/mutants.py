@@ -11,7 +11,7 @@ from tests.faults.model_check.mutation import Mutant
 _WITHDRAWN = LockScope(acquires=2, withdrawals=1)
 
 MUTANTS: Final = (
-    Mutant("a Withdraw leaves a ghost in the line", "replicas/machine abandon", {"skips": "leave"}, _WITHDRAWN),
+    Mutant("a Withdraw leaves a ghost in the line", "replicas/machine abandon", {"skips": "leave_safely"}, _WITHDRAWN),
     Mutant(
         "a Withdraw that overtakes its call is forgotten",
         "replicas/machine on_withdraw",
