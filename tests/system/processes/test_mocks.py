@@ -113,6 +113,16 @@ def test_main_threads_wait_raises_under_ban_on_sockets(start: Programs, patch: s
     program.ends(says=("True",))
 
 
+def test_call_with_timeout_raises_if_client_keeps_fake_os_of_ended_patch(start: Programs) -> None:
+    """As after a first lock under pyfakefs. The client will never connect, and a free lock must not look busy."""
+    program = start(f"""{BANNED}
+    ban_watch.os = mock.Mock()
+    with ban, raises(threading.GroupUnreachable):
+        lock.acquire(timeout=60)
+    """)
+    program.ends(complains=None)
+
+
 @pytest.mark.parametrize(
     "call",
     [
