@@ -4,11 +4,13 @@
 A *patch* is such a mock or ban; the dialer reports it as `BlockedByPatch`. A wait is *endless* if no timeout ends it.
 
 Only the main thread's endless waits would hang. The main thread is the one that ends a patch, so other threads can wait
-for that. A call with a timeout times out, as it does in any outage, which may be just what the test is about.
+for that. A call with a timeout times out, as it does in any outage, which may be just what the test is about. The
+exception is a patch that can never end (`_keeps_fake_os`): a timeout would then make every free lock look busy.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 from functools import cache
 from typing import TYPE_CHECKING, Final
@@ -77,11 +79,16 @@ class BanWatch:
             if not isinstance(cause, BlockedByPatch):
                 watched.restart(now)
             elif now >= watched.fail_at and self._dialer.current is None:  # an attempt under way may still succeed
-                if _is_endless(watched, timed_futures):
+                if _keeps_fake_os() or _is_endless(watched, timed_futures):
                     self._fail(watched.call, GroupUnreachable(f"a mock or a network ban blocks this process: {cause}"))
                 else:
                     watched.restart(now)
         return NEVER
+
+
+def _keeps_fake_os() -> bool:
+    """Whether the client was imported while a test had replaced `os`, as pyfakefs does, and has outlived that."""
+    return os is not sys.modules["os"]
 
 
 def _is_endless(watched: _WatchedCall, timed_futures: Callable[[object], set[int]]) -> bool:
