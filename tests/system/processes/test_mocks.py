@@ -117,10 +117,13 @@ def test_call_with_timeout_raises_if_client_keeps_fake_os_of_ended_patch(start: 
     """As after a first lock under pyfakefs. The client will never connect, and a free lock must not look busy."""
     program = start(f"""{BANNED}
     ban_watch.os = mock.Mock()
-    with ban, raises(threading.GroupUnreachable):
-        lock.acquire(timeout=60)
+    with ban:
+        try:
+            say(lock.acquire(timeout=20))
+        except threading.GroupUnreachable:
+            say("raised")
     """)
-    program.ends(complains=None)
+    program.ends(says=("raised",), complains=None)
 
 
 @pytest.mark.parametrize(
