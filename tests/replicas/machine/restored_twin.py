@@ -25,6 +25,7 @@ from typing import Any, Final
 import pytest
 
 from replicas.machine.core import Effects, Machine
+from replicas.objects.base import Waiter
 from replicas.objects.kinds.expiry import Expiry
 from replicas.objects.registry import GONE
 from replicas.paxos.values import EntryKind
@@ -129,6 +130,11 @@ def _have_same_shape(own: Any, other: Any) -> bool:
     return type(own) is type(other)
 
 
+def _is_of_dropped_object(own: Any, name: str) -> bool:
+    """Whether the field belongs to the object of an orphan, whose kind no snapshot has (see `machine/orphans.py`)."""
+    return isinstance(own, Waiter) and own.owner.fault is GONE and name in {"operation", "queue"}
+
+
 def _parts_of(field: str, own: Any, other: Any) -> Iterator[tuple[str, Any, Any]]:
     """Yields the corresponding elements and attributes, each with the name of its field."""
     if isinstance(own, tuple | list | deque):
@@ -136,7 +142,7 @@ def _parts_of(field: str, own: Any, other: Any) -> Iterator[tuple[str, Any, Any]
     if isinstance(own, dict):
         yield from ((field, own[key], other[key]) for key in own)
     for name in {*_slots_of(type(own)), *getattr(own, "__dict__", ()), *getattr(other, "__dict__", ())}:
-        if _is_compared(type(own), name):
+        if _is_compared(type(own), name) and not _is_of_dropped_object(own, name):
             yield f"{type(own).__name__}.{name}", getattr(own, name, None), getattr(other, name, None)
 
 
