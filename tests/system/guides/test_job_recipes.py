@@ -187,6 +187,14 @@ def test_postponed_job_runs_once_after_worker_is_killed(start):
     start(recipe, "work").ends(says=("uploading cat.jpg after 5 tries",))
 
 
+def test_postponed_job_that_is_always_due_does_not_starve_new_jobs(start):
+    recipe = recipe_with('name="postponed uploads"').replace("delay=0.1", "delay=0")
+    start(recipe, "put").ends()
+    worker = start(recipe.replace("tries < 5", "picture == 'cat.jpg'"), "work")
+    start(recipe.replace("cat.jpg", "dog.jpg"), "put", script="producer").ends()
+    worker.hears("uploading dog.jpg after 0 tries")
+
+
 def test_batch_comes_back_whole_after_worker_is_killed(start):
     recipe = recipe_with('name="rows to insert"')
     kill_worker_at(start, recipe, "print(len(batch)")
@@ -210,3 +218,11 @@ def test_new_tenant_counts_from_turn_being_served_after_worker_is_killed(start):
     worker.ends()
     printed.remove("1 ann a")  # when it runs depends on its retry delay
     assert printed == ["1 bob d", "2 ann b", "2 eve a", "3 ann c", "3 eve b", "4 eve c"]
+
+
+def test_retry_of_old_job_does_not_turn_back_the_turn_being_served(start):
+    recipe = recipe_with('name="jobs by turn"')
+    start("threading.Value(68, name='turn being served').value").ends()
+    start("queue.PriorityQueue(name='jobs by turn').put((3, 'ann', 'retried'))").ends()
+    start(recipe, "work").ends(says=("turn 3 ann retried",))
+    start("assert threading.Value(0, name='turn being served').value == 68").ends()
