@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import chain
 
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.messages import Lifetime
 from replicas.machine.core import Machine
@@ -91,12 +92,19 @@ def _violations_of_queue(queue: SimpleQueue, *, has_alarm: bool) -> Iterator[str
         yield "delayed items have no alarm"
 
 
+def _is_failed_queue_of_existing_queue(machine: Machine, obj: Replicated) -> bool:
+    """Failed items may last as long as their queue, even if a later program has removed its `max_deliveries`."""
+    if not obj.name.endswith(FAILED_SUFFIX):
+        return False
+    return isinstance(machine.find(obj.namespace, obj.name.removesuffix(FAILED_SUFFIX)), SimpleQueue)
+
+
 def leftovers(machine: Machine) -> Iterator[str]:
     """Yields what should have gone, when all sessions and runs have ended and all alarms have had their time."""
     if machine.clock.alarms.due:
         yield "an alarm never ends"
     for obj in machine.registry.objects.values():
-        if obj.lifetime != Lifetime.NAMED and not obj.is_needed():
+        if obj.lifetime != Lifetime.NAMED and not _is_failed_queue_of_existing_queue(machine, obj):
             yield "an object without a name"
         elif obj.fault is None and obj.is_initial():
             yield "an object in its initial state"

@@ -43,6 +43,10 @@ def test_random_logs_pass(version: int) -> None:
     assert not any(failures.values()), ADVICE
 
 
+def test_failed_items_of_queue_that_has_lost_max_deliveries_are_no_leak() -> None:
+    assert not failures_of(draw(940826202))
+
+
 def test_random_logs_with_planted_bugs_pass() -> None:
     logs = {seed: draw(seed, has_bugs=True) for seed in range(40)}
     assert sum(bool(log.replay().registry.broken) for log in logs.values()) > len(logs) / 4
