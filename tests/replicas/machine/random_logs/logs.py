@@ -74,7 +74,7 @@ class Log:
         """Applies one of its entries, with that entry's bug."""
         if entry.slot not in self.bugs:
             return machine.apply(entry)
-        with _raising_at_call(self.bugs[entry.slot]):
+        with raising_at_call(self.bugs[entry.slot]):
             return machine.apply(entry)
 
     def replay(self) -> Machine:
@@ -87,7 +87,8 @@ class Log:
 
 
 @contextmanager
-def _raising_at_call(number: int) -> Iterator[None]:
+def raising_at_call(number: int) -> Iterator[None]:
+    """Within the block, that call of a kind's function raises PlantedBug. Calls are counted from 1."""
     calls = 0
 
     def on_call(frame: FrameType, _event: str, _argument: object) -> None:
