@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -14,9 +15,11 @@ from dthreading.wire.kinds.transactions import PUT, SET, pack_numbers
 from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_leniently
 from replicas.daemon.disk.new_group import end_sessions
+from replicas.daemon.disk.usable_state import without_sessions
 from replicas.machine import session_commands
 from replicas.machine.core import Machine
 from replicas.machine.faults import ObjectIdentity, UnusableState
+from replicas.machine.lenient_loader import restore_leniently
 from replicas.machine.log_commands import Define
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
@@ -24,7 +27,7 @@ from replicas.objects.machine_limits import Limits
 from replicas.objects.registry import Registry
 from replicas.paxos.values import Configuration, Entry
 from tests.replicas.machine.harness import PARKED, Bench, Client
-from tests.replicas.machine.random_logs.drawing import draw
+from tests.replicas.machine.random_logs.drawing import LENGTH, draw
 from tests.replicas.machine.test_lenient_loader import without_collections  # noqa: F401 - a fixture
 from tests.replicas.objects.kinds.test_user_object import CLASS, change, ran
 
@@ -91,19 +94,31 @@ def with_events(*set_names: str) -> Bench:
 @pytest.mark.parametrize("method", ["load", "restored", "dump", "dump_rows"])
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(4, 20))])
 def test_bug_in_one_object_of_a_random_log_loses_only_that(seed: int, method: str) -> None:
-    """Another object may differ only if the report names it."""
+    check_bug_in_each_object(seed, method, snapshot_slot=LENGTH * 2 // 3)
+
+
+def test_object_that_outlasts_its_run_for_lack_of_a_lost_one_is_named() -> None:
+    """A process joins the run only because the lost object was kept for it, so the replay ignores the run's end."""
+    check_bug_in_each_object(9309, "load", snapshot_slot=60, victims=[ObjectIdentity("n", "m.b", "Dict")])
+
+
+def check_bug_in_each_object(
+    seed: int, method: str, snapshot_slot: int, victims: list[ObjectIdentity] | None = None
+) -> None:
+    """Another object may differ only if the report names it. By default, the victims are all that the log leaves."""
     log = draw(seed, has_real_thresholds=True)
-    recover = replayed(log.entries, snapshot_slot=len(log.entries) * 2 // 3, configuration=log.configuration)
+    recover = replayed(log.entries, snapshot_slot, log.configuration)
     truth = recover().machine
-    for victim in map(ObjectIdentity.of, truth.registry.numbers.values()):
+    for victim in victims or map(ObjectIdentity.of, truth.registry.numbers.values()):
         with pytest.MonkeyPatch.context() as patch:
             plant(patch, victim.kind, method, lambda obj, victim=victim: ObjectIdentity.of(obj) == victim)
             result = recover()
             kept = contents(Machine.restore([result.machine.dump()]))
         assert losses(result) == [f"{victim} (KeyError('planted'))"]
         report = "".join(result.report)
-        for name, state in contents(truth).items():
-            assert kept.get(name) == state or repr(name.name) in report
+        expected = contents(truth)
+        for name in expected | kept:
+            assert kept.get(name) == expected.get(name) or repr(name.name) in report
 
 
 @pytest.mark.parametrize("method", ["load", "dump"])
@@ -280,18 +295,69 @@ def test_lost_queue_of_failed_items_names_its_own_failed_items(monkeypatch: pyte
     assert "Queue 'jobs.failed.failed'" in perhaps_lost(recover())
 
 
-def test_object_whose_timer_may_be_taken_for_that_of_another_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The lost object is made again, with the number that the log has for the other."""
+@pytest.mark.parametrize("later_options", [(), (1,)])
+def test_lost_queue_names_a_failed_queue_only_if_it_could_have_one(
+    later_options: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench = Bench(Machine(CONFIGURATION))
+    bench.open().attach("Queue", "jobs", 0, False).put(True, b"item")
+    slot = bench.machine.applied
+    bench.open().attach("Queue", "jobs", 0, False, *later_options)
+    recover = replayed(bench.log, snapshot_slot=slot)
+    plant(monkeypatch, "Queue", "load", lambda obj: obj.name == "jobs")
+    assert ("'jobs.failed' in namespace 'n' (if it existed)" in perhaps_lost(recover())) == bool(later_options)
+    assert ("jobs.failed" in perhaps_lost(recover())) == bool(later_options)
+
+
+@pytest.mark.parametrize("method", ["load", "dump"])
+def test_failed_items_of_a_backup_outlast_their_lost_queue(method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So `--allow-loss` need not name them."""
+    bench = Bench(Machine(CONFIGURATION))
+    jobs = bench.open().attach("Queue", "jobs", 0, False, 1)
+    jobs.put(True, b"item")
+    jobs.get_many(True, 1, 1, 1)
+    jobs.fail_block(1, 0, "it failed")
+    jobs.put(True, b"other")
+    load = partial(restore_leniently, [bench.machine.dump()].copy, {})
+    plant(monkeypatch, "Queue", method, lambda obj: obj.name == "jobs")
+    machine, _ = without_sessions(load(), reload=load)
+    assert [(obj.name, obj.summary()["size"]) for obj in machine.registry.numbers.values()] == [("jobs.failed", 1)]
+
+
+def recover_timer(made_later: list[str], timed: str, monkeypatch: pytest.MonkeyPatch) -> tuple[Replayed, list[str]]:
+    """Loses the snapshot's object "faulty". Returns the result, and the objects that got the change of `timed`."""
     bench = Bench(Machine(CONFIGURATION))
     bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
     bench.open().attach("Object", "faulty", CLASS, b"")
     slot = bench.machine.applied
-    for name in ("faulty", "cart"):
+    for name in made_later:
         bench.open().attach("Object", name, CLASS, b"")
-    assert ran(bench, change=change((0, 0, b"timer")))
+    assert ran(bench, object=bench.object(timed).number, change=change((0, 0, b"timer")))
     recover = replayed(bench.log, snapshot_slot=slot)
     plant(monkeypatch, "Object", "load", lambda obj: obj.number == 1)
-    assert "Object 'cart'" in perhaps_lost(recover())
+    result = recover()
+    return result, [obj.name for obj in result.machine.registry.numbers.values() if list(obj.dump_rows())]
+
+
+def test_timer_of_a_lost_object_changes_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, changed = recover_timer(["cart"], "faulty", monkeypatch)
+    assert not changed
+
+
+@pytest.mark.parametrize("timed", ["cart", "basket"])
+def test_timer_reaches_its_object_although_another_is_lost(timed: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    _, changed = recover_timer(["cart", "basket"], timed, monkeypatch)
+    assert changed == [timed]
+
+
+@pytest.mark.parametrize("timed", ["cart", "basket"])
+def test_timer_that_may_be_of_several_objects_changes_none_and_is_named(
+    timed: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The lost object is made again, so each later one has the number that the log may have for the next."""
+    result, changed = recover_timer(["faulty", "cart", "basket"], timed, monkeypatch)
+    assert not changed
+    assert f"Object {timed!r}" in perhaps_lost(result)
 
 
 def test_whole_state_is_as_after_a_plain_replay() -> None:
