@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.consensus import Role
+from replicas.paxos.limits import PAGE_ENTRIES
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Prepare, Promise, Truncated
 from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind
 from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, drain, entry, only
@@ -123,6 +124,27 @@ def test_promise_lists_doubtful_slots() -> None:
     assert [e.slot for e in paxos.take().chosen] == [1]
     paxos.step(3, Prepare(Ballot(4, 3), 1, False))
     assert only(drain(paxos), Promise)[0].unknown == (2, 3)
+
+
+@pytest.mark.parametrize("readable", [0, 3, PAGE_ENTRIES + 3])
+@pytest.mark.parametrize("doubted", [PAGE_ENTRIES, PAGE_ENTRIES + 1, 2 * PAGE_ENTRIES + 5])
+@pytest.mark.parametrize("has_last_entry", [False, True])
+def test_promise_lists_many_doubtful_slots_in_pages(readable: int, doubted: int, has_last_entry: bool) -> None:
+    doubtful = range(readable + 1, readable + 1 + doubted)
+    kept = [entry(slot, (1, 2), b"a") for slot in range(1, doubtful.start)]
+    if has_last_entry:
+        kept += [Entry(slot, NO_BALLOT, int(EntryKind.NOOP), b"") for slot in doubtful]
+        kept.append(entry(doubtful.stop, (1, 2), b"last"))
+    paxos = core(durable=Durable(promised=Ballot(1, 2), entries=tuple(kept), doubtful=frozenset(doubtful)))
+    pages = []
+    from_slot = 1
+    while from_slot:
+        paxos.step(3, Prepare(Ballot(4, 3), from_slot, False))
+        pages += only(drain(paxos), Promise)
+        from_slot = pages[-1].next_slot
+    assert max(len(page.unknown) for page in pages) <= PAGE_ENTRIES
+    assert {slot for page in pages for slot in page.unknown} == set(doubtful)
+    assert [each for page in pages for each in page.entries] == kept
 
 
 def test_candidate_does_not_count_itself_for_doubtful_slots() -> None:

@@ -55,6 +55,7 @@ FIELDS: Final = {
     "Probe.objects": limits.PROBED_MAX,
     "Probe.threads": limits.PROBED_MAX,
     "Promise.entries": PAGE_ENTRIES,
+    "Promise.unknown": PAGE_ENTRIES,
     "Query.arguments": limits.ARGUMENTS_MAX,
     "Ran.after": 3,  # the id of a state
     "Ran.calls": _FROM_A_FRAME,  # each has a step
@@ -69,11 +70,6 @@ FIELDS: Final = {
     "Welcome.servers": MEMBERS_MAX,
 }
 """The longest array in each field of a message or an entry."""
-
-UNLIMITED: Final = {"Promise.unknown"}
-"""The exception: the slots of a last write that the disk has damaged. If they are too many, the promise is not read, so
-that replica has no vote until a leader has sent it those slots again. No entry and no snapshot depends on it.
-"""
 
 ANSWERS: Final = {
     "entries_after": containers.READ_AHEAD_ENTRIES_MAX,
@@ -116,7 +112,7 @@ def varying_fields(hint: Any, path: str) -> Iterator[str]:
 def test_every_array_field_of_a_message_or_entry_has_a_limit() -> None:
     tables = [codec.TAGS, *(each._checks.table for each in (log_commands.codec, peer_messages.codec, introductions))]
     found = {path for table in tables for cls in table.values() for path in varying_fields(cls, "")}
-    assert found == {*FIELDS, *UNLIMITED}, "make its writer keep a limit, and list that"
+    assert found == set(FIELDS), "make its writer keep a limit, and list that"
 
 
 def lengths_in(value: object, path: str) -> Iterator[tuple[str, int]]:
