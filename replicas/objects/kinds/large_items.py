@@ -99,10 +99,12 @@ class LargeItems(dict[bytes, LargeItem]):
                 del self[item]
                 self._add_bytes(large.putter, -large.size)
 
-    def move(self, item: bytes, to: LargeItems) -> None:
-        """If `item` is an item reference, gives its parts to another queue, into which it can then be put."""
+    def share(self, item: bytes, to: LargeItems) -> None:
+        """If `item` is an item reference, gives its parts to another queue too, into which it can then be put.
+
+        They also stay here, until the caller drops them.
+        """
         if (large := self.find(item)) is not None:
-            self.drop(item)
             to.drop(item)  # an item with the same reference is replaced, so its bytes must be subtracted
             to[item] = LargeItem(holder=IN_QUEUE, putter=large.putter, parts=large.parts)
             to._add_bytes(large.putter, large.size)

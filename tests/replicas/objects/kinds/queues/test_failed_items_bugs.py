@@ -12,7 +12,7 @@ import pytest
 from dthreading.errors import InternalError
 from dthreading.wire.kinds.item_refs import item_ref_of
 from replicas.machine.core import Machine
-from tests.replicas.machine.harness import Handle
+from tests.replicas.machine.harness import PARKED, Handle
 from tests.replicas.machine.random_logs.logs import raising_at_call
 from tests.replicas.machine.test_core_quarantine import LoudBench
 from tests.replicas.machine.test_quarantine import broken_names, loud_bench
@@ -50,7 +50,7 @@ def with_each_bug(kind: str, *steps: Callable[[Handle], object]) -> Iterator[Lou
             struck(jobs)
         if not bench.faults:
             return
-        assert len(broken_names(bench)) == 1
+        assert len(broken_names(bench)) <= 1  # none, if the emptied queue was being dropped
         bench.machine = Machine.restore([bench.machine.dump()])
         yield bench
 
@@ -81,7 +81,8 @@ def test_retried_item_stays_in_the_failed_queue_unless_its_queue_has_taken_it(ki
 
 
 def test_retry_does_not_count_items_that_a_bug_has_kept_from_moving() -> None:
-    answers: list[int] = []
+    answers: list[object] = []
     for bench in with_each_bug("Queue", fail, lambda jobs: answers.append(jobs.retry_failed(-1))):
-        assert all(answer == len(items_in(bench, "jobs")) for answer in answers)
+        moved = len(items_in(bench, "jobs"))
+        assert answers in ([], [moved]) or (answers, moved) == ([PARKED], 0)
         answers.clear()
