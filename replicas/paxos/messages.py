@@ -50,7 +50,7 @@ class Promise(NamedTuple):
     chosen: int
     """The acceptor's floor. Entries up to it are left out."""
     unknown: tuple[int, ...]
-    """The slots that the acceptor's disk may have lost. The promise does not count for these slots."""
+    """One page of the slots that the acceptor's disk may have lost. The promise does not count for these slots."""
     next_slot: int
     """Where the next page begins, or 0 on the last page. The promise counts only once that page has arrived."""
 
