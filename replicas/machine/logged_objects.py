@@ -7,6 +7,9 @@ replay than it has in the log.
 
 So an entry is matched with its object by its callers, who have attached to that object by name. Only an object that no
 readable entry calls, such as one that runs nothing but timers, has to be guessed from the order of creation.
+
+An object that the snapshot has lost shifts the numbers too, if a later attachment makes it again. Nothing shows whether
+the group had dropped it by then, so from there on no guess is made among several objects: the change is left out.
 """
 
 from __future__ import annotations
@@ -75,6 +78,9 @@ class LoggedObjects:
         """An ordered set of the objects made after the first gap that have no caller, and no logged number yet."""
         self._made = 0
         """The highest replayed number that has been considered for `_unmatched`."""
+        self._made_before_gap = 0
+        """Up to this number, an object that is not matched is lost or gone."""
+        self._is_order_reliable = True
         for session in machine.sessions.values():
             for handle, obj in session.handles.items():
                 if isinstance(obj, UserObject):
@@ -101,10 +107,14 @@ class LoggedObjects:
     def on_first_gap(self) -> None:
         """Notes that the objects which exist now have their logged numbers."""
         registry = self._machine.registry
-        self._made = registry.made
+        self._made = self._made_before_gap = registry.made
         for number, obj in registry.numbers.items():
             if isinstance(obj, UserObject):
                 self.match(number, obj)
+
+    def on_lost_object_attached(self) -> None:
+        """Notes that the replay makes an object which the group may have had already."""
+        self._is_order_reliable = False
 
     def take_lost_attachment(self, call: Call) -> Attach | None:
         """If the call's `Attach` is lost, makes one from that of another caller of the same object. It does so once."""
@@ -148,11 +158,15 @@ class LoggedObjects:
         other candidate. The right shift should give numbers that the log has and that are still unmatched, so the
         candidate with the most of those is chosen. In a tie, it is the one whose shift is nearest to the last match's.
         """
+        if ran.object <= self._made_before_gap:
+            return None
         self._collect_unmatched()
         fitting = [obj for obj in self._unmatched if obj.fault is None and obj.state == ran.after]
         expected = ran.object - self._shift
         candidates = heapq.nsmallest(CANDIDATES_MAX, fitting, key=lambda obj: abs(obj.number - expected))
         self.guessed.update(dict.fromkeys(map(ObjectIdentity.of, candidates)))
+        if len(candidates) > 1 and not self._is_order_reliable:
+            return None
 
         def agreement(candidate: UserObject) -> int:
             shift = ran.object - candidate.number

@@ -5,6 +5,9 @@ Data passes between objects in two ways. One call may use several, as a transact
 with the queue of its failed items. Nobody can say what either has done if it depended on a lost object. So all objects
 that are *linked* to a lost one in these ways count as affected, directly or through others, and in whichever order.
 
+A lost object may also have made a process join its run (see `lifetimes.py`). The replay then ignores the entry that
+ends this run, so the run's other objects may keep data that the group has dropped.
+
 A new operation with several objects must be known to `handles_of`, and also to `_used_by_waiter` if it can wait.
 Otherwise the report leaves out what it has affected. Nothing here changes the state.
 """
@@ -19,13 +22,15 @@ from dthreading.wire.codec import unpack_state
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.kinds.several_queues import GET_FIRST
 from dthreading.wire.kinds.transactions import TRANSACT, unpack_numbers
-from dthreading.wire.messages import Call
+from dthreading.wire.messages import Attach, Call
 from replicas.machine.faults import Fault, ObjectIdentity, ignoring_bugs
+from replicas.machine.log_commands import Finish, Reset
 from replicas.machine.sessions import Session, handles_of
-from replicas.machine.snapshot_records import RecordType, split_records
+from replicas.machine.snapshot_records import ObjectRecord, RecordType, split_records
 from replicas.machine.state import MachineState
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.queues.failed_names import has_max_deliveries
 from replicas.objects.kinds.queues.getters import WantedOfSeveral
 from replicas.objects.kinds.queues.queue import Queue
 from replicas.objects.registry import GONE
@@ -44,7 +49,7 @@ class Affected(NamedTuple):
 
     by_calls: list[ObjectIdentity]
     by_failed_items: list[ObjectIdentity]
-    """These may never have existed, since the options of a lost queue are lost too."""
+    """Some of these may never have existed: see `LostObjects.has_seen`."""
 
 
 class LostObjects:
@@ -59,9 +64,25 @@ class LostObjects:
         """An ordered set of the lost objects."""
         self._links: defaultdict[_Used, dict[_Used, None]] = defaultdict(dict)
         """For each object, an ordered set of those that a call has linked to it."""
+        self._can_fail: dict[tuple[str, str], bool] = {(lost.namespace, lost.name): True for lost in self._names}
+        """By namespace and name, the queues of the snapshot and the log, and whether they have had `max_deliveries`.
 
-    def note_waiting_calls(self, snapshot: Iterable[bytes]) -> None:
-        """To be called before the first entry. It reads the snapshot, since the state lacks lost objects' waiters."""
+        A lost object counts as such a queue unless its first record can be read.
+        """
+        self.outlasting: dict[ObjectIdentity, None] = {}
+        """An ordered set of the objects whose owner the log has ended, and the replay has not."""
+
+    def includes(self, attach: Attach) -> bool:
+        """Whether the attachment names a lost object."""
+        return ObjectIdentity(*self._name_in(attach), attach.kind) in self._names
+
+    def has_seen(self, queue: ObjectIdentity) -> bool:
+        """Whether that queue is known to have existed. Otherwise only the name of another one suggests it."""
+        name = queue.namespace, queue.name
+        return name in self._can_fail or name in self._state.registry.objects
+
+    def note_snapshot(self, snapshot: Iterable[bytes]) -> None:
+        """To be called before the first entry, since the state lacks the waiters and options of lost objects."""
         session = None
         for body in split_records(snapshot):
             with ignoring_bugs():  # the loader has named such a record
@@ -70,8 +91,22 @@ class LostObjects:
                         session = self._state.sessions.get(session_id)
                     case RecordType.WAIT, *_, operation, _, payload if session is not None:
                         self._link(self._used_by_waiter(session, operation, payload))
-                    case RecordType.OBJECT, *_:
-                        return  # all sessions come before the objects
+                    case RecordType.OBJECT, *fields:
+                        obj = ObjectRecord(*fields[: len(ObjectRecord._fields)])
+                        if obj.kind in _QUEUE_KINDS:
+                            self._can_fail[obj.namespace, obj.name] = has_max_deliveries(obj.kind, obj.arguments)
+
+    def note_attach(self, attach: Attach) -> None:
+        """To be called before an attachment is applied, which may make a queue or change its options."""
+        if self._names and attach.kind in _QUEUE_KINDS:
+            name = self._name_in(attach)
+            self._can_fail[name] = self._can_fail.get(name) or has_max_deliveries(attach.kind, attach.arguments)
+
+    def note_ending(self, ending: Finish | Reset) -> None:
+        """To be called before the end of an owner is applied. Its epoch is the slot at which it was last joined."""
+        owner = self._state.registry.owners.get(ending.owner)
+        if self._names and owner is not None and owner.epoch < ending.epoch:
+            self.outlasting.update(dict.fromkeys(map(ObjectIdentity.of, owner.objects.values())))
 
     def note_call(self, call: Call) -> None:
         """To be called before a call is applied."""
@@ -103,6 +138,9 @@ class LostObjects:
         """The names of lost objects that later attachments have made again, and that `state` still has."""
         return [name for name in self._names if (name.namespace, name.name) in state.registry.objects]
 
+    def _name_in(self, attach: Attach) -> tuple[str, str]:
+        return self._state.registry.namespace_of(attach.namespace, attach.name), attach.name
+
     def _link(self, objects: list[_Used]) -> None:
         """Links the objects of one call. Links to the first are enough, since `affected` follows them indirectly."""
         for other in objects[1:]:
@@ -129,13 +167,10 @@ class LostObjects:
         """
         if queue is None or queue.kind not in _QUEUE_KINDS:
             return
-        has_failed_items = queue.name.endswith(FAILED_SUFFIX)
-        if has_failed_items:
+        if queue.name.endswith(FAILED_SUFFIX):
             yield self._queue_named(queue.namespace, queue.name.removesuffix(FAILED_SUFFIX))
         failed = ObjectIdentity(queue.namespace, queue.name + FAILED_SUFFIX, Queue.kind)
-        # Failed items can fail again only in a queue that a program has opened. This also ends the series of names.
-        is_known = queue in self._names or queue in self._links
-        if not has_failed_items or is_known or self._state.registry.find(failed.namespace, failed.name):
+        if self._can_fail.get((queue.namespace, queue.name)) or self.has_seen(failed):
             yield failed
 
     def _queue_named(self, namespace: str, name: str) -> ObjectIdentity:

@@ -120,7 +120,7 @@ class _Attempts:
             entries = {slot: entry for slot, entry in self._stored.entries.items() if slot not in self.entry_faults}
             replay = _Replay(self._load(), entries, self._stored.last_slot, self.snapshot_faults)
             if self.snapshot_faults and self._stored.read_snapshot is not None:
-                replay.lost_objects.note_waiting_calls(self._stored.read_snapshot())
+                replay.lost_objects.note_snapshot(self._stored.read_snapshot())
             try:
                 replay.run()
             except Exception as error:
@@ -246,6 +246,11 @@ class _Replay:
         match command:
             case Attach() as attach:
                 self._reopen(attach.session, attach.namespace, entry)
+                self.lost_objects.note_attach(attach)
+                if self.lost_objects.includes(attach):
+                    objects.on_lost_object_attached()
+            case log_commands.Finish() | log_commands.Reset() as ending:
+                self.lost_objects.note_ending(ending)
             case Call() as call if deletion := deletion_in(call):  # it names its object, and has no attachment
                 self._reopen(call.session, deletion.namespace, entry)
             case Call() as call:
@@ -378,19 +383,29 @@ def _describe_consequences(replay: _Replay, machine: Machine, named_slots: Abstr
         lines.append(f"perhaps lost as well, or confused with each other: what timers have done to {names}")
     if named_slots and replay.entries and replay.entries[-1].slot > min(named_slots):
         lines.append("perhaps lost as well: the effects of later calls that depended on a lost entry, on any object")
-    affected = replay.lost_objects.affected()
-    if names := ", ".join(map(str, affected.by_calls)):
-        lines.append(f"perhaps lost as well: what transactions or gets that depended on a loss have done to {names}")
-    if names := ", ".join(map(str, affected.by_failed_items)):
-        lines.append(f"perhaps lost as well: any items that have failed or were retried since the snapshot, in {names}")
-    if successors := replay.lost_objects.successors_in(machine):
-        lines.append(f"made again by later calls, without the earlier contents: {', '.join(map(str, successors))}")
+    lines += _describe_affected(replay.lost_objects, machine)
     if replay.orphaned_calls:
         calls = _counted(replay.orphaned_calls, "later call, whose object is", "later calls, whose objects are")
         lines.append(f"lost as well: {calls} no longer known")
     if replay.stale_objects:
         names = ", ".join(map(repr, dict.fromkeys(replay.stale_objects.values())))
         lines.append(f"lost as well: all later changes of {names}, since each depends on the one before")
+    return lines
+
+
+def _describe_affected(lost: LostObjects, machine: Machine) -> list[str]:
+    """Names the objects that may differ because the snapshot has lost others."""
+    lines = []
+    affected = lost.affected()
+    if names := ", ".join(map(str, affected.by_calls)):
+        lines.append(f"perhaps lost as well: what transactions or gets that depended on a loss have done to {names}")
+    queues = (str(queue) if lost.has_seen(queue) else f"{queue} (if it existed)" for queue in affected.by_failed_items)
+    if names := ", ".join(queues):
+        lines.append(f"perhaps lost as well: any items that have failed or were retried since the snapshot, in {names}")
+    if names := ", ".join(map(str, lost.outlasting)):
+        lines.append(f"perhaps kept after the end of their program, with its data: {names}")
+    if names := ", ".join(map(str, lost.successors_in(machine))):
+        lines.append(f"made again by later calls, without the earlier contents: {names}")
     return lines
 
 

@@ -9,7 +9,7 @@ from dthreading.wire.messages import Attach
 from dthreading.wire.versions import FAILURES_SINCE
 from replicas.objects.base import Refused, Replicated, Services
 
-__all__ = ["check_failed_name", "is_failed_name"]
+__all__ = ["check_failed_name", "has_max_deliveries", "is_failed_name"]
 
 
 def is_failed_name(machine: Services, namespace: str, name: str) -> bool:
@@ -17,7 +17,7 @@ def is_failed_name(machine: Services, namespace: str, name: str) -> bool:
     if not name.endswith(FAILED_SUFFIX):
         return False
     origin = machine.find(namespace, name.removesuffix(FAILED_SUFFIX))
-    return origin is not None and _has_max_deliveries(origin)
+    return origin is not None and has_max_deliveries(origin.kind, origin.arguments)
 
 
 def check_failed_name(machine: Services, wanted: Attach, existing: Replicated | None) -> None:
@@ -31,7 +31,7 @@ def check_failed_name(machine: Services, wanted: Attach, existing: Replicated | 
     namespace = wanted.namespace
     if existing is None and is_failed_name(machine, namespace, wanted.name):
         _check_kind(namespace, wanted.name, wanted.kind)
-    if not _has_max_deliveries(wanted):
+    if not has_max_deliveries(wanted.kind, wanted.arguments):
         return
     name = wanted.name + FAILED_SUFFIX
     limit = machine.limits.name_bytes_max
@@ -43,9 +43,10 @@ def check_failed_name(machine: Services, wanted: Attach, existing: Replicated | 
         _check_kind(namespace, name, other.kind)
 
 
-def _has_max_deliveries(queue: Attach | Replicated) -> bool:
-    match queue.arguments:  # the arguments of an Attach are not validated yet
-        case (_, _, max_deliveries, *_) if queue.kind.endswith("Queue"):
+def has_max_deliveries(kind: str, arguments: tuple[object, ...]) -> bool:
+    """Whether these are of a queue whose items can fail. The arguments need not be valid."""
+    match arguments:
+        case (_, _, max_deliveries, *_) if kind.endswith("Queue"):
             return bool(max_deliveries)
     return False
 
