@@ -188,16 +188,16 @@ def test_no_part_of_a_command_works_outside_the_lock(ending: str, shape: str, la
         until(lambda: {name for name, part in run.parts.items() if is_running(part)} == survivors & run.parts.keys())
 
 
-# Saves its pid, and at SIGTERM exits with the number of SIGINTs that it has had.
+# Saves its pid, notes SIGINT and SIGUSR1 in files, and at SIGTERM exits with the number of SIGINTs that it has had.
 COUNTER = """
 import os, signal, sys
-awaited = {signal.SIGINT, signal.SIGTERM}
+awaited = {signal.SIGINT, signal.SIGUSR1, signal.SIGTERM}
 signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 os.system(f"echo {os.getpid()} > job.new; mv job.new job")
 count = 0
-while signal.sigwait(awaited) == signal.SIGINT:
-    count += 1
-    open("interrupted", "w").close()
+while (number := signal.sigwait(awaited)) != signal.SIGTERM:
+    count += number == signal.SIGINT
+    open("interrupted" if number == signal.SIGINT else "reported", "w").close()
 sys.exit(count)
 """
 
@@ -221,16 +221,39 @@ def in_terminal(
         yield terminal, shell, process
 
 
-def test_ctrl_c_reaches_a_command_once(laptop: Laptop, tmp_path: Path) -> None:
+TO_THE_GROUP = {
+    "Ctrl-C": lambda terminal, _: os.write(terminal, b"\x03"),
+    "killpg": lambda _, lock: os.killpg(lock.pid, signal.SIGINT),
+}
+
+
+@pytest.mark.parametrize("way", TO_THE_GROUP)
+def test_sigint_to_the_group_reaches_a_command_once(way: str, laptop: Laptop, tmp_path: Path) -> None:
     command = [*LOCK, "counted", "--", sys.executable, "-c", COUNTER]
     with in_terminal(command, laptop, tmp_path) as (terminal, shell, lock):
-        lock.suspend()  # or the system could merge a forwarded SIGINT with the terminal's
+        lock.suspend()  # or the system could merge a forwarded SIGINT with the group's
         until(lambda: lock.status() == psutil.STATUS_STOPPED)
-        os.write(terminal, b"\x03")
+        TO_THE_GROUP[way](terminal, lock)
         until((tmp_path / "interrupted").exists)
         lock.terminate()
         lock.resume()
         assert int(shell.stdout.readline()) == 1
+
+
+@pytest.mark.parametrize("way", TO_THE_GROUP)
+def test_sigint_to_lock_alone_is_passed_on_after_one_to_the_group(way: str, laptop: Laptop, tmp_path: Path) -> None:
+    command = [*LOCK, "counted", "--", sys.executable, "-c", COUNTER]
+    interrupted = tmp_path / "interrupted"
+    with in_terminal(command, laptop, tmp_path) as (terminal, shell, lock):
+        TO_THE_GROUP[way](terminal, lock)
+        until(interrupted.exists)
+        interrupted.unlink()
+        lock.send_signal(signal.SIGUSR1)
+        until((tmp_path / "reported").exists)  # so `lock` has dealt with the first SIGINT
+        lock.send_signal(signal.SIGINT)
+        until(interrupted.exists)
+        lock.terminate()
+        assert int(shell.stdout.readline()) == 2
 
 
 # Passes Ctrl-C on to its child, as `timeout` does. It first waits until both have taken it, or the two could merge.
