@@ -7,20 +7,20 @@ the watchdog first. The descendants of a dead parent cannot be traced, so on Lin
 
 from __future__ import annotations
 
-import contextlib
 import os
 import select
 import signal
 import sys
 import time
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Final
 
 from dthreading._system import processes
 from dthreading._system.process_trees import descendants, session_of
 
 assert sys.platform != "win32"
+
+from dthreading.commands.forks import Fork  # noqa: E402 - for mypy, it is empty on Windows
 
 __all__ = ["Watchdog"]
 
@@ -31,8 +31,8 @@ SCAN_CPU_SHARE_MAX: Final = 0.02
 """The share of a CPU that listing may take. For a command with hundreds of threads, it is therefore done less often."""
 
 
-class Watchdog:
-    """The parent's handle on a new watchdog. Must be made before any thread is started, since it forks.
+class Watchdog(Fork):
+    """The parent's handle on a new watchdog. Killing the watchdog leaves the watched processes running.
 
     Args:
         stop: called in the watchdog with the watched pids, once the parent has died.
@@ -44,51 +44,26 @@ class Watchdog:
         # The parent keeps the read end open too, so that a dead watchdog causes no SIGPIPE.
         self._read_end, self._write_end = os.pipe()
         parent = os.getpid()
-        unrelated = set(descendants(parent))  # inherited from a shell that started us with `exec`
-        self._pid: int | None = os.fork()
-        """None once the watchdog has been reaped, since its pid may then be reused."""
-        if self._pid == 0:  # in the child
-            try:
-                os.close(self._write_end)
-                for number in ignored_signals:
-                    signal.signal(number, signal.SIG_IGN)
-                _leave_group_and_name(b"lock-watchdog")
-                stop(_collect_pids(self._read_end, parent, unrelated | {os.getpid()}))
-            finally:
-                os._exit(0)
+        unrelated = set(descendants(parent))  # the witness, and those of a shell that started us with `exec`
+
+        def guard() -> None:
+            os.close(self._write_end)
+            for number in ignored_signals:
+                signal.signal(number, signal.SIG_IGN)
+            os.setpgid(0, 0)  # so that SIGKILL to the parent's group spares us
+            stop(_collect_pids(self._read_end, parent, unrelated | {os.getpid()}))
+
+        super().__init__(b"lock-watchdog", guard)
 
     def watch(self, pid: int) -> None:
         """Adds a process to stop if the parent dies. Takes no lock, so it may be called between fork and exec."""
         os.write(self._write_end, b"%d\n" % pid)
-
-    def note_reaped(self, pids: list[int]) -> None:
-        """Takes note of children that were reaped elsewhere, which may include the watchdog."""
-        if self._pid in pids:
-            self._pid = None
-
-    def kill(self) -> None:
-        """Ends the watchdog, which leaves the watched processes running."""
-        pid = self._pid
-        if pid is not None:
-            self._pid = None
-            with contextlib.suppress(ProcessLookupError, ChildProcessError):
-                os.kill(pid, signal.SIGKILL)
-                os.waitpid(pid, 0)
 
     def close(self) -> None:
         """Kills the watchdog, and closes its pipe."""
         self.kill()
         os.close(self._write_end)
         os.close(self._read_end)
-
-
-def _leave_group_and_name(name: bytes) -> None:
-    """Takes a new process group, name and command line, so that a `kill` or `pkill` of the parent spares us."""
-    os.setpgid(0, 0)
-    with contextlib.suppress(OSError, ValueError):  # only Linux has these files and fields
-        Path("/proc/self/comm").write_bytes(name)
-        start, end = map(int, Path("/proc/self/stat").read_bytes().split()[47:49])  # the command line's addresses
-        os.pwrite(os.open("/proc/self/mem", os.O_WRONLY), name.ljust(end - start, b"\0")[: end - start], start)
 
 
 def _collect_pids(descriptor: int, parent: int, unrelated: set[int]) -> list[int]:

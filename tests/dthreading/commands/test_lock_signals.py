@@ -67,6 +67,7 @@ class Run(NamedTuple):
     terminal: int
     shell: subprocess.Popen[str]
     lock: psutil.Process
+    witness: psutil.Process
     watchdog: psutil.Process
     parts: dict[str, psutil.Process]
 
@@ -111,9 +112,9 @@ ENDINGS = {
 
 
 def needs_linux(ending: str, shape: str) -> bool:
-    """Elsewhere, orphans cannot be traced, the watchdog cannot change its name, and signals name no sender."""
+    """Elsewhere, orphans cannot be traced, and the watchdog cannot change its name."""
     has_orphan = shape == "step" or (shape == "timeout in a script" and ending == "SIGKILL to the group")
-    return has_orphan or ending in {"SIGKILL by name", "SIGINT"}
+    return has_orphan or ending == "SIGKILL by name"
 
 
 def cells() -> Iterator[object]:
@@ -162,8 +163,8 @@ def started(laptop: Laptop, name: str, shape: str) -> Iterator[Run]:
         for process in *parts.values(), *lock.children(recursive=True):
             stack.callback(kill, process)
         until(lambda: all(process.name() == "cat" for process in parts.values()))
-        watchdog = min(lock.children(), key=lambda child: (child.create_time(), child.pid))
-        yield Run(laptop, name, terminal, shell, lock, watchdog, parts)
+        witness, watchdog, *_ = sorted(lock.children(), key=lambda child: (child.create_time(), child.pid))
+        yield Run(laptop, name, terminal, shell, lock, witness, watchdog, parts)
 
 
 def wait_for_scan(watchdog: psutil.Process) -> None:
@@ -183,7 +184,7 @@ def test_no_part_of_a_command_works_outside_the_lock(ending: str, shape: str, la
         act(run)
         until(lambda: not is_running(run.lock))
         assert int(run.shell.stdout.readline()) == code
-        until(lambda: not is_running(run.watchdog))
+        until(lambda: not is_running(run.watchdog) and not is_running(run.witness))
         survivors = {"daemon", "step"} if code == 0 else {"daemon"}
         until(lambda: {name for name, part in run.parts.items() if is_running(part)} == survivors & run.parts.keys())
 
@@ -254,6 +255,18 @@ def test_sigint_to_lock_alone_is_passed_on_after_one_to_the_group(way: str, lapt
         until(interrupted.exists)
         lock.terminate()
         assert int(shell.stdout.readline()) == 2
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.deep)])
+def test_ctrl_c_reaches_a_command_once_without_the_witness(number: int, laptop: Laptop, tmp_path: Path) -> None:
+    command = [*LOCK, "counted", "--", sys.executable, "-c", COUNTER]
+    with in_terminal(command, laptop, tmp_path) as (terminal, shell, lock):
+        witness = min(lock.children(), key=lambda child: (child.create_time(), child.pid))
+        witness.send_signal(number)
+        os.write(terminal, b"\x03")
+        until((tmp_path / "interrupted").exists)
+        lock.terminate()
+        assert int(shell.stdout.readline()) == 1
 
 
 # Passes Ctrl-C on to its child, as `timeout` does. It first waits until both have taken it, or the two could merge.

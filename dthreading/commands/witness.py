@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells whether a signal has gone to the whole process group of `dthreading lock`, or to that process alone.
+
+Ctrl-C and `killpg` reach the command directly, so forwarding them would give it the signal twice. The receiver cannot
+tell `killpg` from `kill`, since even their `siginfo` is equal. So the *witness*, a fork that stays in our group, blocks
+all signals: one that is pending there has gone to the group. The watchdog cannot do this, since it leaves the group.
+"""
+
+import math
+import os
+import signal
+import socket
+import sys
+import time
+from typing import Final
+
+from dthreading._system.process_trees import group_of
+
+assert sys.platform != "win32"
+
+from dthreading.commands.forks import Fork  # noqa: E402 - for mypy, it is empty on Windows
+
+DELAY_S: Final = 0.05
+"""How much later than ours the witness's signal may come. `timeout` signals its child first, and then the group."""
+
+ANSWER_S: Final = 2.0
+"""How long to wait for the witness, which SIGSTOP may have suspended. Nobody watches the lock meanwhile."""
+
+
+class Witness(Fork):
+    """The parent's handle on a new witness."""
+
+    def __init__(self) -> None:
+        self._seen_s: dict[int, float] = {}
+        """By signal, the time at which the witness has last reported it."""
+        self._socket, far_end = socket.socketpair()
+        self._socket.settimeout(ANSWER_S)
+        with far_end:
+            super().__init__(b"lock-witness", lambda: self._answer(far_end))
+
+    def has_group_had(self, number: int, received_s: float) -> bool:
+        """Whether the whole group has had the signal that we received at this time. Must be asked about each one."""
+        if not self._take(number):
+            time.sleep(DELAY_S)
+            self._take(number)
+        # The witness reports equal signals as one, so a report covers all that we had received by then.
+        if received_s <= self._seen_s.get(number, -math.inf):
+            return True
+        # A launcher in our group, such as `timeout`, has had the group's signal too, and may repeat it at any time.
+        has_launcher = group_of(os.getppid()) == os.getpgrp()
+        return has_launcher and number in self._seen_s
+
+    def close(self) -> None:
+        """Kills the witness, and closes its socket."""
+        self.kill()
+        self._socket.close()
+
+    def _take(self, number: int) -> bool:
+        """Takes the signal from the witness if it is pending there, and returns whether it was."""
+        try:
+            self._socket.send(bytes([number]))
+            (was_pending,) = self._socket.recv(1)
+        except (OSError, ValueError):  # the latter if it has exited
+            self.close()  # a late answer would be taken for the next one
+            was_pending = True  # without a witness we assume Ctrl-C, which is the usual sender
+        if was_pending:
+            self._seen_s[number] = time.monotonic()
+        return bool(was_pending)
+
+    def _answer(self, far_end: socket.socket) -> None:
+        """Runs in the witness until the parent is gone. Each question is a signal's number, and each answer a bool."""
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        self._socket.close()
+        while question := far_end.recv(1):
+            if is_pending := question[0] in signal.sigpending():
+                signal.sigwait({question[0]})
+            far_end.send(bytes([is_pending]))
