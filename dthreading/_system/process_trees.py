@@ -12,19 +12,24 @@ Windows has job objects instead, and finds nothing here.
 
 import os
 import signal
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from dthreading._system import processes
-from dthreading._system.os_calls import getpid, monotonic
+from dthreading._system.os_calls import getpid, monotonic, sleep
 from dthreading._system.platforms import IS_LINUX, IS_POSIX
 
 __all__ = [
     "become_subreaper", "descendants", "group_of", "groups_in", "kill_session", "own_children", "process_tree",
-    "session_of", "signal_all", "signal_group", "stop_tree",
+    "session_of", "signal_all", "signal_found", "signal_group", "stop_tree",
 ]  # fmt: skip
+
+KILL_WAIT_S: Final = 10.0
+"""How long to wait for killed processes to exit. One may hang in the kernel."""
+
+KILL_POLL_S: Final = 0.005
 
 _PR_SET_CHILD_SUBREAPER: Final = 36
 """The option of prctl(2), from <linux/prctl.h>."""
@@ -86,7 +91,7 @@ def groups_in(session: int) -> dict[int, int]:
     return {pid: group for pid in _visible_pids() if session_of(pid) == session and (group := group_of(pid))}
 
 
-def signal_all(pids: Collection[int], number: int) -> list[int]:
+def signal_all(pids: Iterable[int], number: int) -> list[int]:
     """Sends the signal, and returns the pids that it has reached. It does not reach another user's processes.
 
     Linux gives a signal to the main thread, unless the process is stopped or has just been resumed. Then the first
@@ -107,6 +112,23 @@ def signal_group(group: int, number: int) -> bool:
     members = [pid for pid in _visible_pids() if group_of(pid) == group] if number == signal.SIGTERM else []
     is_one_by_one = any(_is_for_main_thread(pid, number) for pid in members)
     return bool(signal_all(members if is_one_by_one else [-group], number))
+
+
+def signal_found(search: Callable[[], Iterable[int]], number: int) -> bool:
+    """Signals the pids that `search` yields, and returns whether it has reached any. Waits for those that it kills.
+
+    The search is repeated for children that were forked meanwhile. Those need no SIGCONT.
+    """
+    assert IS_POSIX
+    reached: set[int] = set()
+    while new := signal_all((pid for pid in search() if pid not in reached), number):
+        reached.update(new)
+        if number == signal.SIGCONT:
+            break
+    deadline = monotonic() + KILL_WAIT_S
+    while number == signal.SIGKILL and any(map(processes.find, reached)) and monotonic() < deadline:
+        sleep(KILL_POLL_S)  # their ports and file locks are free only when all their threads have exited
+    return bool(reached)
 
 
 def stop_tree(roots: Collection[int], grace_s: float, pause: Callable[[], None]) -> None:
