@@ -400,6 +400,31 @@ def test_value_is_freed_without_garbage_collector():
         gc.enable()
 
 
+def test_value_that_was_stored_again_is_freed_without_garbage_collector():
+    shared = Dict(job=job())
+    read = shared["job"]
+    rows = read["rows"]
+    del read["rows"]
+    read["moved"] = rows
+    references = [weakref.ref(rows[0]), weakref.ref(read._node_source)]
+    gc.disable()
+    try:
+        del read, rows
+        assert [reference() for reference in references] == [None, None]
+    finally:
+        gc.enable()
+
+
+def test_value_with_one_list_in_two_places_is_read_as_itself_after_its_assignment():
+    shared = Dict(job=job())
+    read = shared["job"]
+    read["alias"] = read["log"]
+    shared["job"] = read
+    assert shared["job"] is read
+    read["alias"].append(7)
+    assert written(shared, "job")["log"] == [2, 1, 7]
+
+
 def test_change_by_heapq_warns_unless_stored(recwarn):
     shared = Dict(heap=[2])
     heap = shared["heap"]
