@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from dthreading._system.advice import shell_line
+from dthreading._system.damage_phrases import IS_DAMAGED_BY_BUG
 from dthreading._system.embedded_folder import EmbeddedFolder
 from dthreading._system.version_file import has_unmarked_release
 from dthreading.wire.admin.status import DISK_RUNBOOK
@@ -91,8 +92,7 @@ def explain_unusable_directory(error: UnusableState, directory: Path) -> str:
 
 
 def _describe_unusable(error: UnusableState) -> str:
-    # Clients of the embedded group look for " is damaged", and then start no replica until a file has changed.
-    return f"The group's state is damaged by a bug in dthreading: {error}."
+    return f"The group's state{IS_DAMAGED_BY_BUG}: {error}."
 
 
 def _unusable_server_cure(directory: Path, address: Address | None) -> str:
