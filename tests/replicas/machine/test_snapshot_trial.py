@@ -10,12 +10,16 @@ from typing import Any
 import pytest
 
 from dthreading.wire.codec import pack_state, unpack_state
+from dthreading.wire.messages import Lifetime
 from replicas.machine import snapshot_trial
 from replicas.machine.core import Machine
 from replicas.machine.faults import ObjectIdentity
 from replicas.machine.snapshot_records import RecordType, split_records
 from replicas.machine.snapshot_trial import faults_in
 from replicas.objects import KINDS
+from replicas.objects.base import Replicated
+from replicas.objects.owners import process_key
+from replicas.objects.registry import Registry
 from tests.replicas.machine.harness import Bench
 from tests.replicas.machine.test_lenient_loader import busy_machine, joined, plant
 
@@ -90,3 +94,37 @@ def test_memory_does_not_grow_with_an_object() -> None:
     finally:
         tracemalloc.stop()
     assert peak_bytes < 6 * snapshot_trial.WINDOW_WEIGHT
+
+
+def kept_lock(keepers: int) -> Machine:
+    """As a service leaves it that forks for each job."""
+    bench = Bench()
+    bench.open().attach("Lock", "lock", lifetime=Lifetime.AUTOMATIC)
+    for process in map(process_key, map(str, range(keepers))):
+        bench.machine.registry.owners.join(process, slot=1)
+        bench.machine.registry.keep(process, bench.object("lock"))
+    return bench.machine
+
+
+def test_many_keepers_of_an_object_are_not_held_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    snapshot = kept_lock(3000).dump()
+    copies: list[Replicated] = []
+    held: list[int] = []
+    add = Registry.add
+
+    def counting(self: Registry, obj: Replicated) -> None:
+        copies.append(obj)
+        held.append(sum(len(copy.keepers) for copy in copies))
+        add(self, obj)
+
+    monkeypatch.setattr(Registry, "add", counting)
+    assert faults_in([snapshot]) == {}
+    assert sum(held) == 3000
+    assert max(held) < 1500
+
+
+@pytest.mark.parametrize("missing", [0, 1024, 2999])
+def test_missing_owner_among_many_keepers_is_a_fault(missing: int) -> None:
+    machine = kept_lock(3000)
+    del machine.registry.owners[process_key(str(missing))]
+    assert [fault.subject.name for fault in faults_in([machine.dump()]).values()] == ["lock"]
