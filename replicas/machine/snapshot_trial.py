@@ -7,6 +7,7 @@ but is forgotten as soon as no later record needs it:
 - An object is forgotten after its last record. If a call waits at it, a copy without rows stands in.
 - A large object is loaded as a series of *windows*: copies that each get some of its rows. A window begins only at a
   row that an empty object can load. **So a row may depend only on the rows back to the last such row.**
+- An object with many keepers is loaded once for each part of them.
 - Of sessions' handles and holdings, only the objects' numbers are kept, and of an owner only its key.
 - An answered call is kept without its value, until its object has come.
 
@@ -44,6 +45,9 @@ _OBJECT_WEIGHT: Final = 500
 
 _FIELDS_BEFORE_KEEPERS: Final = 1 + len(ObjectRecord._fields) + 1
 """The fields of an object's first record without its keepers: the type, an `ObjectRecord`, and the run."""
+
+_KEEPERS_AT_ONCE: Final = 1024
+"""How many keepers one copy of an object gets. A service that forks for each job leaves one for each job of a day."""
 
 _NUMBERS_PER_PAGE: Final = 1024
 """How many numbers share one integer of a `_NumberSet`. Each change copies that integer, so it has to be small."""
@@ -132,6 +136,8 @@ class _Trial(LenientLoader):
             case RecordType.OWNER, key, *_:
                 self.load_record(record)
                 self._state.registry.owners[key] = self._any_owner
+            case RecordType.OBJECT, *_ if len(record) > _FIELDS_BEFORE_KEEPERS + _KEEPERS_AT_ONCE:
+                self._take_object_with_many_keepers(record)
             case RecordType.FINISHED, *_:
                 self.load_record(record)
                 self._state.registry.owners.finished.clear()
@@ -140,6 +146,14 @@ class _Trial(LenientLoader):
                 self.load_record(record)
             case _:
                 self.load_record(record)
+
+    def _take_object_with_many_keepers(self, record: tuple[Any, ...]) -> None:
+        """Loads a copy of the object for each part of its keepers. The last copy gets the records that follow."""
+        head = record[:_FIELDS_BEFORE_KEEPERS]
+        for start in range(len(head), len(record), _KEEPERS_AT_ONCE):
+            self.load_record(head + record[start : start + _KEEPERS_AT_ONCE])
+            assert self._object is not None
+            self._object.keepers = {}  # the copy has cycles, so it stays until a garbage collection
 
     # --- windows
 
