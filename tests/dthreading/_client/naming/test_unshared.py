@@ -110,3 +110,15 @@ def test_naming_mode_warn_names_each_subscripted_line_once(run, capsys, monkeypa
         run("jobs = Queue[int]()\nfor _ in range(3): results = Queue[int]()")
     assert [(one.filename[-len("shop.py") :], one.lineno) for one in caught] == [("shop.py", 2), ("shop.py", 3)]
     assert not capsys.readouterr().err
+
+
+def test_filter_for_the_module_typing_still_hides_the_warning_of_a_subscripted_line(run, monkeypatch):
+    """Released versions have attributed the warning to that module."""
+    monkeypatch.setenv("DTHREADING_NAMING", "warn")
+    warned_sites = set()
+    for module in (names, warning):
+        monkeypatch.setattr(module, "warned_sites", warned_sites)
+    with warnings.catch_warnings(record=True, action="always", category=PrivateNameWarning) as caught:
+        warnings.filterwarnings("ignore", module="typing")
+        run("jobs = Queue[int]()\nresults = (lambda: Queue())()")
+    assert [one.lineno for one in caught] == [3]
