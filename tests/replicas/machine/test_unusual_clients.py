@@ -83,6 +83,19 @@ def test_unnamed_queue_keeps_redeliver_until_its_tasks_are_done() -> None:
     assert not bench.object("x").stored
 
 
+@pytest.mark.parametrize("redeliver", [False, True])
+def test_queue_counts_bytes_of_item_delivered_by_a_change_of_maxsize_and_redeliver(redeliver: bool) -> None:
+    bench = bench_of(STRICT_DELIVERIES_SINCE)
+    client = bench.open()
+    queue = attach(client, handles.EDITS, "Queue", 1, not redeliver, lifetime=Lifetime.AUTOMATIC)
+    queue.put_later(False, b"delayed", None, 1, 10**9)
+    queue.parked("get", True)
+    queue.parked("put", True, b"item")
+    attach(client, handles.EDITS, "Queue", 2, redeliver, lifetime=Lifetime.AUTOMATIC)
+    assert bench.object("x").contents.deliveries.takers
+    assert bench.object("x").usage.bytes == len(b"delayed") + (len(b"item") if redeliver else 0)
+
+
 def test_failed_items_of_a_private_queue_end_with_it_although_it_has_lost_max_deliveries() -> None:
     bench = bench_of(MACHINE_VERSION)
     client = bench.open()
