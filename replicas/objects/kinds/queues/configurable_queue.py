@@ -20,7 +20,7 @@ from replicas.objects.kinds.queues.deliveries import COUNT, KEEP
 from replicas.objects.kinds.queues.retry_options import FormerOptions
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.objects.operations import operation
-from replicas.objects.resizable import Changes, Resizable, is_unnamed
+from replicas.objects.resizable import LIMIT, Changes, Resizable, is_unnamed
 
 __all__ = ["ConfigurableQueue"]
 
@@ -83,10 +83,21 @@ class ConfigurableQueue(SimpleQueue, Resizable):
     def _check_changes(self, wanted: Attach, changes: Changes) -> None:
         """Even an unnamed queue keeps `redeliver` while it has deliveries, whose bytes were counted by that option."""
         super()._check_changes(wanted, changes)
-        is_strict = self.machine.limits.machine_version >= STRICT_DELIVERIES_SINCE
-        if is_strict and REDELIVER in changes and self.contents.deliveries.takers:
+        if self._has_strict_deliveries and REDELIVER in changes and self.contents.deliveries.takers:
             advice = ": the new value takes effect when no task is unfinished"
             raise self.mismatch(wanted, {REDELIVER: changes[REDELIVER]}, advice)
+
+    def _apply_changes(self, changes: Changes) -> None:
+        """`maxsize` changes after `redeliver`, since a putter that it admits may hand its item to a waiting getter."""
+        if self._has_strict_deliveries and {LIMIT, REDELIVER} <= changes.keys():
+            super()._apply_changes({position: change for position, change in changes.items() if position != LIMIT})
+            super()._apply_changes({LIMIT: changes[LIMIT]})
+        else:
+            super()._apply_changes(changes)
+
+    @property
+    def _has_strict_deliveries(self) -> bool:
+        return self.machine.limits.machine_version >= STRICT_DELIVERIES_SINCE
 
     def _has_deliberate_arguments(self, wanted: Attach) -> bool:
         """Whether the program has chosen its arguments. A client of release 0.3.0 sends defaults as if it had."""

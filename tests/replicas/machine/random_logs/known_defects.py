@@ -54,6 +54,8 @@ def options_in_use(machine: Machine) -> dict[Queue, QueueOptions]:
 
 
 def _has_items_elsewhere(queue: Queue) -> bool:
+    if queue.getters and queue.putters:
+        return True  # a larger maxsize makes a delivery, before the other options change
     return bool(queue.contents.deliveries.takers) or queue.failed.find() is not None
 
 
