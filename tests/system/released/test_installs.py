@@ -358,3 +358,54 @@ def test_program_of_previous_release_runs_its_first_tasks_after_an_install(
         site.install(ROOT)
         program.tell()
         program.ends(says=("1", "cancelled"))
+
+
+LATE_PERMITS = """
+import itertools
+import dthreading.asyncio as asyncio
+from dthreading._client.calls import event_loops
+from dthreading._client.primitives.permit_calls import PermitCall
+
+async def main():
+    permits = asyncio.BoundedSemaphore(3, name="late permits")
+    async with permits:
+        pass
+
+    # The first grant seems to be of an ended session, so it is returned.
+    verdicts = itertools.chain([False], itertools.repeat(True))
+    PermitCall.is_usable = lambda *_: next(verdicts)
+    await permits.acquire()
+    await permits.acquire()
+
+    def send_and_interrupt(*arguments, send=event_loops.send_call):
+        event_loops.send_call = send
+        send(*arguments)
+        raise KeyboardInterrupt
+
+    try:
+        async with permits:
+            event_loops.send_call = send_and_interrupt
+    except KeyboardInterrupt:
+        on_record = permits._proxy_granted.releasable(0, 3)
+        print(len(on_record), permits._proxy_read("value"), flush=True)
+
+asyncio.run(main())
+"""
+
+
+def test_program_of_previous_release_with_tasks_counts_its_first_permits_after_an_install(
+    group: Group, tmp_path: Path, tree_of: Callable[[str], Path]
+) -> None:
+    """A private queue's batch loads the modules for the calls of tasks, but not those of shared objects."""
+    site = Site(tmp_path / "site", tree_of(PREVIOUS))
+    (tmp_path / "late_uses.py").write_text(LATE_PERMITS)
+    beginning = (
+        "dthreading.Semaphore(name='of threads').acquire();"
+        " import dthreading.asyncio as asyncio; asyncio.run(asyncio.Queue(private=True).put_many([1]))"
+    )
+    with Programs(group.environment(), tmp_path) as start:
+        program = start.run(["-c", IMPORTS_LATE.format(beginning=beginning)], **site.environment)
+        program.hears("")
+        site.install(ROOT)
+        program.tell()
+        program.ends(says=("2 1",))
