@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 
 from dthreading._client.queues import warnings as queue_warnings
 from dthreading._client.session.calls import Target
-from dthreading.asyncio.task_holds import NO_SESSION, Grants, running_task
+from dthreading.asyncio._grants import Grants
+from dthreading.asyncio.task_holds import NO_SESSION, running_task
 
 __all__ = ["unwatch", "watch"]
 

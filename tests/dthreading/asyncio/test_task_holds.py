@@ -8,10 +8,10 @@ import pytest
 
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.process_records import outliving
-from dthreading.asyncio import task_holds
+from dthreading.asyncio import _grants
+from dthreading.asyncio._grants import Grants
 from dthreading.asyncio.task_holds import (
     NO_SESSION,
-    Grants,
     HoldingTask,
     TaskGrant,
     acting_as,
@@ -27,7 +27,7 @@ OLD, NEW = 1, 2
 
 @pytest.fixture
 def grants(monkeypatch):
-    monkeypatch.setattr(task_holds, "is_own", lambda _: True)
+    monkeypatch.setattr(_grants, "is_own", lambda _: True)
     record = Grants(outlives_proxies=True)
     yield record
     record.forget_all()
@@ -82,7 +82,7 @@ def test_latest_prefers_own_grant(grants):
 
 
 def test_oldest_grant_is_dropped_at_limit(grants, monkeypatch):
-    monkeypatch.setattr(task_holds, "GRANTS_MAX", 2)
+    monkeypatch.setattr(_grants, "GRANTS_MAX", 2)
     _, *newest = (note(grants, OURS) for _ in range(3))
     assert grants.takers(NEW) == {grant.token: 1 for grant in newest}
 
