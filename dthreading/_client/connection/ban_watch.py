@@ -12,10 +12,13 @@ from __future__ import annotations
 
 import os
 import sys
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection import long_waits
+
+# The name is that of 0.13.0, whose running programs may have loaded that module before this one.
+from dthreading._client.connection.deadlock_reports import _timed_futures
 from dthreading._system.os_calls import NEVER, BlockedByPatch
 from dthreading.errors import GroupUnreachable
 
@@ -74,7 +77,7 @@ class BanWatch:
             return None
         self._watched = [each for each in self._watched if not each.call.completed and not each.call.abandoned]
         cause = self._dialer.last_error
-        timed_futures = cache(_timed_futures)  # a loop may have very many timers
+        timed_futures = cache(partial(_timed_futures, lambda: None))  # a loop may have very many timers
         for watched in self._watched:
             if not isinstance(cause, BlockedByPatch):
                 watched.restart(now)
@@ -104,9 +107,3 @@ def _is_endless(watched: _WatchedCall, timed_futures: Callable[[object], set[int
     from dthreading._client.process.task_waits import may_time_out  # noqa: PLC0415 - `event_loops` has loaded it
 
     return not may_time_out(watched.task, timed_futures(watched.task.get_loop()))
-
-
-def _timed_futures(loop: object) -> set[int]:
-    from dthreading._client.process.loop_timers import timed_future_ids  # noqa: PLC0415 - as above
-
-    return timed_future_ids(loop, check_time=lambda: None)
