@@ -127,6 +127,11 @@ class Grants(Record):
             return None
         return next(_of_this_process(self._all.values()), None)
 
+    def state_of(self, task: int, session: int) -> object:
+        """A value that changes with each release by the task: it either removes a grant, or splits the next one."""
+        with self._updating:
+            return len(self._by_task.get(task, ())), self._next_to_release(task, session)
+
     def give_back_permits(self, task: int, session: int, n: int, originals: list[TaskGrant]) -> list[TaskGrant]:
         """Removes and returns up to `n` permits: see `_next_to_release`. The last grant is split if necessary.
 
