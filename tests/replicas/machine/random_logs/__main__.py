@@ -9,6 +9,7 @@ python -m tests.replicas.machine.random_logs --shrink 17          the few entrie
 from __future__ import annotations
 
 import argparse
+import gc
 import secrets
 import sys
 import time
@@ -17,6 +18,9 @@ from collections import defaultdict
 from tests.replicas.machine.random_logs.checking import failures_of
 from tests.replicas.machine.random_logs.drawing import LENGTH, draw
 from tests.replicas.machine.random_logs.shrinking import lines_of, shrink
+
+LOGS_PER_COLLECTION = 50
+"""The trial of a snapshot freezes and unfreezes all objects, after which no automatic collection frees earlier logs."""
 
 
 def main() -> int:
@@ -40,6 +44,8 @@ def search(seeds: range, length: int, *, has_bugs: bool) -> int:
             if failure not in found:
                 print(f"seed {seed}: {failure}", flush=True)
             found[failure].append(seed)
+        if seed % LOGS_PER_COLLECTION == 0:
+            gc.collect()
     failed = {seed for some in found.values() for seed in some}
     print(f"{len(failed)} of {len(seeds)} logs failed, in {time.process_time():.0f} s of CPU")
     for failure, some in sorted(found.items()):
