@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
+
 from dthreading._client.discovery.server_rotation import AVOID_S, DELAY_MAX_S, MOVE_PAUSE_S_MAX, Route
 
 
@@ -77,24 +79,34 @@ def test_accepted_client_moves_at_once_to_a_leader_that_has_just_failed() -> Non
     assert way.next(0.3) != "b:1", "a client without a connection still avoids it"
 
 
-def test_client_pauses_at_a_follower_if_connections_to_the_leader_keep_failing() -> None:
+def lose_leader(way: Route, now: float, *, named: tuple[str, ...]) -> str:
+    """Fail a working connection to the leader b:1. Return the follower that accepts us after it has named leaders."""
+    way.set_leader("b:1")
+    way.succeeded(way.next(now))
+    way.lost(now)
+    way.failed("b:1", now)
+    follower = way.next(now)
+    for leader in named:
+        way.set_leader(leader)
+    way.succeeded(follower)
+    return follower
+
+
+def test_client_stays_at_a_follower_after_each_failed_connection_to_the_leader() -> None:
     """The path to the leader may carry a handshake but no large answer, which a follower then needs time to send."""
     way = route()
-    way.set_leader("b:1")
-    way.succeeded(way.next(0.0))
-    for now, pause in (10.0, 0.0), (20.0, AVOID_S), (30.0, AVOID_S):
-        way.lost(now)
-        way.failed("b:1", now)
-        follower = way.next(now)
-        way.set_leader("b:1")
-        way.succeeded(follower)
-        assert way.next_move_at(now) == (now + pause if pause else None)
-        assert way.should_move(follower, follower, now) == (not pause)
-        assert way.should_move(follower, follower, now + pause)
-        leader, _ = way.begin_move(now + pause)
-        way.lost(now + pause)
-        way.dialed(leader)
-        way.succeeded(leader)
+    for now in 10.0, 20.0:
+        follower = lose_leader(way, now, named=("b:1",))
+        assert not way.should_move(follower, follower, now + AVOID_S)
+        assert way.next_move_at(now) is None, "a timed return would cut off every answer that takes longer"
+        assert way.should_move(follower, follower, now + AVOID_S + 0.1)
+
+
+@pytest.mark.parametrize("named", [("c:1",), ("", "b:1")], ids=["successor", "elected again"])
+def test_client_that_has_lost_the_leader_moves_at_once_after_an_election(named: tuple[str, ...]) -> None:
+    way = route()
+    follower = lose_leader(way, 10.0, named=named)
+    assert way.should_move(follower, follower, 10.0)
 
 
 def test_client_of_a_group_of_one_keeps_the_address_that_works() -> None:
