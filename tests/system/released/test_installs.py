@@ -346,12 +346,17 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.parametrize(
+    "beginning",
+    ["dthreading.Lock(name='lock').locked()", "from dthreading.queue import Queue; Queue(name='first').qsize()"],
+    ids=["lock", "queue"],
+)
 def test_program_of_previous_release_runs_its_first_tasks_after_an_install(
-    group: Group, tmp_path: Path, tree_of: Callable[[str], Path]
+    group: Group, tmp_path: Path, tree_of: Callable[[str], Path], beginning: str
 ) -> None:
     site = Site(tmp_path / "site", tree_of(PREVIOUS))
     (tmp_path / "late_uses.py").write_text(LATE_TASKS)
-    source = IMPORTS_LATE.format(beginning="dthreading.Lock(name='lock').locked()")
+    source = IMPORTS_LATE.format(beginning=beginning)
     with Programs(group.environment(), tmp_path) as start:
         program = start.run(["-c", source], **site.environment)
         program.hears("")
