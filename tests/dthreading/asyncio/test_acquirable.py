@@ -118,3 +118,10 @@ async def test_within_raises_busy_for_private_subclass_with_own_proxy_attribute(
     with pytest.raises(Busy, match="a private Connections"):
         async with Connections(0, private=True).within(0):
             pass
+
+
+async def test_within_for_several_permits_can_be_pickled(group):
+    semaphore = asyncio.Semaphore(2, name="permits")
+    async with pickle.loads(pickle.dumps(semaphore.within(5, n=2))):
+        assert semaphore.locked()
+    assert await semaphore.acquire(blocking=False, n=2)

@@ -288,3 +288,24 @@ async def test_interrupt_after_a_timeout_leaves_no_waiter(group, kind):
         assert not lock.locked()
 
     await check_each_place(trial)
+
+
+def with_exiting_release(base, calls):
+    class Exiting(base):
+        def release(self):
+            calls.append("release")
+            raise SystemExit
+
+    return Exiting(name="exiting")
+
+
+@pytest.mark.parametrize("kind", ["Lock", "Semaphore", "Condition", "lock of a Condition"])
+async def test_block_calls_an_overridden_release_once_if_that_exits(group, kind):
+    calls = []
+    if kind == "lock of a Condition":
+        lock = asyncio.Condition(with_exiting_release(asyncio.Lock, calls), name="condition")
+    else:
+        lock = with_exiting_release(getattr(asyncio, kind), calls)
+    with pytest.raises(SystemExit):
+        await enter(lock)
+    assert calls == ["release"]

@@ -414,3 +414,34 @@ def test_program_of_previous_release_with_tasks_counts_its_first_permits_after_a
         site.install(ROOT)
         program.tell()
         program.ends(says=("2 1",))
+
+
+LATE_PRIVATE_OBJECTS = """
+import warnings
+import dthreading
+from dthreading.queue import Queue
+
+def make():
+    lock = dthreading.Lock()
+    jobs = Queue[int]()
+
+with warnings.catch_warnings(record=True) as caught:
+    make()
+print(*(warning.category.__name__ for warning in caught), flush=True)
+"""
+
+
+@pytest.mark.parametrize(("running", "installed"), PAIRS[:2])
+def test_program_makes_its_first_unnamed_objects_after_an_install(
+    group: Group, tmp_path: Path, tree_of: Callable[[str], Path], running: str, installed: str
+) -> None:
+    """`automatic_names` is loaded late, so its callers are of the other release."""
+    site = Site(tmp_path / "site", tree_of(running))
+    (tmp_path / "late_uses.py").write_text(LATE_PRIVATE_OBJECTS)
+    source = IMPORTS_LATE.format(beginning="import dthreading.queue; dthreading.queue.Queue(name='jobs').qsize()")
+    with Programs(group.environment(DTHREADING_NAMING="warn"), tmp_path) as start:
+        program = start.run(["-c", source], **site.environment)
+        program.hears("")
+        site.install(tree_of(installed))
+        program.tell()
+        program.ends(says=("PrivateNameWarning PrivateNameWarning",))

@@ -46,3 +46,17 @@ def test_loop_goes_on_waking_its_tasks_after_an_interrupted_delivery(is_handling
             assert sum(not sleeper.future.done() for sleeper in sleepers) <= 1, str(interrupt)
             assert not closings, str(interrupt)
     assert step > 5
+
+
+def test_open_loop_that_refuses_callbacks_counts_as_closed(monkeypatch):
+    """A toolkit's loop does that once its application is gone."""
+
+    def refuse(*_):
+        raise RuntimeError("the application has been deleted")
+
+    with closing(asyncio.new_event_loop()) as loop:
+        closings = []
+        sleeper = make_sleeper(loop, lambda: closings.append(True))
+        monkeypatch.setattr(loop, "call_soon_threadsafe", refuse)
+        sleeper.wake()
+        assert closings == [True]
