@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records what the tasks of this process have acquired of one object. `task_holds` defines grants and tokens.
+"""Records what the tasks of this process have acquired of one object. `task_holds` defines the terms.
+
+There is one record for each lock, semaphore or queue, which all its proxies in the process share.
 
 `process_records` documents the methods that `Grants` overrides. The records of threads are in
 `_client/proxies/holding/`.
@@ -128,7 +130,10 @@ class Grants(Record):
         return next(_of_this_process(self._all.values()), None)
 
     def state_of(self, task: int, session: int) -> object:
-        """A value that changes with each release by the task: it either removes a grant, or splits the next one."""
+        """A value that changes with each release by the task: it either removes a grant, or splits the next one.
+
+        After an interrupt, `_blocks` compares two of them to learn whether its release has happened.
+        """
         with self._updating:
             return len(self._by_task.get(task, ())), self._next_to_release(task, session)
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from dthreading._client.kinds import KINDS
 
-__all__ = ["CONSTRUCTOR_MODULES", "calling_frame", "is_unrelated_init", "subscripting_frame"]
+__all__ = ["CONSTRUCTOR_MODULES", "calling_frame", "is_unrelated_init"]
 
 CONSTRUCTOR_MODULES: Final = frozenset(
     f"dthreading.{module}"
@@ -29,16 +29,6 @@ def calling_frame(instance: object) -> FrameType | None:
         elif has_passed_constructor:
             return frame
         frame = frame.f_back
-    return None
-
-
-def subscripting_frame(caller: FrameType) -> FrameType | None:
-    """The frame with the line `Queue[int]()`, if `caller` is the function of `typing` that makes such a call.
-
-    It serves only for warnings. The object's name is derived from `caller`, so it is private.
-    """
-    if caller.f_globals.get("__name__") == "typing":
-        return caller.f_back
     return None
 
 

@@ -10,7 +10,7 @@ from types import CodeType, FrameType
 from typing import Final
 
 from dthreading._client.kinds import Family, kinds_of
-from dthreading._client.naming.constructor_frames import subscripting_frame
+from dthreading._client.naming.subscripted_calls import subscripting_frame
 from dthreading._client.naming.unshared import warn_if_subscripted
 from dthreading._client.naming.warning import SiteKey
 from dthreading._client.settings.config import is_naming_unconfigured
