@@ -202,7 +202,7 @@ class LemmaChecker:
         self._claimed[replica] = message.ballot, max(claimed, message.upto)
 
     def _promises(self, replica: int, message: Promise) -> None:
-        """Check that a promise reports all earlier entries on the disk, and all slots that may have been lost."""
+        """Check that a page of a promise reports all earlier entries in its range, and all that may have been lost."""
         told = {entry.slot: entry for entry in message.entries}
         disk = self.disks[replica]
         stop = message.next_slot or 1 << 62
@@ -211,5 +211,5 @@ class LemmaChecker:
                 found = told.get(entry.slot)
                 assert found is not None, f"{replica} promises and does not tell of slot {entry.slot}"
                 assert found.ballot >= entry.ballot, f"{replica} promises and tells old news of slot {entry.slot}"
-        lost = {slot for slot in disk.doubtful if slot > message.chosen}
+        lost = {slot for slot in disk.doubtful if slot > message.chosen and message.from_slot <= slot < stop}
         assert lost <= set(message.unknown), f"{replica} promises and does not tell that it may have lost {lost}"
