@@ -47,6 +47,10 @@ def test_failed_items_of_queue_that_has_lost_max_deliveries_are_no_leak() -> Non
     assert not failures_of(draw(940826202))
 
 
+def test_broken_private_queue_of_failed_items_ends_with_its_queue() -> None:
+    assert not failures_of(draw(784352724, has_bugs=True))
+
+
 def test_random_logs_with_planted_bugs_pass() -> None:
     logs = {seed: draw(seed, has_bugs=True) for seed in range(40)}
     assert sum(bool(log.replay().registry.broken) for log in logs.values()) > len(logs) / 4
