@@ -257,6 +257,25 @@ def test_sigint_to_lock_alone_is_passed_on_after_one_to_the_group(way: str, lapt
         assert int(shell.stdout.readline()) == 2
 
 
+def interrupt_matching(lock: psutil.Process, text: str) -> None:
+    """As `pkill -INT -f`, for `lock` and its children."""
+    for process in *lock.children(), lock:  # `lock` is last, since a busy machine may delay the next signal
+        if text in " ".join(process.cmdline()):
+            process.send_signal(signal.SIGINT)
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="elsewhere the witness cannot change its command line")
+@pytest.mark.parametrize("text", ["job.py --fast", "lock --local"])
+def test_sigint_by_command_line_reaches_a_command_once(text: str, laptop: Laptop, tmp_path: Path) -> None:
+    (tmp_path / "job.py").write_text(COUNTER)
+    command = [*LOCK, "counted", "--", sys.executable, "job.py", "--fast"]
+    with in_terminal(command, laptop, tmp_path) as (_, shell, lock):
+        interrupt_matching(lock, text)
+        until((tmp_path / "interrupted").exists)
+        lock.terminate()
+        assert int(shell.stdout.readline()) == 1
+
+
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.deep)])
 def test_ctrl_c_reaches_a_command_once_without_the_witness(number: int, laptop: Laptop, tmp_path: Path) -> None:
     command = [*LOCK, "counted", "--", sys.executable, "-c", COUNTER]
