@@ -5,21 +5,24 @@ import contextlib
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 assert sys.platform != "win32"
 
 
 class Fork:
-    """The parent's handle on a new process that calls `work` and exits. Must be made before any thread is started."""
+    """The parent's handle on a new process that calls `work` and exits. Must be made before any thread is started.
 
-    def __init__(self, name: bytes, work: Callable[[], None]) -> None:
+    On Linux, `ps` shows the process as `name`, followed by `arguments`. Both must fit into the parent's command line.
+    """
+
+    def __init__(self, name: bytes, work: Callable[[], None], arguments: Sequence[str] = ()) -> None:
         self._pid: int | None = os.fork()
         """None once the process has been reaped, since its pid may then be reused."""
         if self._pid == 0:  # in the child
             try:
-                _rename(name)
+                _rename(name, arguments)
                 work()
             finally:
                 os._exit(0)
@@ -39,9 +42,10 @@ class Fork:
                 os.waitpid(pid, 0)
 
 
-def _rename(name: bytes) -> None:
+def _rename(name: bytes, arguments: Sequence[str]) -> None:
     """Takes a new name and command line, so that a `pkill` of the parent spares this process."""
     with contextlib.suppress(OSError, ValueError):  # only Linux has these files and fields
         Path("/proc/self/comm").write_bytes(name)
         start, end = map(int, Path("/proc/self/stat").read_bytes().split()[47:49])  # the command line's addresses
-        os.pwrite(os.open("/proc/self/mem", os.O_WRONLY), name.ljust(end - start, b"\0")[: end - start], start)
+        line = b"\0".join([name, *map(os.fsencode, arguments)])
+        os.pwrite(os.open("/proc/self/mem", os.O_WRONLY), line.ljust(end - start, b"\0")[: end - start], start)

@@ -100,17 +100,21 @@ def seconds(text: str) -> float:
 def _run(arguments: argparse.Namespace) -> int:
     """Sets up the client and the supervisor, runs the command, and returns one of the exit codes in `HELP`."""
     _check_arguments(arguments)
+    grace_s = None if arguments.keep_running else arguments.kill_after
     if sys.platform == "win32":  # each module can be imported only on its own systems
-        from dthreading.commands.windows_supervisor import WindowsSupervisor as Supervisor  # noqa: PLC0415
+        from dthreading.commands.windows_supervisor import WindowsSupervisor  # noqa: PLC0415
+
+        supervisor = WindowsSupervisor(grace_s)
     else:
         from dthreading.commands.supervisor import Supervisor  # noqa: PLC0415
+
+        supervisor = Supervisor(grace_s, shown_command=arguments.command)
 
     # The command gets neither the variables that `_configure` sets, nor the fence of an outer `dthreading lock`.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
     _configure(arguments)
     sys.argv[0] = _label(arguments.command)  # the client labels its session with this
-    grace_s = None if arguments.keep_running else arguments.kill_after
-    with Supervisor(grace_s) as supervisor:
+    with supervisor:
         stop_waiting_for_stderr()
         status = _run_under_lock(supervisor, arguments, environment)
     ended_by_ctrl_c = IS_POSIX and status == INTERRUPTED and supervisor.was_interrupted

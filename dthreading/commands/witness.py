@@ -4,6 +4,12 @@
 Ctrl-C and `killpg` reach the command directly, so forwarding them would give it the signal twice. The receiver cannot
 tell `killpg` from `kill`, since even their `siginfo` is equal. So the *witness*, a fork that stays in our group, blocks
 all signals: one that is pending there has gone to the group. The watchdog cannot do this, since it leaves the group.
+
+`pkill -f` with words of the command reaches both the command and `lock`, whose command line has them too. The witness
+therefore shows these words and no others, so that such a signal also counts as the group's.
+
+The witness shares the parent's open files, and exits when its socket closes. The watchdog inherits the parent's end, so
+if the parent is killed, the witness stays until the watchdog has stopped the command.
 """
 
 import math
@@ -12,6 +18,7 @@ import signal
 import socket
 import sys
 import time
+from collections.abc import Sequence
 from typing import Final
 
 from dthreading._system.process_trees import group_of
@@ -30,16 +37,20 @@ ANSWER_S: Final = 2.0
 class Witness(Fork):
     """The parent's handle on a new witness."""
 
-    def __init__(self) -> None:
+    def __init__(self, command: Sequence[str]) -> None:
         self._seen_s: dict[int, float] = {}
         """By signal, the time at which the witness has last reported it."""
         self._socket, far_end = socket.socketpair()
         self._socket.settimeout(ANSWER_S)
         with far_end:
-            super().__init__(b"lock-witness", lambda: self._answer(far_end))
+            super().__init__(b"lock-witness", lambda: self._answer(far_end), command)
 
     def has_group_had(self, number: int, received_s: float) -> bool:
-        """Whether the whole group has had the signal that we received at this time. Must be asked about each one."""
+        """Whether the whole group has had the signal that we received at this time.
+
+        Must be asked about each one: a signal stays pending in the witness until then, and would count for a later one.
+        `received_s` is a time of `time.monotonic`.
+        """
         if not self._take(number):
             time.sleep(DELAY_S)
             self._take(number)
