@@ -14,6 +14,7 @@ class Received(NamedTuple):
 
     number: int
     at_s: float
+    """When its handler ran, by `time.monotonic`. The `witness` compares that with the time of its own reports."""
     is_early: bool
     """Whether it came while the command was being started, which may then have missed the group's signal."""
 
@@ -35,7 +36,10 @@ class SignalInbox:
         self._queue.put(None)
 
     def take(self, timeout_s: float) -> list[Received]:
-        """Waits at most this long for a signal, and returns those that have come, in order."""
+        """Waits at most this long for a signal, and returns those that have come, in order.
+
+        Of a flood it returns the latest signal of each number, in the order in which the numbers first came.
+        """
         try:
             first = self._queue.get(timeout=timeout_s)
         except Empty:
