@@ -348,8 +348,13 @@ asyncio.run(main())
 
 @pytest.mark.parametrize(
     "beginning",
-    ["dthreading.Lock(name='lock').locked()", "from dthreading.queue import Queue; Queue(name='first').qsize()"],
-    ids=["lock", "queue"],
+    [
+        "dthreading.Lock(name='lock').locked()",
+        "from dthreading.queue import Queue; Queue(name='first').qsize()",
+        "from dthreading.asyncio import Lock",
+        "import dthreading.futures",
+    ],
+    ids=["lock", "queue", "import of asyncio's lock", "import of futures"],
 )
 def test_program_of_previous_release_runs_its_first_tasks_after_an_install(
     group: Group, tmp_path: Path, tree_of: Callable[[str], Path], beginning: str
