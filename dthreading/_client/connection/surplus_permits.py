@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Prints a replica's warning that a semaphore which this process opens has more permits than its limit."""
 
-from dthreading._client.discovery.advised_commands import advised_deletion
+from dthreading._client.discovery.advised_deletions import advised_deletion
 from dthreading._client.process.printed_warnings import warn_once
 from dthreading._client.session.core import ClientSession
 

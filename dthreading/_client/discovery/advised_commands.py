@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from typing import TYPE_CHECKING
 
 from dthreading._client.discovery import embedded
 from dthreading._client.settings import config
@@ -20,10 +19,7 @@ from dthreading._system.advice import Options, command_line
 from dthreading._system.advice_in_replies import with_options
 from dthreading.errors import GroupUnreachable
 
-if TYPE_CHECKING:
-    from dthreading._client.session.calls import Target
-
-__all__ = ["advised", "advised_deletion", "advised_worker", "given_credentials", "with_group"]
+__all__ = ["advised", "advised_worker", "given_credentials", "with_group"]
 
 
 def advised(subcommand: str, *arguments: object, namespace: str, group: str = "", options: Options = ()) -> str:
@@ -35,14 +31,6 @@ def advised(subcommand: str, *arguments: object, namespace: str, group: str = ""
         with contextlib.suppress(GroupUnreachable):  # a test's group inside the process needs no folder
             servers = [("--servers", embedded.server_name())]
     return command_line(subcommand, *arguments, options=[("--namespace", namespace), *servers, *options])
-
-
-def advised_deletion(target: Target) -> str:
-    """How to delete the object. A `Group` may have other credentials than the shell, so it gets a call."""
-    own = config.current()
-    if target.group or (not own.by_project and target.namespace != own.namespace):
-        return f"dthreading.delete(group.name({target.name!r}))"
-    return advised("delete", target.name, namespace=target.namespace)
 
 
 def advised_worker(pool: str, module: str | None) -> str:

@@ -8,12 +8,12 @@ import contextlib
 import gc
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, TypeVar
 
 from dthreading._client.process.stacks import coroutines_of
 
-__all__ = ["after_next_step", "anyio_shield", "coroutine_function", "is_from_anyio", "is_handling", "require_loop"]
+__all__ = ["after_next_step", "coroutine_function", "is_from_anyio", "is_handling", "require_loop"]
 
 F = TypeVar("F", bound="Callable[..., object]")
 
@@ -47,22 +47,6 @@ def _is_in_trio() -> bool:
 def is_from_anyio(cancelled: asyncio.CancelledError) -> bool:
     """Whether a cancel scope of anyio caused the cancellation. Such a scope cancels every further unshielded await."""
     return bool(cancelled.args) and str(cancelled.args[0]).startswith(_ANYIO_MESSAGES)
-
-
-@contextlib.contextmanager
-def anyio_shield() -> Iterator[None]:
-    """Keeps anyio's cancel scopes from cancelling the running task during the block. `Task.cancel` still works."""
-    anyio = sys.modules.get("anyio")
-    if anyio is None:  # another package has a copy of it
-        yield
-        return
-    scope = anyio.CancelScope(shield=True)
-    scope.__enter__()
-    try:
-        yield
-    finally:
-        with contextlib.suppress(RuntimeError):  # the coroutine is being destroyed, outside of its task
-            scope.__exit__(None, None, None)
 
 
 def after_next_step(task: asyncio.Task[object], callback: Callable[[], None]) -> None:

@@ -6,8 +6,9 @@ One stray `release()` causes that for good, so the corrected program would admit
 
 from __future__ import annotations
 
-from dthreading.wire.handles import OWNED, flags_of
+from dthreading.wire.handles import flags_of
 from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.surplus_permits import OWNED
 from replicas.machine.state import MachineState
 from replicas.objects.kinds.semaphore import Semaphore
 

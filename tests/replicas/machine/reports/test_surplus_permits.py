@@ -3,8 +3,9 @@
 
 import pytest
 
-from dthreading.wire.handles import EDITS, OWNED, next_handle
+from dthreading.wire.handles import EDITS, next_handle
 from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.surplus_permits import OWNED
 from replicas.machine.reports.surplus_permits import is_warning_due
 from tests.replicas.machine.harness import Bench
 
