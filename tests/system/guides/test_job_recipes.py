@@ -162,6 +162,15 @@ def test_jobs_of_one_key_stay_in_order_after_worker_is_killed(start):
     assert [line for line in printed if line != "bob deposit"] == ["ann deposit", "ann withdraw"]
 
 
+def test_retried_job_of_a_key_runs_when_the_key_is_put_again(start):
+    recipe = recipe_with('name="accounts with jobs"')
+    start(recipe, "put").ends()
+    failing = recipe.replace("print(account, job)", "assert account != 'bob'")
+    start(failing.replace("suppress(Empty), accounts", "suppress(Empty, AssertionError), accounts"), "work").ends()
+    start("queue.Queue(name='jobs of bob').retry_failed(); queue.Queue(name='accounts with jobs').put('bob')").ends()
+    start(recipe, "work").ends(says=("bob deposit",))
+
+
 @pytest.mark.parametrize("statement", ["...", "t.put(reports, month)"], ids=["first part", "last part"])
 def test_final_job_is_put_once_after_worker_is_killed(start, statement):
     recipe = recipe_with('name="parts left"')
@@ -193,6 +202,14 @@ def test_postponed_job_that_is_always_due_does_not_starve_new_jobs(start):
     worker = start(recipe.replace("tries < 5", "picture == 'cat.jpg'"), "work")
     start(recipe.replace("cat.jpg", "dog.jpg"), "put", script="producer").ends()
     worker.hears("uploading dog.jpg after 0 tries")
+
+
+def test_postponed_job_is_not_starved_by_new_jobs(start):
+    recipe = recipe_with('name="postponed uploads"').replace("maxsize=1", "maxsize=9")
+    start("queue.Queue(9, name='uploads').put_many([('new', 5)] * 9)").ends()
+    start("queue.Queue(name='postponed uploads').put(('old', 5))").ends()
+    worker = start(recipe, "work")
+    assert "uploading old after 5 tries" in [worker.hears() for _ in range(2)]
 
 
 def test_batch_comes_back_whole_after_worker_is_killed(start):
