@@ -122,3 +122,18 @@ def test_filter_for_the_module_typing_still_hides_the_warning_of_a_subscripted_l
         warnings.filterwarnings("ignore", module="typing")
         run("jobs = Queue[int]()\nresults = (lambda: Queue())()")
     assert [one.lineno for one in caught] == [3]
+
+
+def test_filter_around_a_subscripted_call_inside_an_expression_hides_its_warning(run, monkeypatch):
+    """The warning is not deferred to the first use, when the filter is gone."""
+    monkeypatch.setenv("DTHREADING_NAMING", "warn")
+    warned_sites = set()
+    for module in (names, warning):
+        monkeypatch.setattr(module, "warned_sites", warned_sites)
+    with warnings.catch_warnings(record=True, action="always", category=PrivateNameWarning) as caught:
+        run(
+            "import warnings\n"
+            "with warnings.catch_warnings(action='ignore'): queues = {'jobs': Queue[int]()}\n"
+            "queues['jobs'].put(1)"
+        )
+    assert not caught
