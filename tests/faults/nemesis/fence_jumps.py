@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lets the fences of elections in a history jump ahead, as they do after a failover of the database."""
+"""Lets the fences of elections in a history jump ahead, as after a failover of the database or a loaded snapshot."""
 
 from __future__ import annotations
 

@@ -158,7 +158,9 @@ class Fire:
                 assert client.hears() == "busy", (self.folder / f"{client.label}.log").read_text()
             self.inject_faults(seconds)
             left = self.end()
-        self.judgement = check_histories(self.folder, fences_jump=self.fences_jump)
+        # A long run writes snapshots, and a leader that has loaded one raises the fences of elections.
+        has_snapshot = any(self.folder.glob("group/*/snapshot"))
+        self.judgement = check_histories(self.folder, fences_jump=self.fences_jump or has_snapshot)
         self.judgement.faults += left
         return self.judgement
 
