@@ -112,6 +112,20 @@ def test_naming_mode_warn_names_each_subscripted_line_once(run, capsys, monkeypa
     assert not capsys.readouterr().err
 
 
+def test_subscripted_line_after_a_silenced_one_is_printed_instead_of_raised(run, capsys, monkeypatch):
+    """Released versions have warned of only the first such line in a process."""
+    monkeypatch.setenv("DTHREADING_NAMING", "warn")
+    monkeypatch.setattr(warning, "_has_warned_of_subscript", False, raising=False)
+    warned_sites = set()
+    for module in (names, warning):
+        monkeypatch.setattr(module, "warned_sites", warned_sites)
+    with warnings.catch_warnings(action="error"):
+        with pytest.raises(PrivateNameWarning):
+            run("first = Queue[int]()")
+        run("import warnings\nwith warnings.catch_warnings(action='ignore'): jobs = Queue[int]()\nlast = Queue[int]()")
+    assert "shop.py:4: this Queue()" in capsys.readouterr().err
+
+
 def test_filter_for_the_module_typing_still_hides_the_warning_of_a_subscripted_line(run, monkeypatch):
     """Released versions have attributed the warning to that module."""
     monkeypatch.setenv("DTHREADING_NAMING", "warn")
