@@ -51,6 +51,10 @@ def test_broken_private_queue_of_failed_items_ends_with_its_queue() -> None:
     assert not failures_of(draw(784352724, has_bugs=True))
 
 
+def test_contents_of_list_that_broke_halfway_through_a_change_can_be_queried() -> None:
+    assert not failures_of(draw(784353828, has_bugs=True))
+
+
 def test_random_logs_with_planted_bugs_pass() -> None:
     logs = {seed: draw(seed, has_bugs=True) for seed in range(40)}
     assert sum(bool(log.replay().registry.broken) for log in logs.values()) > len(logs) / 4
