@@ -26,4 +26,4 @@ class ShownContents(TypedDict, total=False):
     origin: tuple[str, tuple[object, ...]] | tuple[()]
     """For a queue of failed items, the kind and arguments of the queue in which they failed."""
     refused: str
-    """Why the operator may not see the contents. If present, it is the only field."""
+    """Why the contents are not shown. If present, it is the only field."""
