@@ -55,6 +55,10 @@ def test_contents_of_list_that_broke_halfway_through_a_change_can_be_queried() -
     assert not failures_of(draw(784353828, has_bugs=True))
 
 
+def test_bug_in_listing_the_holds_of_an_expired_session_stops_no_replica() -> None:
+    assert not failures_of(draw(181020715, has_bugs=True))
+
+
 def test_random_logs_with_planted_bugs_pass() -> None:
     logs = {seed: draw(seed, has_bugs=True) for seed in range(40)}
     assert sum(bool(log.replay().registry.broken) for log in logs.values()) > len(logs) / 4
