@@ -52,7 +52,7 @@ def is_bug(error: BaseException) -> bool:
 
 @contextmanager
 def ignoring_bugs() -> Iterator[None]:
-    """Ends its block at a bug, and lets other errors pass. It is only for objects that are in quarantine already."""
+    """Ends its block at a bug, and lets other errors pass. It is for reports, and for objects in quarantine."""
     try:
         yield
     except Exception as error:
