@@ -24,3 +24,9 @@ def test_task_cancellation_leaks_nothing(seed: int) -> None:
 def test_same_seed_gives_same_trace() -> None:
     """Otherwise a failure could not be replayed."""
     assert run_group(1, Options("coroutines")).kernel.trace == run_group(1, Options("coroutines")).kernel.trace
+
+
+@pytest.mark.deep
+def test_cancelled_put_stays_below_more_requeued_items_than_its_undo_searches() -> None:
+    """This seed lowers `OLDER_MAX` to 1, and undoes two gets of a LifoQueue before a put."""
+    run_group(2495745946, Options("coroutines"))

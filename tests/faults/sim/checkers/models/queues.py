@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from dthreading.wire.kinds.deliveries import retry_delay_us
+from replicas.objects.kinds.queues import stores
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, WAITS, Caller, Raises, Waiting, all_arguments
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
@@ -607,12 +608,18 @@ class SimpleQueue(Transactional):
             self._arrived(handed)
         self._perhaps_nothing(caller.session)
 
+    def _is_found(self, item: Any) -> bool:
+        """Whether the undo of a put finds its item. The search passes only so many older items that were requeued."""
+        behind = self.items[self.items.index(item) + 1 :]
+        older = sum(other[1] < item[1] for other in behind)
+        return self.kind == "PriorityQueue" or older <= stores.OLDER_MAX
+
     def taken_back(self, caller: Caller, value: Any) -> None:
         if "offer" in caller.operation:
             for one in [one for one in self.delayed if one.item[1] == value[1]]:
                 self.delayed.remove(one)
                 self.place(one.item)
-            for item in [item for item in self.items if item[1] == value[1]]:
+            for item in [item for item in self.items if item[1] == value[1] and self._is_found(item)]:
                 self.items.remove(item)
                 self._let_in()
                 self._fewer(1)
