@@ -31,6 +31,8 @@ def meets_defect(machine: Machine, command: object) -> bool:
             return any(type(argument) is bytes and is_item_ref(argument) for argument in arguments)
         case messages.Call(operation="arrived", arguments=(bytes(item_ref),)) if version < STRICT_DELIVERIES_SINCE:
             return _has_arrived_in_block(machine, command.session, item_ref)
+        case messages.Call(operation="put_back", arguments=(_, tuple(items), _)) if version < STRICT_DELIVERIES_SINCE:
+            return any(type(item) is bytes and is_item_ref(item) and items.count(item) > 1 for item in items)
     return False
 
 

@@ -47,6 +47,10 @@ def test_failed_items_of_queue_that_has_lost_max_deliveries_are_no_leak() -> Non
     assert not failures_of(draw(940826202))
 
 
+def test_large_item_that_is_put_back_twice_in_one_call_keeps_its_parts() -> None:
+    assert not failures_of(draw(720185214))
+
+
 def test_broken_private_queue_of_failed_items_ends_with_its_queue() -> None:
     assert not failures_of(draw(784352724, has_bugs=True))
 

@@ -12,7 +12,7 @@ import pytest
 from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import PART_BYTES
-from dthreading.wire.versions import LARGE_ITEMS_SINCE, MACHINE_VERSION
+from dthreading.wire.versions import LARGE_ITEMS_SINCE, MACHINE_VERSION, STRICT_DELIVERIES_SINCE
 from replicas.machine.core import Machine
 from replicas.objects.kinds import large_items
 from tests.replicas.machine.harness import Handle, bench_of
@@ -235,6 +235,23 @@ def test_reference_without_parts_is_not_put_back() -> None:
     with pytest.raises(OutcomeUnknown, match="was not put"):
         queue.put_back(1, (item_ref_of(bytes(16)),), (None,))
     assert queue.qsize() == 0
+
+
+def test_reference_is_not_put_back_twice_in_one_call() -> None:
+    queue = bench_of(MACHINE_VERSION).open().attach("Queue", "q", 0, False)
+    item_ref = send(queue, 1)
+    with pytest.raises(ValueError, match="only once"):
+        queue.put_back(1, (item_ref, b"small", item_ref), (None, None, None))
+    assert queue.qsize() == 0
+    queue.put_back(1, (b"small", item_ref, b"small", send(queue, 2)), (None, None, None, None))
+    assert queue.qsize() == 4
+
+
+def test_repeated_reference_is_put_back_at_an_earlier_version() -> None:
+    queue = bench_of(STRICT_DELIVERIES_SINCE - 1).open().attach("Queue", "q", 0, False)
+    item_ref = send(queue, 1)
+    queue.put_back(1, (item_ref, item_ref), (None, None))
+    assert queue.qsize() == 2
 
 
 def test_only_the_getter_of_an_item_reads_or_confirms_it() -> None:
