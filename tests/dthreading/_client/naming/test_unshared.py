@@ -7,7 +7,7 @@ import warnings
 import pytest
 
 from dthreading import PrivateNameWarning
-from dthreading._client.naming import names, warning
+from dthreading._client.naming import names, private_sites, warning
 from dthreading._client.process import printed_warnings
 
 pytestmark = [pytest.mark.usefixtures("_no_names_taken"), pytest.mark.filterwarnings("error")]
@@ -101,49 +101,60 @@ def test_cell_that_runs_again_prints_nothing(capsys):
     assert not capsys.readouterr().err
 
 
-def test_naming_mode_warn_names_each_subscripted_line_once(run, capsys, monkeypatch):
+@pytest.fixture
+def _naming_mode_warn(_no_names_taken, monkeypatch):
+    """The mode of a process with servers, which has not warned yet."""
     monkeypatch.setenv("DTHREADING_NAMING", "warn")
     warned_sites = set()
-    for module in (names, warning):
-        monkeypatch.setattr(module, "warned_sites", warned_sites)
+    for module in (names, private_sites, warning):
+        monkeypatch.setattr(module, "warned_sites", warned_sites, raising=False)
+
+
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_first_subscripted_line_is_a_warning_and_further_variables_are_printed(run, capsys):
+    """Released versions have warned of only the first such line, so no other may raise or run log handlers."""
     with warnings.catch_warnings(record=True, action="always", category=PrivateNameWarning) as caught:
-        run("jobs = Queue[int]()\nfor _ in range(3): results = Queue[int]()")
-    assert [(one.filename[-len("shop.py") :], one.lineno) for one in caught] == [("shop.py", 2), ("shop.py", 3)]
+        run("jobs = Queue[int]()\nresults = Queue[int]()\nfor _ in range(3): spare = Queue[int]()")
+    assert [(one.filename[-len("shop.py") :], one.lineno) for one in caught] == [("shop.py", 2)]
+    (printed,) = capsys.readouterr().err.splitlines()
+    assert "shop.py:3: shop.results is private" in printed
+
+
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_subscripted_variable_is_not_printed_once_the_mode_is_auto(run, capsys, monkeypatch):
+    with pytest.warns(PrivateNameWarning):
+        run("jobs = Queue[int]()")
+    monkeypatch.setenv("DTHREADING_NAMING", "auto")
+    run("results = Queue[int]()")
     assert not capsys.readouterr().err
 
 
-def test_subscripted_line_after_a_silenced_one_is_printed_instead_of_raised(run, capsys, monkeypatch):
-    """Released versions have warned of only the first such line in a process."""
-    monkeypatch.setenv("DTHREADING_NAMING", "warn")
-    monkeypatch.setattr(warning, "_has_warned_of_subscript", False, raising=False)
-    warned_sites = set()
-    for module in (names, warning):
-        monkeypatch.setattr(module, "warned_sites", warned_sites)
-    with warnings.catch_warnings(action="error"):
-        with pytest.raises(PrivateNameWarning):
-            run("first = Queue[int]()")
-        run("import warnings\nwith warnings.catch_warnings(action='ignore'): jobs = Queue[int]()\nlast = Queue[int]()")
-    assert "shop.py:4: this Queue()" in capsys.readouterr().err
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_warning_of_a_subscripted_line_adds_nothing_to_the_globals_of_its_module(run):
+    with pytest.warns(PrivateNameWarning):
+        run("queues = (lambda: {name: Queue[int]() for name in globals()})()")
 
 
-def test_filter_for_the_module_typing_still_hides_the_warning_of_a_subscripted_line(run, monkeypatch):
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_subscripted_subclass_still_raises_after_a_silenced_line(run):
+    with warnings.catch_warnings(action="ignore"):
+        run("jobs = Queue[int]()")
+    with pytest.raises(PrivateNameWarning):
+        run("import typing\nclass Jobs(Queue[typing.TypeVar('T')]): pass\nJobs[int]()")
+
+
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_filter_for_the_module_typing_still_hides_the_warning_of_a_subscripted_line(run):
     """Released versions have attributed the warning to that module."""
-    monkeypatch.setenv("DTHREADING_NAMING", "warn")
-    warned_sites = set()
-    for module in (names, warning):
-        monkeypatch.setattr(module, "warned_sites", warned_sites)
     with warnings.catch_warnings(record=True, action="always", category=PrivateNameWarning) as caught:
         warnings.filterwarnings("ignore", module="typing")
         run("jobs = Queue[int]()\nresults = (lambda: Queue())()")
     assert [one.lineno for one in caught] == [3]
 
 
-def test_filter_around_a_subscripted_call_inside_an_expression_hides_its_warning(run, monkeypatch):
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_filter_around_a_subscripted_call_inside_an_expression_hides_its_warning(run):
     """The warning is not deferred to the first use, when the filter is gone."""
-    monkeypatch.setenv("DTHREADING_NAMING", "warn")
-    warned_sites = set()
-    for module in (names, warning):
-        monkeypatch.setattr(module, "warned_sites", warned_sites)
     with warnings.catch_warnings(record=True, action="always", category=PrivateNameWarning) as caught:
         run(
             "import warnings\n"
