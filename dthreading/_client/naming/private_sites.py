@@ -12,8 +12,8 @@ from typing import Final
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.naming.subscripted_calls import subscripting_frame
 from dthreading._client.naming.unshared import warn_if_subscripted
-from dthreading._client.naming.warning import SiteKey
-from dthreading._client.settings.config import is_naming_unconfigured
+from dthreading._client.naming.warning import SiteKey, warned_sites
+from dthreading._client.settings.config import is_naming_unconfigured, naming_mode
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.project_root import is_installed
 
@@ -40,11 +40,15 @@ def note_private_site(frame: FrameType, kind: str) -> None:
     Only the program's own locks are checked, and only if they get no other warning. The checks end at the first lock
     that looks shared.
     """
-    if (subscripting := subscripting_frame(frame)) is not None:
-        warn_if_subscripted(subscripting, kind)
-        return  # all calls such as `Queue[int]()` have this one site, so remembering it would hide the later ones
     code = frame.f_code
     key = id(code), frame.f_lasti
+    if (subscripting := subscripting_frame(frame)) is not None:
+        # All calls such as `Queue[int]()` have this one site. So only the first gets a `PrivateNameWarning`, and
+        # remembering the site would hide the later ones.
+        misses_warning = key in warned_sites and naming_mode() == "warn"
+        if misses_warning or is_naming_unconfigured():
+            warn_if_subscripted(subscripting, kind)
+        return
     if len(known_sites) + len(_object_counts) > SITES_MAX:
         _forget_sites()
     count = _object_counts.get(key, 0) + 1

@@ -8,7 +8,8 @@ The object stays private, since programs rely on that: a script that holds its l
 for ever, and a `Queue[int]()` may carry items that cannot be pickled. For the same programs' sake, the warning is only
 printed.
 
-With servers or a naming mode, `automatic_names.warn_of_private` reports every private object, and this module none.
+With servers or a naming mode, `automatic_names.warn_of_private` reports private objects instead. Of the calls with a
+subscript it reports only the first in a process, and leaves the others to this module.
 """
 
 import contextlib
@@ -29,6 +30,8 @@ _reported: Final[set[tuple[str, str]]] = set()
 
 def warn_of_taken_name(frame: FrameType, instance: object, variable: str) -> None:
     """Warns that `instance`, which `frame` assigns to `variable`, is private because its automatic name is in use."""
+    if not is_naming_unconfigured():
+        return
     name = _name_to_report(frame, variable)
     if name is None:
         return
@@ -70,7 +73,7 @@ def _name_to_report(frame: FrameType, variable: str) -> str | None:
     place = place_of(frame.f_globals, frame.f_code.co_filename)
     is_typed_in = not place.module  # code without a module, as at a prompt, never shares its unnamed objects
     key = place.file, variable
-    if is_typed_in or key in _reported or not is_naming_unconfigured():
+    if is_typed_in or key in _reported:
         return None
     _reported.add(key)
     return f"{place.module}.{variable}"

@@ -107,7 +107,7 @@ def _naming_mode_warn(_no_names_taken, monkeypatch):
     monkeypatch.setenv("DTHREADING_NAMING", "warn")
     warned_sites = set()
     for module in (names, private_sites, warning):
-        monkeypatch.setattr(module, "warned_sites", warned_sites, raising=False)
+        monkeypatch.setattr(module, "warned_sites", warned_sites)
 
 
 @pytest.mark.usefixtures("_naming_mode_warn")
