@@ -144,6 +144,29 @@ def test_subscripted_subclass_still_raises_after_a_silenced_line(run):
 
 
 @pytest.mark.usefixtures("_naming_mode_warn")
+def test_subscripted_subclass_is_shown_once_for_all_its_lines(run):
+    with warnings.catch_warnings(record=True, action="default", category=PrivateNameWarning) as caught:
+        run("import typing\nclass Jobs(Queue[typing.TypeVar('T')]): pass\nJobs[int]()\nJobs[int]()")
+    assert len(caught) == 1
+
+
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_warning_of_a_subscripted_line_leaves_the_locals_of_its_function_alone(run):
+    with pytest.warns(PrivateNameWarning):
+        run("queues = {}\ndef make(mail, sms):\n    for name in locals(): queues[name] = Queue[int]()\nmake(1, 2)")
+
+
+def test_class_with_a_subscripted_line_keeps_its_attribute_class(run):
+    run(
+        "class Proxy:\n"
+        "    __class__ = property(lambda self: int)\n"
+        "    jobs = Queue[int]()\n"
+        "    def __init__(self): super().__init__()\n"
+        "assert isinstance(Proxy(), int)"
+    )
+
+
+@pytest.mark.usefixtures("_naming_mode_warn")
 def test_filter_for_the_module_typing_still_hides_the_warning_of_a_subscripted_line(run):
     """Released versions have attributed the warning to that module."""
     with warnings.catch_warnings(record=True, action="always", category=PrivateNameWarning) as caught:
