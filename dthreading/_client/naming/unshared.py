@@ -52,8 +52,11 @@ def warn_of_taken_name(frame: FrameType, instance: object, variable: str) -> Non
 
 def warn_if_subscripted(frame: FrameType, kind: str) -> None:
     """Warns of a call such as `jobs = Queue[int]()` in `frame`, if it would make a shared object without `[int]`."""
-    if frame.f_code.co_flags & CO_OPTIMIZED:
+    code = frame.f_code
+    if code.co_flags & CO_OPTIMIZED:
         return  # a function, whose objects are private either way
+    if "__class__" in code.co_names:
+        return  # up to Python 3.12, reading the `f_locals` of a class body can delete its attribute of that name
     with contextlib.suppress(Exception):  # failing to give advice must not keep the object from being made
         with loading():
             from dthreading._client.naming import automatic_names  # noqa: PLC0415 - brings `opcode`
