@@ -6,7 +6,7 @@ import warnings
 
 import pytest
 
-from dthreading import PrivateNameWarning
+from dthreading import AmbiguousName, PrivateNameWarning
 from dthreading._client.naming import names, private_sites, warning
 from dthreading._client.process import printed_warnings
 
@@ -144,10 +144,19 @@ def test_subscripted_subclass_still_raises_after_a_silenced_line(run):
 
 
 @pytest.mark.usefixtures("_naming_mode_warn")
-def test_subscripted_subclass_is_shown_once_for_all_its_lines(run):
+@pytest.mark.parametrize("call", ["Jobs[int]()", "Queue[int](redeliver=True)"])
+def test_subscripted_call_that_warns_for_each_object_is_shown_once_for_all_its_lines(run, call):
     with warnings.catch_warnings(record=True, action="default", category=PrivateNameWarning) as caught:
-        run("import typing\nclass Jobs(Queue[typing.TypeVar('T')]): pass\nJobs[int]()\nJobs[int]()")
-    assert len(caught) == 1
+        run(f"import typing\nclass Jobs(Queue[typing.TypeVar('T')]): pass\n{call}\n{call}")
+    assert [(one.filename[-len("shop.py") :], one.lineno) for one in caught] == [("shop.py", 4)]
+
+
+@pytest.mark.usefixtures("_naming_mode_warn")
+def test_each_subscripted_call_that_raises_has_its_own_line(run, monkeypatch):
+    monkeypatch.setenv("DTHREADING_NAMING", "strict")
+    for line in (2, 3):
+        with pytest.raises(AmbiguousName, match=f"shop.py:{line}:"):
+            run("\n" * (line - 2) + "Queue[int]()")
 
 
 @pytest.mark.usefixtures("_naming_mode_warn")
@@ -156,11 +165,12 @@ def test_warning_of_a_subscripted_line_leaves_the_locals_of_its_function_alone(r
         run("queues = {}\ndef make(mail, sms):\n    for name in locals(): queues[name] = Queue[int]()\nmake(1, 2)")
 
 
-def test_class_with_a_subscripted_line_keeps_its_attribute_class(run):
+@pytest.mark.parametrize("line", ["jobs = Queue[int]()", "class Inner: jobs = Queue[int]()"])
+def test_class_with_a_subscripted_line_keeps_its_attribute_class(run, line):
     run(
         "class Proxy:\n"
         "    __class__ = property(lambda self: int)\n"
-        "    jobs = Queue[int]()\n"
+        f"    {line}\n"
         "    def __init__(self): super().__init__()\n"
         "assert isinstance(Proxy(), int)"
     )
