@@ -52,10 +52,9 @@ def warn_of_taken_name(frame: FrameType, instance: object, variable: str) -> Non
 
 def warn_if_subscripted(frame: FrameType, kind: str) -> None:
     """Warns of a call such as `jobs = Queue[int]()` in `frame`, if it would make a shared object without `[int]`."""
-    code = frame.f_code
-    if code.co_flags & CO_OPTIMIZED:
+    if frame.f_code.co_flags & CO_OPTIMIZED:
         return  # a function, whose objects are private either way
-    if "__class__" in code.co_names:
+    if _is_in_class_with_attribute_class(frame):
         return  # up to Python 3.12, reading the `f_locals` of a class body can delete its attribute of that name
     with contextlib.suppress(Exception):  # failing to give advice must not keep the object from being made
         with loading():
@@ -69,6 +68,15 @@ def warn_if_subscripted(frame: FrameType, kind: str) -> None:
             f" subscript. To share it, move that into an annotation, as in `{variable}: {kind}[int] = {kind}()`."
             " To keep it private, pass private=True"
         )
+
+
+def _is_in_class_with_attribute_class(frame: FrameType | None) -> bool:
+    """Whether `frame` is a class body that mentions `__class__`, or is nested in one."""
+    while frame is not None and frame.f_code.co_name != "<module>":
+        if "__class__" in frame.f_code.co_names:
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _name_to_report(frame: FrameType, variable: str) -> str | None:

@@ -7,7 +7,7 @@ import warnings
 import pytest
 
 from dthreading import AmbiguousName, PrivateNameWarning
-from dthreading._client.naming import names, private_sites, warning
+from dthreading._client.naming import automatic_names, names, private_sites, warning
 from dthreading._client.process import printed_warnings
 
 pytestmark = [pytest.mark.usefixtures("_no_names_taken"), pytest.mark.filterwarnings("error")]
@@ -106,7 +106,7 @@ def _naming_mode_warn(_no_names_taken, monkeypatch):
     """The mode of a process with servers, which has not warned yet."""
     monkeypatch.setenv("DTHREADING_NAMING", "warn")
     warned_sites = set()
-    for module in (names, private_sites, warning):
+    for module in (automatic_names, names, private_sites, warning):
         monkeypatch.setattr(module, "warned_sites", warned_sites)
 
 
