@@ -152,6 +152,18 @@ def test_subscripted_call_that_warns_for_each_object_is_shown_once_for_all_its_l
 
 
 @pytest.mark.usefixtures("_naming_mode_warn")
+def test_subscripted_call_while_the_first_warning_is_shown_gets_no_second_one(run):
+    """A log handler or another thread may make such a call."""
+    with warnings.catch_warnings(action="default", category=PrivateNameWarning):
+        run(
+            "import warnings; shown = []\n"
+            "warnings.showwarning = lambda *arguments: (shown.append(arguments), Queue[str]())\n"
+            "Queue[int]()\n"
+            "assert len(shown) == 1"
+        )
+
+
+@pytest.mark.usefixtures("_naming_mode_warn")
 def test_each_subscripted_call_that_raises_has_its_own_line(run, monkeypatch):
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     for line in (2, 3):
