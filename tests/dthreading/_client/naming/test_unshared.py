@@ -106,8 +106,9 @@ def _naming_mode_warn(_no_names_taken, monkeypatch):
     """The mode of a process with servers, which has not warned yet."""
     monkeypatch.setenv("DTHREADING_NAMING", "warn")
     warned_sites = set()
-    for module in (automatic_names, names, private_sites, warning):
+    for module in (names, private_sites, warning):
         monkeypatch.setattr(module, "warned_sites", warned_sites)
+    monkeypatch.setattr(automatic_names, "_subscripted_warnings", {})
 
 
 @pytest.mark.usefixtures("_naming_mode_warn")
