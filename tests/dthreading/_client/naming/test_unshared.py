@@ -189,6 +189,22 @@ def test_class_with_a_subscripted_line_keeps_its_attribute_class(run, line):
     )
 
 
+def test_traced_comprehension_with_a_subscripted_call_keeps_its_variable(run):
+    """Early releases of Python 3.12 set that variable to None once the frame's `f_locals` has been read."""
+    run(
+        "import sys\n"
+        "def trace(frame, event, arg): return trace\n"
+        "previous = sys.gettrace()\n"
+        "sys.settrace(trace); sys._getframe().f_trace = trace\n"
+        "try:\n"
+        "    pairs = [(Queue[int](),\n"
+        "              name) for name in 'abc']\n"
+        "finally:\n"
+        "    sys.settrace(previous)\n"
+        "assert [name for _, name in pairs] == ['a', 'b', 'c']"
+    )
+
+
 @pytest.mark.usefixtures("_naming_mode_warn")
 def test_filter_for_the_module_typing_still_hides_the_warning_of_a_subscripted_line(run):
     """Released versions have attributed the warning to that module."""
