@@ -44,13 +44,18 @@ def run(tmp_path, monkeypatch):
         ("jobs = Queue[int](private=True)", 1, 0),
         ("jobs = Queue[int](name='jobs')", 1, 0),
         ("jobs = (lambda: Queue[int]())()", 1, 0),
+        ("for _ in 'ab': jobs = Queue[int]()", 1, 0),
+        ("class Shop: jobs = Queue[int]()", 1, 1),
+        ("for _ in 'ab':\n  class Shop: jobs = Queue[int]()", 1, 0),
+        ("def make():\n  class Shop: jobs = Queue[int]()\nmake()", 1, 0),
         ("jobs: Queue[int] = Queue()", 1, 0),
         ("prices = Dict[str, int]()", 1, 0),
     ],
 )
 def test_private_variable_is_printed_once_and_not_logged(run, capsys, caplog, source, times, count):
     run(source, times)
-    assert capsys.readouterr().err.count("shop.py:2: shop.") == count
+    printed = capsys.readouterr().err
+    assert printed.count("shop.py:2: shop.") == printed.count(" is private, ") == count
     assert not caplog.records
 
 
@@ -189,19 +194,23 @@ def test_class_with_a_subscripted_line_keeps_its_attribute_class(run, line):
     )
 
 
-def test_traced_comprehension_with_a_subscripted_call_keeps_its_variable(run):
-    """Early releases of Python 3.12 set that variable to None once the frame's `f_locals` has been read."""
+@pytest.mark.parametrize(
+    ("source", "check"),
+    [
+        ("pairs = [(Queue[int](),\n name) for name in 'abc']", "[name for _, name in pairs] == ['a', 'b', 'c']"),
+        ("name = 'a'; [name for name in 'bc']; jobs = Queue[int]()", "locals() is globals()"),
+    ],
+)
+def test_subscripted_call_under_a_debugger_leaves_the_variables_alone(run, source, check):
+    """On early releases of Python 3.12, tracing a frame whose `f_locals` has been read spoils its variables."""
     run(
         "import sys\n"
         "def trace(frame, event, arg): return trace\n"
         "previous = sys.gettrace()\n"
         "sys.settrace(trace); sys._getframe().f_trace = trace\n"
-        "try:\n"
-        "    pairs = [(Queue[int](),\n"
-        "              name) for name in 'abc']\n"
-        "finally:\n"
-        "    sys.settrace(previous)\n"
-        "assert [name for _, name in pairs] == ['a', 'b', 'c']"
+        f"try: {source}\n"
+        "finally: sys.settrace(previous)\n"
+        f"assert {check}"
     )
 
 
