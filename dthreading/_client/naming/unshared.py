@@ -54,29 +54,18 @@ def warn_if_subscripted(frame: FrameType, kind: str) -> None:
     """Warns of a call such as `jobs = Queue[int]()` in `frame`, if it would make a shared object without `[int]`."""
     if frame.f_code.co_flags & CO_OPTIMIZED:
         return  # a function, whose objects are private either way
-    if _is_in_class_with_attribute_class(frame):
-        return  # up to Python 3.12, reading the `f_locals` of a class body can delete its attribute of that name
     with contextlib.suppress(Exception):  # failing to give advice must not keep the object from being made
         with loading():
             from dthreading._client.naming import automatic_names  # noqa: PLC0415 - brings `opcode`
-        automatic = automatic_names.automatic_name(frame, frame.f_lasti)
-        if automatic is None or (name := _name_to_report(frame, automatic.attribute)) is None:
+        attribute = automatic_names.attribute_for_advice(frame)
+        if attribute is None or (name := _name_to_report(frame, attribute)) is None:
             return
-        *_classes, variable = automatic.attribute.split(".")
+        *_classes, variable = attribute.split(".")
         warn_once(
             f"{_line_of(frame)}: {name} is private, so no other process shares it, because its class is called with a"
             f" subscript. To share it, move that into an annotation, as in `{variable}: {kind}[int] = {kind}()`."
             " To keep it private, pass private=True"
         )
-
-
-def _is_in_class_with_attribute_class(frame: FrameType | None) -> bool:
-    """Whether `frame` is a class body that mentions `__class__`, or is nested in one."""
-    while frame is not None and frame.f_code.co_name != "<module>":
-        if "__class__" in frame.f_code.co_names:
-            return True
-        frame = frame.f_back
-    return False
 
 
 def _name_to_report(frame: FrameType, variable: str) -> str | None:
