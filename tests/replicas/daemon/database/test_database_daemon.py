@@ -106,7 +106,7 @@ def test_older_server_names_the_newer_machine_version_and_the_cure(
         group.stop()
         node.program = "tests.replicas.daemon.database.newer_server"
         node.start()
-        group.until(lambda: node.ask("status")["machine_version"] > MACHINE_VERSION)
+        group.until(lambda: node.ask("status")["group_machine_version"] > MACHINE_VERSION)
         if place == "snapshot":
             assert group.command("backup", tmp_path / "backup").returncode == 0
             group.until(lambda: postgres.primary.ask("SELECT slot > 1 FROM dthreading_group"))
