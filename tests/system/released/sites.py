@@ -31,6 +31,9 @@ class Site:
         source = path.read_text(encoding="utf-8")
         assert old in source
         path.write_text(source.replace(old, new), encoding="utf-8")
+        # Python would go on using the cached bytecode after an edit in the same second that keeps the file's size.
+        for cached in path.parent.glob(f"__pycache__/{path.stem}.*.pyc"):
+            cached.unlink()
 
     def raise_version(self) -> None:
         for file in ("dthreading/_system/__init__.py", "replicas/__init__.py"):
