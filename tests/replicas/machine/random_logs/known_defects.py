@@ -62,10 +62,20 @@ def _has_items_elsewhere(queue: Queue) -> bool:
 
 
 def _has_changed_too_early(queue: Queue, former: QueueOptions) -> bool:
-    """The bytes of deliveries are then miscounted, or a private queue's failed items are never dropped."""
+    """The bytes of deliveries are then miscounted, or a private queue of failed items is never dropped."""
     options = queue.contents.options
+    if options.redeliver != former.redeliver:
+        return True
     has_lost_limit = bool(former.max_deliveries) and not options.max_deliveries
-    return options.redeliver != former.redeliver or (has_lost_limit and queue.lifetime == messages.Lifetime.PRIVATE)
+    return has_lost_limit and _has_private_failed_items(queue)
+
+
+def _has_private_failed_items(queue: Queue) -> bool:
+    """The queue of failed items keeps the lifetime that its queue had when the first item failed."""
+    if queue.lifetime == messages.Lifetime.PRIVATE:
+        return True
+    failed = queue.failed.find()
+    return failed is not None and failed.contents.owner.lifetime == messages.Lifetime.PRIVATE
 
 
 def has_met_defect(machine: Machine, effects: Effects, former_options: dict[Queue, QueueOptions]) -> bool:

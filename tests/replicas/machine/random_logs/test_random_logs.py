@@ -43,8 +43,9 @@ def test_random_logs_pass(version: int) -> None:
     assert not any(failures.values()), ADVICE
 
 
-def test_failed_items_of_queue_that_has_lost_max_deliveries_are_no_leak() -> None:
-    assert not failures_of(draw(940826202))
+@pytest.mark.parametrize("seed", [940826202, 123650515, 123651639])
+def test_failed_items_of_queue_that_has_lost_max_deliveries_are_no_leak(seed: int) -> None:
+    assert not failures_of(draw(seed))
 
 
 def test_large_item_that_is_put_back_twice_in_one_call_keeps_its_parts() -> None:
