@@ -7,6 +7,7 @@ import logging
 import signal
 from contextlib import suppress
 
+from dthreading import GroupUnreachable
 from dthreading.queue import Empty, Queue
 
 log = logging.getLogger("worker")
@@ -19,12 +20,12 @@ def work(job: object) -> None:
 
 
 def main() -> None:
-    """Takes jobs until it is stopped. An error ends the process, which Compose starts again."""
+    """Takes jobs until it is stopped. Any error but an outage ends the process, which Compose starts again."""
     logging.basicConfig(level=logging.INFO)
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     jobs: Queue[object] = Queue(name="jobs")
     while not signals:
-        with suppress(Empty), jobs.task(timeout=1) as job:
+        with suppress(Empty, GroupUnreachable), jobs.task(timeout=1) as job:
             work(job)
 
 

@@ -5,7 +5,7 @@ import sys
 import time
 from contextlib import suppress
 
-from dthreading import Conflict, Dict, Transaction
+from dthreading import Conflict, Dict, GroupUnreachable, Transaction
 from dthreading.queue import Empty, Queue
 
 jobs: Queue[int] = Queue(name="jobs to count")
@@ -18,7 +18,7 @@ with suppress(Conflict), Transaction() as t:  # only the first worker's happens
         t.put(jobs, job)
 
 while jobs.unfinished_tasks:
-    with suppress(Empty), jobs.task(timeout=0.1) as job, Transaction(finish=jobs) as t:
+    with suppress(Empty, GroupUnreachable), jobs.task(timeout=0.1) as job, Transaction(finish=jobs) as t:
         t.increment(totals, "jobs")
         print(f"job {job}", flush=True)
         time.sleep(0.005)

@@ -24,7 +24,11 @@ with lock, threading.Transaction() as t:  # all its steps happen, or none
             t.put(jobs, job)
 
 while jobs.unfinished_tasks:
-    with suppress(queue.Empty), jobs.task(timeout=0.1) as job, threading.Transaction(finish=jobs) as t:
+    with (
+        suppress(queue.Empty, threading.GroupUnreachable),
+        jobs.task(timeout=0.1) as job,
+        threading.Transaction(finish=jobs) as t,
+    ):
         time.sleep(0.02)  # if this process dies here, the job goes back
         t.increment(totals, "jobs")
 

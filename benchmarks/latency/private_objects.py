@@ -26,7 +26,7 @@ FORK = f"""
 import os, time
 import dthreading
 
-locks = [dthreading.Lock() for _ in range({LOCKS})]
+locks = (lambda: [dthreading.Lock() for _ in range({LOCKS})])()  # in a function, so they are private
 began = time.thread_time()
 if not os.fork():
     os._exit(0)

@@ -52,8 +52,8 @@ class ManagerTypesTest(suite.TestSyncManagerTypes):
     manager_class = dthreading.Manager
 
     def run_worker(self, worker, obj):
-        """Also waits until the group has released what the worker held, so that the outcome is always the same."""
+        """Also waits until the group has released the worker's lock, so that the outcome is always the same."""
         super().run_worker(worker, obj)
-        if hasattr(type(obj), "acquire"):
+        if hasattr(type(obj), "acquire") and not isinstance(obj, dthreading.Semaphore):  # a permit stays taken
             with obj:
                 pass

@@ -23,8 +23,9 @@ class Group:
     """Makes objects in another group or namespace: `Group("a:7450,b:7450").Lock(name="orders")`.
 
     It has the primitives and containers of `dthreading`, and the queues of `dthreading.queue`. Each needs a `name=`.
-    For other classes, see `name`. It connects at the first use of an object, and stays connected until the process
-    ends. Groups with the same servers and credentials share one session.
+    For other classes, see `name`. It connects at the first use of an object. Groups with the same servers and
+    credentials share one session, which ends a few seconds after the last of them and of their objects is dropped,
+    unless the process still holds something there.
 
     Args:
         servers: as for `configure`. Without them, it is another namespace in the process's own group and session.

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Adds options to the commands in a replica's finished text, by searching its English for them.
 
-This is for texts that cannot be built again by whoever shows them. A replica's replies are frozen by its machine
-version, and their sender does not know how the reader names the group. So the patterns must match what every release
-sends. They also complete a replica's problems and log. A client's own message uses `advice.command_line` instead.
+This is for texts that cannot be built again by whoever shows them. A replica's replies are frozen below
+FREE_TEXTS_SINCE, and their sender does not know how the reader names the group. So the patterns must also match what
+the previous release sends. They also complete a replica's problems and log. A client's own message uses
+`advice.command_line` instead.
 """
 
 from __future__ import annotations

@@ -8,12 +8,10 @@
 
 from __future__ import annotations
 
-import tomllib
 from pathlib import Path
 from typing import Final
 
-from dthreading._system.text import text_of
-from dthreading._system.toml_files import no_break_space_hint
+from dthreading._system.toml_files import parse_toml
 
 __all__ = ["SSH_ADVICE", "check_not_table", "read_hosts_file", "with_lower_keys"]
 
@@ -23,16 +21,9 @@ SSH_ADVICE: Final = 'ssh takes the arguments without the command `ssh`, and ends
 def read_hosts_file(file: str | Path) -> dict[str, object]:
     """Parses the file as TOML."""
     try:
-        text = text_of(Path(file).read_bytes())
-        return tomllib.loads(text)
+        return parse_toml(Path(file).read_bytes(), str(file))
     except OSError as error:
         raise ValueError(f"{file} cannot be read: {error.strerror}") from None
-    except tomllib.TOMLDecodeError as error:
-        message = f"{file} is not a TOML file: {error}"
-        hint = no_break_space_hint(text, error)
-        raise ValueError(f"{message}; {hint}" if hint else message) from None
-    except ValueError as error:  # from `text_of`
-        raise ValueError(f"{file} {error}") from None
 
 
 def with_lower_keys(table: dict[str, object], where: str) -> dict[str, object]:

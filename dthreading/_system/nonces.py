@@ -2,8 +2,7 @@
 """The nonce by which a session is known before it has an id: random bytes, followed by the identity of its process.
 
 A *pid space* is where process ids mean the same: one boot of one machine, and one pid namespace on it. A replica in the
-same pid space as a session's process can see that process die. Version 0.1.0 treats the whole nonce as opaque, and its
-clients send only random bytes.
+same pid space as a session's process can see that process die.
 
     bytes   content
     0-7     random, and secret: whoever knows the whole nonce can resume the session
@@ -12,8 +11,7 @@ clients send only random bytes.
     14-15   a part of the stack's address, which changes with each `exec` and so identifies the *program*
     16-     "PID_SPACE/PID", if the pid space is known
 
-Bytes 8 to 15 are random in version 0.1.0. Their fields could not be appended, because some released replicas read
-everything after the first 16 bytes as pid space and pid.
+A stored session may have a nonce without the mark.
 """
 
 from typing import Final, NamedTuple
@@ -21,7 +19,6 @@ from typing import Final, NamedTuple
 __all__ = [
     "FIXED_BYTES",
     "SessionOwner",
-    "is_marked",
     "is_no_younger",
     "make_nonce",
     "marked",
@@ -105,14 +102,13 @@ def pid_space_in(nonce: bytes) -> bytes:
     return space
 
 
-def is_marked(nonce: bytes) -> bool:
-    """Whether the nonce has the mark, which clients send from version 0.2.0 on."""
+def _is_marked(nonce: bytes) -> bool:
     return nonce[_MARK_FIELD] == _MARK
 
 
 def is_no_younger(nonce: bytes, other: bytes) -> bool:
     """Whether the process of `nonce` is known to have started before that of `other`, or together with it."""
-    if not is_marked(nonce) or not is_marked(other):
+    if not _is_marked(nonce) or not _is_marked(other):
         return False
     if pid_space_in(nonce) != pid_space_in(other):  # their start times may be from different clocks
         return False
@@ -125,7 +121,7 @@ def is_no_younger(nonce: bytes, other: bytes) -> bool:
 def program_in(nonce: bytes) -> SessionOwner | None:
     """The owner of the session; None if the nonce does not say."""
     process = nonce[_PROCESS_FIELD]
-    if not process or not is_marked(nonce):
+    if not process or not _is_marked(nonce):
         return None
     # Pids are reused, so the start time is part of the identity.
     return SessionOwner(process=nonce[_BEGAN_FIELD] + process, program=nonce[_PROGRAM_FIELD])

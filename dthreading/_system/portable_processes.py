@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What psutil shows of a process, for systems other than Linux. Without psutil, no process is visible."""
+"""What psutil shows of a process, for systems other than Linux. It is a dependency there."""
 
 from __future__ import annotations
 
@@ -25,31 +25,25 @@ UNKNOWN_START: Final = 1
 
 
 @functools.cache
-def load_psutil() -> ModuleType | None:
-    """Imports and returns psutil; None if it is not installed."""
-    try:
-        with loading():
-            import psutil  # noqa: PLC0415 - slow to import
-    except ImportError:
-        return None
+def load_psutil() -> ModuleType:
+    """Imports and returns psutil. Linux, where it need not be installed, also imports this module."""
+    with loading():
+        import psutil  # noqa: PLC0415
     return cast("ModuleType", psutil)
 
 
 def pids() -> list[int]:
     """The ids of all processes."""
-    psutil = load_psutil()
-    if psutil is None:
-        return []
-    return list(psutil.pids())
+    return list(load_psutil().pids())
 
 
 def start_time(pid: int) -> int:
-    """When the process started, in hundredths of a second; 0 if it is not running, or psutil is missing.
+    """When the process started, in hundredths of a second; 0 if it is not running.
 
     Returns `UNKNOWN_START` if the process cannot be inspected.
     """
     psutil = load_psutil()
-    if psutil is None or not 0 < pid <= PID_MAX:
+    if not 0 < pid <= PID_MAX:
         return 0
     try:
         process = psutil.Process(pid)
@@ -90,8 +84,6 @@ def _creator(pid: int, _began: int) -> int:
 def attribute(pid: int, name: str, default: T) -> T:
     """Calls the method `name` of `psutil.Process`. Returns `default` if the process is gone or inaccessible."""
     psutil = load_psutil()
-    if psutil is None:
-        return default
     try:
         return cast("T", getattr(psutil.Process(pid), name)())
     except (psutil.Error, OSError):

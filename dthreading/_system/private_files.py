@@ -11,23 +11,15 @@ import contextlib
 import os
 import stat
 import sys
+from collections.abc import Iterator
+from io import open  # noqa: UP029 - not affected when a user's test patches the builtin `open`
+from typing import BinaryIO
 
+from dthreading._system.file_sync import sync_fully
+from dthreading._system.os_calls import urandom
 from dthreading._system.platforms import IS_POSIX
 
-__all__ = ["chown_to_folder_owner", "home_folder", "make_folders", "make_output_private"]
-
-
-def home_folder() -> str:
-    """The user's home directory.
-
-    Raises:
-        RuntimeError: there is none, as for a container's uid that is not in /etc/passwd.
-
-    """
-    home = os.path.expanduser("~")
-    if home.startswith("~"):
-        raise RuntimeError("this user has no home")
-    return home
+__all__ = ["atomic_write", "chown_to_folder_owner", "make_folders", "make_output_private"]
 
 
 def make_folders(path: str | os.PathLike[str]) -> list[str]:
@@ -72,6 +64,34 @@ def chown_to_folder_owner(descriptor: int, folder: str | os.PathLike[str]) -> No
         return  # the folder's owner may have planted a hard link to one of root's files, in order to obtain it
     with contextlib.suppress(OSError):  # a file system without owners
         os.fchown(descriptor, owner.st_uid, owner.st_gid)
+
+
+@contextlib.contextmanager
+def atomic_write(path: str | os.PathLike[str], *, is_public: bool = False, replaces: bool = True) -> Iterator[BinaryIO]:
+    """Yields a new file, which gets the name `path` only once the block has succeeded and the data is durable.
+
+    Args:
+        path: its folder must exist.
+        is_public: whether other users may read the file.
+        replaces: if false, an existing file is kept, and FileExistsError is raised.
+
+    """
+    temporary = f"{os.fspath(path)}.{urandom(4).hex()}.new"
+    try:
+        with open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:  # noqa: UP020
+            chown_to_folder_owner(file.fileno(), os.path.dirname(temporary))
+            if IS_POSIX and is_public:
+                os.fchmod(file.fileno(), 0o644)
+            yield file
+            file.flush()
+            sync_fully(file.fileno())
+        if replaces:
+            os.replace(temporary, path)
+        else:
+            os.link(temporary, path)
+    finally:
+        with contextlib.suppress(OSError):  # it may not exist, and this must not hide the reason for that
+            os.unlink(temporary)
 
 
 def make_output_private() -> None:

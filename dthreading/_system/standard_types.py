@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The standard library's classes as base classes for type checkers only, so that ours are accepted in their place.
+"""The base classes that make ours pass for those of the standard library, in `isinstance` and for type checkers.
 
-At run time they are `object` and `Generic`: we share no implementation with them, and some cannot be subclassed.
+We share no implementation with them. `Lock` and `RLock` cannot be subclassed, and the layout of `SimpleQueue` excludes
+ours, so those three are bases only for type checkers.
 """
 
-from typing import TYPE_CHECKING, Generic
+import queue
+import threading
+from types import ModuleType
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 __all__ = [
     "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "RLock",
@@ -15,5 +19,27 @@ if TYPE_CHECKING:
     from queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
     from threading import Barrier, BoundedSemaphore, Condition, Event, Lock, RLock, Semaphore
 else:
-    Barrier = BoundedSemaphore = Condition = Event = Lock = RLock = Semaphore = object
-    LifoQueue = PriorityQueue = Queue = SimpleQueue = Generic
+    T = TypeVar("T")
+
+    def _standard(module: ModuleType, name: str) -> type:
+        """The module's class, or an empty one in place of a replacement such as gevent's, which is written in C."""
+        cls = getattr(module, name)
+        if isinstance(cls, type) and cls.__module__ == module.__name__:
+            return cls
+        return type(name, (), {})
+
+    Barrier = _standard(threading, "Barrier")
+    BoundedSemaphore = _standard(threading, "BoundedSemaphore")
+    Condition = _standard(threading, "Condition")
+    Event = _standard(threading, "Event")
+    Semaphore = _standard(threading, "Semaphore")
+    Lock = RLock = object
+    SimpleQueue = Generic
+
+    class Queue(_standard(queue, "Queue"), Generic[T]):
+        # With the standard class's method, `Queue[int](name=...)` would be in another project than its stored items.
+        __class_getitem__ = vars(Generic)["__class_getitem__"]
+
+    class LifoQueue(Queue[T], _standard(queue, "LifoQueue")): ...
+
+    class PriorityQueue(Queue[T], _standard(queue, "PriorityQueue")): ...

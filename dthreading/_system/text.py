@@ -3,42 +3,25 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import socket
-from typing import Final
+from encodings import utf_8_sig
 
 __all__ = ["absolute", "family_of", "is_numeric", "rows_of", "suggested_unix_address", "text_of"]
 
-UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
-SNIFFED_BYTES: Final = 64
-"""How many bytes are checked for UTF-16 without a mark. Our files are ASCII, so every other byte would be zero."""
-
-
-def text_of(data: bytes, errors: str = "strict") -> str:
-    """Decodes a file's UTF-8 data, and drops a byte-order mark. `errors` is as for `bytes.decode`.
+def text_of(data: bytes) -> str:
+    """Decodes a file's UTF-8 data, and drops a byte-order mark.
 
     Raises:
         ValueError: the data is not UTF-8. The caller puts the file's name before the message.
 
     """
-    if _is_utf16(data):
-        raise ValueError("is saved in UTF-16: save it as UTF-8")
-    data = data.removeprefix(codecs.BOM_UTF8)
     try:
-        return data.decode(errors=errors)  # the codec "utf-8-sig" would need an import
+        return utf_8_sig.decode(data)[0]  # a lookup by name fails while the interpreter shuts down
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
+        line = error.object.count(b"\n", 0, error.start) + 1
         raise ValueError(f"is not saved in UTF-8 (line {line}): save it as that") from None
-
-
-def _is_utf16(data: bytes) -> bool:
-    if data.startswith(UTF16_MARKS):
-        return True
-    even = data[0:SNIFFED_BYTES:2]
-    odd = data[1:SNIFFED_BYTES:2]
-    return len(odd) > 1 and any(even) != any(odd)  # exactly one of the two is all zeros
 
 
 def rows_of(path: str) -> list[list[str]]:

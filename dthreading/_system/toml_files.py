@@ -7,8 +7,8 @@
 from __future__ import annotations
 
 import os
-import re
 import stat
+import sys
 from collections.abc import Collection
 from io import open
 from typing import Any, Final
@@ -16,10 +16,9 @@ from typing import Any, Final
 from dthreading._system.file_errors import why_inaccessible
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_POSIX
-from dthreading._system.spellings import is_secret
 from dthreading._system.text import absolute, text_of
 
-__all__ = ["folder_of", "no_break_space_hint", "read_settings", "warn_once"]
+__all__ = ["folder_of", "parse_toml", "read_settings", "warn_once"]
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """More than any file of settings needs. A log or a device that is named by mistake is refused at once."""
@@ -35,7 +34,7 @@ def read_settings(path: str, keys: Collection[str]) -> dict[str, Any]:
 
     """
     values = {}
-    for spelling, value in _load(path, keys).items():
+    for spelling, value in _load(path).items():
         key = _key_of(spelling)
         if key not in keys:
             if isinstance(value, dict):
@@ -53,11 +52,8 @@ def _key_of(spelling: str) -> str:
     return spelling.lower().replace("_", "-")
 
 
-def _load(path: str, keys: Collection[str]) -> dict[str, object]:
+def _load(path: str) -> dict[str, object]:
     """Parses the file, and warns if other users may change it."""
-    with loading():
-        import tomllib  # noqa: PLC0415 - takes milliseconds, and most programs have no such file
-
     try:
         with open(path, "rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -68,36 +64,20 @@ def _load(path: str, keys: Collection[str]) -> dict[str, object]:
         warn_once(f"other users may change the settings in {path}: {hint}")
     if len(data) > FILE_BYTES_MAX:
         raise ValueError(f"{path} is too large for a file of settings")
+    return parse_toml(data, path)
+
+
+def parse_toml(data: bytes, path: str) -> dict[str, object]:
+    """Parses the contents of a TOML file. Raises ValueError, whose message names `path`, if they are invalid."""
+    with loading():
+        import tomllib  # noqa: PLC0415 - takes milliseconds, and most programs have no such file
+
     try:
         return tomllib.loads(text_of(data))
     except tomllib.TOMLDecodeError as error:
-        raise ValueError(f"{path} is not a TOML file: {error}; {_syntax_hint(text_of(data), error, keys)}") from None
+        raise ValueError(f"{path} is not a TOML file: {error}") from None
     except ValueError as error:  # from `text_of`
         raise ValueError(f"{path} {error}") from None
-
-
-def no_break_space_hint(text: str, error: ValueError) -> str:
-    """What to do if the line of a syntax error has a no-break space, which looks like any other; else ""."""
-    if "\N{NO-BREAK SPACE}" in _line_of(text, error):
-        return "that line has a no-break space, as copied text may: type it again"
-    return ""
-
-
-def _syntax_hint(text: str, error: ValueError, keys: Collection[str]) -> str:
-    """Shows the line of the error as it must be written, if it only lacks quotes, and cannot contain a secret."""
-    if hint := no_break_space_hint(text, error):
-        return hint
-    if setting := re.fullmatch(r"\s*([\w-]+)\s*=\s*([\w/~.][\w/~.:,\[\] -]*)(\s#.*)?\s*", _line_of(text, error)):
-        key, value = setting[1], setting[2].strip()
-        if _key_of(key) in keys and not is_secret(value) and "overwrite" not in str(error):
-            return f'write {key} = "{value}"'
-    return 'its lines look like key = "value"'
-
-
-def _line_of(text: str, error: ValueError) -> str:
-    """The line of a syntax error; "" if the error names none."""
-    place = re.search(r"at line (\d+)", str(error))  # the error has `lineno` only from Python 3.14 on
-    return text.split("\n")[int(place[1]) - 1] if place else ""
 
 
 def _permission_hint(path: str, file: os.stat_result) -> str:
@@ -129,10 +109,13 @@ def warn_once(text: str) -> None:
     if text in _warned:
         return
     _warned.add(text)  # first, since a log handler may use a lock, and so read the settings
-    with loading():
-        import logging  # noqa: PLC0415 - needed only for a warning
-
-    logging.getLogger("dthreading").warning("%s", text)
+    try:
+        with loading():
+            import logging  # noqa: PLC0415 - needed only for a warning
+    except ImportError:  # a program that has given up root may be unable to read the standard library
+        print(text, file=sys.stderr)  # noqa: T201
+    else:
+        logging.getLogger("dthreading").warning("%s", text)
 
 
 def folder_of(path: str) -> str:

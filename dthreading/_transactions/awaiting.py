@@ -25,6 +25,7 @@ async def run(commit: TransactionCommit) -> None:
                 commit.outcome.has_happened = False
                 raise
             except Exception as error:
-                commit.on_error(error)
+                if commit.on_error(error):
+                    continue
                 raise
             commit.on_answer(answer)

@@ -4,20 +4,26 @@
 from __future__ import annotations
 
 from queue import Full
+from typing import Final
 
+from dthreading._client.containers.indexed import Indexed
 from dthreading._client.containers.nested_values import nested
 from dthreading._client.proxies import joint_calls
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.holding.direct_changes import DirectChanges
 from dthreading._client.queues.items import Timer
 from dthreading._client.queues.tasks import Block
-from dthreading._client.session.calls import CALL, CALL_GUARDED, NO_SESSION, Answer, Request
+from dthreading._client.session.calls import CALL, CALL_GUARDED, NO_SESSION, READ, Answer, Request
 from dthreading._transactions import mistakes
 from dthreading._transactions.step_list import StepList
 from dthreading.errors import Conflict, DThreadingError, InternalError, OutcomeUnknown, ProtocolError, ShutDown
 from dthreading.wire.kinds import transactions as wire
+from dthreading.wire.refusal_texts import INVALID_STEPS
 
 __all__ = ["CommitOutcome", "TransactionCommit"]
+
+_WAITS_FOR_ROOM: Final = CALL_GUARDED._replace(needs_answer=False)
+"""As for a put, a timeout raises Full in an outage too: either way nothing has happened."""
 
 
 class CommitOutcome:
@@ -52,10 +58,15 @@ class TransactionCommit:
         """The object that the next call goes to, and the only one at which it can wait."""
         self._passed: set[int] = set()
         """The indexes of the objects that have had room."""
+        self._probe: Request | None = None
+        """The next call, if it only asks whether the group knows labels."""
+        self._has_probed = False
         joint_calls.announce(wire.TRANSACT, [participant.target for participant in steps.participants])
 
     def next_call(self, caller: int) -> tuple[Request, float | None]:
         """Returns the next request and its timeout. `caller` is the token of the thread or task."""
+        if self._probe is not None:
+            return self._probe, None
         participants = self._steps.participants
         packed = self._steps.pack()
         for participant in participants:
@@ -64,20 +75,34 @@ class TransactionCommit:
         passed = wire.pack_numbers(sorted(self._passed))
         arguments = (packed, passed, waits, caller)  # the session adds the handles
         targets = tuple([participant.target for participant in participants])
-        policy = CALL_GUARDED if waits else CALL
+        policy = _WAITS_FOR_ROOM if waits else CALL
         request = fencing.prepare(Request(self._called.target, wire.TRANSACT, arguments, policy, targets))
         self.outcome.has_happened = None
         return request, self._timer.next_timeout() if waits else None
 
-    def on_error(self, error: Exception) -> None:
-        """Notes the error of a call. Any but a refusal may come from a signal handler, and says nothing of the call."""
+    def on_error(self, error: Exception) -> bool:
+        """Notes the error of a call, and returns whether to go on all the same.
+
+        Any error but a refusal may come from a signal handler, and says nothing of the call.
+        """
         if isinstance(error, OutcomeUnknown | InternalError | ProtocolError):
-            return
+            return False
         if isinstance(error, DThreadingError | ShutDown | TypeError):
             self.outcome.has_happened = False
+        queue = self._steps.with_labels
+        if queue is None or self._has_probed or type(error) is not ValueError or str(error) != INVALID_STEPS:
+            return False
+        # The group's version may lack labels. A call that needs them upgrades the embedded group, or names the cure.
+        self.outcome.has_happened = False
+        self._has_probed = True
+        self._probe = Request(queue, "item_state", (b"",), READ)
+        return True
 
     def on_answer(self, answer: Answer) -> None:
         """Notes the success, raises Conflict or Full, or prepares for the next call."""
+        if self._probe is not None:
+            self._probe = None
+            return
         self.outcome.has_happened = answer.value is True
         match answer.value:
             case True:
@@ -111,4 +136,6 @@ class TransactionCommit:
         for participant in self._steps.participants:
             participant.target.known = True
             nested.release(participant.proxy, participant.written)
+            if isinstance(participant.proxy, Indexed):  # the only step on a List is `append`
+                participant.proxy._proxy_note_addition()  # noqa: SLF001 - internal to this package
         mistakes.check_edits(self._steps, self._direct)

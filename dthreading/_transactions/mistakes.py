@@ -14,7 +14,7 @@ from dthreading._client.process import notices
 from dthreading._client.proxies.holding.direct_changes import DirectChanges
 from dthreading._transactions.step_list import StepList
 
-__all__ = ["check_edits", "check_has_steps"]
+__all__ = ["check_edits"]
 
 OWN_CONFLICTS_BEFORE_WARNING: Final = 3
 """An edit such as `setdefault` changes the value only once, so a later attempt succeeds."""
@@ -26,15 +26,6 @@ _EDITED: Final = (
     "a transaction's block has edited a dict, list or set inside a value that it expects. That is written at once, on"
     " every attempt: read the value with copy.deepcopy()"
 )
-
-
-def check_has_steps(steps: StepList, direct: DirectChanges) -> None:
-    """Warns of a block that only makes direct changes, as under Django's `atomic()`."""
-    if direct.has_changes and not steps.has_own_steps:
-        notices.report(
-            "a transaction has no steps, and its block has changed a container or queue directly, which happens at once"
-            " and is never undone. Write `with Transaction() as t:`, and use t.set(), t.increment() or t.put()"
-        )
 
 
 def check_edits(steps: StepList, direct: DirectChanges, conflicting: bytes | None = None) -> None:

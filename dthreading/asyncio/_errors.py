@@ -3,11 +3,10 @@
 
 import asyncio
 import contextlib
-import queue
-import threading
 from collections.abc import Iterator
 from typing import Final
 
+from dthreading._system import unpatched
 from dthreading.errors import ShutDown
 
 __all__ = ["SHUT_DOWN", "MovedWhileWaiting", "as_asyncio"]
@@ -25,11 +24,11 @@ def as_asyncio() -> Iterator[None]:
     """Replaces an exception of `threading` or `queue` by that of asyncio."""
     try:
         yield
-    except queue.Empty as error:
+    except unpatched.Empty as error:
         raise asyncio.QueueEmpty(*error.args) from None
-    except queue.Full as error:
+    except unpatched.Full as error:
         raise asyncio.QueueFull(*error.args) from None
     except ShutDown as error:
         raise SHUT_DOWN(*error.args) from None
-    except threading.BrokenBarrierError as error:
+    except unpatched.BrokenBarrierError as error:
         raise asyncio.BrokenBarrierError(*error.args) from None

@@ -63,7 +63,7 @@ class _AsyncSeveralQueues(SeveralQueues):
         return self.queue
 
     async def _resolve(self, proxy: Any, timer: Timer) -> None:
-        await resolve_in_task(proxy, timer, Empty)
+        await resolve_in_task(proxy, timer)
 
     async def _send(self, request: Request, seconds: float | None) -> Answer:
         request = fencing.prepare(request)

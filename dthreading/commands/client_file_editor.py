@@ -6,14 +6,12 @@ from __future__ import annotations
 import contextlib
 import io
 import json
-import os
-import tempfile
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 from dthreading._client.settings import client_file
-from dthreading._system.private_files import chown_to_folder_owner, make_folders
+from dthreading._system.private_files import atomic_write, make_folders
 from dthreading._system.text import text_of
 from dthreading.commands.failures import CommandRefused
 
@@ -103,14 +101,5 @@ def _write(path: Path, text: str, *, is_system: bool) -> None:
     for folder in make_folders(path.parent):
         if is_system:
             Path(folder).chmod(0o755)
-    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(text.encode())
-            file.flush()
-            chown_to_folder_owner(descriptor, path.parent)
-            os.fsync(descriptor)
-        Path(temporary).chmod(0o644)  # it holds no secret
-        Path(temporary).replace(path)
-    finally:
-        Path(temporary).unlink(missing_ok=True)
+    with atomic_write(path, is_public=True) as file:  # it holds no secret
+        file.write(text.encode())

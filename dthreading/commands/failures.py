@@ -8,7 +8,16 @@ from typing import Final
 
 from dthreading._system.control_characters import escape_controls
 
-__all__ = ["FAILED", "INTERRUPTED", "REFUSED", "SIGNAL_STATUS_BASE", "CannotWrite", "CommandFailed", "CommandRefused"]
+__all__ = [
+    "FAILED",
+    "INTERRUPTED",
+    "REFUSED",
+    "SIGNAL_STATUS_BASE",
+    "CannotWrite",
+    "CommandFailed",
+    "CommandRefused",
+    "SupervisionFailed",
+]
 
 # Exit codes.
 FAILED: Final = 1
@@ -31,6 +40,13 @@ class CannotWrite(CommandFailed):
 
     def __init__(self, path: str | os.PathLike[str], error: OSError) -> None:
         super().__init__(f"{path} cannot be written: {error.strerror or error}")
+
+
+class SupervisionFailed(CommandFailed):
+    """`dthreading lock` has met an error while the user's command was running. It has an exit code of its own."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(f"the command can no longer be supervised: {error!r}")
 
 
 class CommandRefused(ValueError):

@@ -22,7 +22,7 @@ class Fork:
         """None once the process has been reaped, since its pid may then be reused."""
         if self._pid == 0:  # in the child
             try:
-                _rename(name, arguments)
+                rename(name, arguments)
                 work()
             finally:
                 os._exit(0)
@@ -30,6 +30,13 @@ class Fork:
     def note_reaped(self, pids: list[int]) -> None:
         """Takes note of children that were reaped elsewhere, which may include this one."""
         if self._pid in pids:
+            self._pid = None
+
+    def wait(self) -> None:
+        """Waits until the process exits."""
+        if self._pid is not None:
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(self._pid, 0)
             self._pid = None
 
     def kill(self) -> None:
@@ -42,10 +49,11 @@ class Fork:
                 os.waitpid(pid, 0)
 
 
-def _rename(name: bytes, arguments: Sequence[str]) -> None:
+def rename(name: bytes, arguments: Sequence[str]) -> None:
     """Takes a new name and command line, so that a `pkill` of the parent spares this process."""
     with contextlib.suppress(OSError, ValueError):  # only Linux has these files and fields
         Path("/proc/self/comm").write_bytes(name)
         start, end = map(int, Path("/proc/self/stat").read_bytes().split()[47:49])  # the command line's addresses
         line = b"\0".join([name, *map(os.fsencode, arguments)])
-        os.pwrite(os.open("/proc/self/mem", os.O_WRONLY), line.ljust(end - start, b"\0")[: end - start], start)
+        with Path("/proc/self/mem").open("r+b", buffering=0) as memory:
+            os.pwrite(memory.fileno(), line.ljust(end - start, b"\0")[: end - start], start)

@@ -13,17 +13,18 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dthreading._client.calls import runtime
+from dthreading._client.discovery import intended_group
 from dthreading._client.discovery.advised_commands import advised, given_credentials
 from dthreading._client.settings import client_file, config, projects
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.spellings import seconds_of
 from dthreading._system.standard_output import stop_waiting_for_stderr
-from dthreading.commands.failures import INTERRUPTED, REFUSED
+from dthreading.commands.failures import INTERRUPTED, REFUSED, SupervisionFailed
 from dthreading.commands.held_lock import acquire
 from dthreading.commands.printing import print_error
 from dthreading.commands.queries import configure_client
 from dthreading.commands.subcommands import Subcommands
-from dthreading.errors import DThreadingError, ObjectMismatch
+from dthreading.errors import AmbiguousName, DThreadingError, ObjectMismatch
 from dthreading.wire.admin.listing import LOCK_LABEL
 
 __all__ = ["add_parser"]
@@ -112,26 +113,35 @@ def _run(arguments: argparse.Namespace) -> int:
 
     # The command gets neither the variables that `_configure` sets, nor the fence of an outer `dthreading lock`.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
-    _configure(arguments)
+    namespace = _configure(arguments)
     sys.argv[0] = _label(arguments.command)  # the client labels its session with this
-    with supervisor:
-        stop_waiting_for_stderr()
-        status = _run_under_lock(supervisor, arguments, environment)
+    try:
+        with supervisor:
+            stop_waiting_for_stderr()
+            status = _run_under_lock(supervisor, arguments, namespace, environment)
+    except SupervisionFailed as error:  # the lock ends with this process
+        print_error(f"dthreading: {error}")
+        return LOST
+    except (RuntimeError, OSError) as error:  # the system has no room for another thread or process
+        print_error(f"dthreading: the command was not run: {error}")
+        return CANNOT_RUN
     ended_by_ctrl_c = IS_POSIX and status == INTERRUPTED and supervisor.was_interrupted
     if ended_by_ctrl_c:
         _exit_by_sigint()
     return status
 
 
-def _run_under_lock(supervisor: _Runner, arguments: argparse.Namespace, environment: dict[str, str]) -> int:
+def _run_under_lock(
+    supervisor: _Runner, arguments: argparse.Namespace, namespace: str, environment: dict[str, str]
+) -> int:
     """Acquires the lock, runs the command, and releases the lock. Returns the exit code."""
     try:
         hold = acquire(arguments.name, arguments.shared, arguments.wait)
     except DThreadingError as error:
         print_error(f"dthreading: {error}")
-        return REFUSED if isinstance(error, ObjectMismatch) else UNAVAILABLE
+        return REFUSED if isinstance(error, ObjectMismatch | AmbiguousName) else UNAVAILABLE
     if hold is None:
-        why = advised("why", arguments.name, namespace=config.current().namespace, options=given_credentials())
+        why = advised("why", arguments.name, namespace=namespace, options=given_credentials())
         print_error(f"dthreading: {arguments.name!r} is taken; `{why}` says by whom")
         return TAKEN
     if hold.fence is not None:
@@ -161,8 +171,8 @@ def _exit_by_sigint() -> None:
     signal.raise_signal(signal.SIGINT)
 
 
-def _configure(arguments: argparse.Namespace) -> None:
-    """Chooses the group and the namespace. Warns if nothing is configured, as in a crontab that lacks the servers."""
+def _configure(arguments: argparse.Namespace) -> str:
+    """Chooses the group, and returns the namespace. Warns if nothing is configured, as in a crontab without servers."""
     if arguments.local:
         if arguments.servers is not None:
             raise ValueError("--local uses the embedded group, so it cannot be used with --servers")
@@ -171,13 +181,14 @@ def _configure(arguments: argparse.Namespace) -> None:
         config.configure(embedded=True)
     config.configure(namespace=arguments.namespace)
     settings = configure_client(arguments)
-    if settings.by_project:
-        config.configure(namespace=projects.of_typed(), embedded=True)  # so the client adds no warning of its own
-        if not arguments.local:
-            print_error(
-                f"dthreading: no servers are configured, so the lock {arguments.name!r} holds on this host only: run"
-                " `dthreading use SERVERS` to share it, or give --local"
-            )
+    project = projects.of_typed()  # with servers too, since their use is recorded for the project
+    intended_group.check(settings)
+    if settings.by_project and not arguments.local:
+        print_error(
+            f"dthreading: no servers are configured, so the lock {arguments.name!r} holds on this host only: run"
+            " `dthreading use SERVERS` to share it, or give --local"
+        )
+    return project if settings.by_project else settings.namespace
 
 
 def _label(command: list[str]) -> str:

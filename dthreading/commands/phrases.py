@@ -6,6 +6,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from dthreading._system.time_text import format_duration
 from dthreading.commands.printing import escaped
 from dthreading.wire.admin.answers import ObjectName, ShownAge, ShownObject, ShownParty
 
@@ -20,9 +21,6 @@ __all__ = [
     "place_of",
     "who",
 ]
-
-_UNITS: Final = ((86400, "days"), (3600, "h"), (60, "min"))
-"""(seconds, name) of each unit. A duration is given in the largest unit of which it has at least two."""
 
 _NEVER_S: Final = 2**34
 """This time (in the year 2514) or a later one stands for "never", and may be beyond what the system can format."""
@@ -60,10 +58,7 @@ def duration_of(party: ShownAge) -> str:
     if seconds is None:
         return ""
     prefix = "for at least" if party.get("or_longer") else "for"
-    for size, unit in _UNITS:
-        if seconds >= 2 * size:
-            return f"{prefix} {int(seconds / size)} {unit}"
-    return f"{prefix} {int(seconds)} s"
+    return f"{prefix} {format_duration(seconds)}"
 
 
 def duration_cell(party: ShownAge) -> str:
@@ -77,6 +72,8 @@ def who(party: ShownParty) -> str:
     text = f"{label} (session {party['session']})"
     if operation := party.get("operation"):
         text += f" in {operation}"
+    if jobs := party.get("jobs"):
+        text += f" with {jobs}"
     if duration := duration_of(party):
         text += f", {duration}"
     return text

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from dthreading._client.discovery.client_credentials import read_key
-from dthreading._client.settings import client_file, config
+from dthreading._client.settings import client_file, config, used_servers
 from dthreading._system.spellings import expanded
 from dthreading.commands.client_file_editor import format_entry, remove_keys, set_keys
 from dthreading.commands.failures import CommandRefused
@@ -37,7 +37,7 @@ def add_parser(commands: Subcommands) -> None:
     action = parser.add_mutually_exclusive_group(required=True)
     action.add_argument("servers", nargs="?", metavar="SERVERS", help="HOST:PORT,..., unix:/PATH or a DNS name")
     action.add_argument(
-        "--undo", action="store_true", help="remove the servers, namespace and credentials from the file"
+        "--undo", action="store_true", help="remove the group from the file, and forget which servers were used"
     )
     parser.add_argument("--system", action="store_true", help=f"for all users: write {client_file.SYSTEM_FILE}")
     parser.add_argument("--namespace", metavar="TEXT", help="the scope in which names are shared")
@@ -94,6 +94,8 @@ def _undo(path: Path, *, is_system: bool) -> None:
         say(f"Removed the group from {path}.")
     else:
         say(f"{path} names no group.")
+    if used_servers.forget_all():
+        say("Forgot which servers this user's projects have used.")
     say("`dthreading config` shows which group programs use now.")
 
 

@@ -60,9 +60,9 @@ class Watchdog(Fork):
         os.write(self._write_end, b"%d\n" % pid)
 
     def close(self) -> None:
-        """Kills the watchdog, and closes its pipe."""
-        self.kill()
+        """Closes the pipe. Unless the watchdog was killed, waits until it has stopped the watched processes."""
         os.close(self._write_end)
+        self.wait()
         os.close(self._read_end)
 
 

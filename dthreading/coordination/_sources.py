@@ -119,4 +119,6 @@ class _Binder(NamedTuple):
         if method.policy is not READ:
             name = f"{type(self.owner).__name__}.{method.name}()"
             raise TypeError(f"follow() takes only a method that has @reads and no guard, unlike {name}")
-        return _MethodSource(self.owner, method, self.owner._shared_arguments(method, values))
+        arguments = self.owner._shared_arguments(method, values)
+        self.owner._shared_known.check_call(method.operation, arguments)
+        return _MethodSource(self.owner, method, arguments)

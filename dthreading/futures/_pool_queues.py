@@ -7,11 +7,10 @@ lost. Whichever submitter finds a batch there reports the loss to the batch's ad
 
 An executor's own workers have its command line and globals, so they *refuse* the batches of another executor that has
 own workers. From then on that one uses a *private queue* of batches, on which its own workers wait too. For each batch
-it puts an *invitation*, that queue's pickle, into `futures-help.NAME`, which only `dthreading worker` reads. It does
-not begin there, since the workers of release 0.5.0 know only the common queue.
+it puts an *invitation*, that queue's pickle, into `futures-help.NAME`, which only `dthreading worker` reads.
 
-Items are plain tuples, so that they name no module that another release might lack. Release 0.5.0 drops an item with a
-further field, but ignores what follows the address's pickle. So newer fields are a line of JSON in that place.
+Items are stored, so they are plain tuples of five fields, which name no module. Optional fields are a line of JSON
+after the address's pickle.
 """
 
 from __future__ import annotations

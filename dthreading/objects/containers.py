@@ -182,6 +182,12 @@ class _Loop:
 
     writes = 0
     """The number of that thread's calls that may have added elements."""
+    additions = 0
+    """How many of those were calls of `_ADDING`."""
+
+
+_ADDING: Final = frozenset({"append", "extend", "insert", "__iadd__"})
+"""The methods that are meant to add elements. After any other, a longer list may be the work of another process."""
 
 
 _loops: Final = weakref.WeakValueDictionary[tuple[object, ...], _Loop]()
@@ -195,6 +201,7 @@ def _noting_write(handler: ResultHandler) -> ResultHandler:
     def handle_write(proxy: Shared, method: Method, values: list[Any], result: Any) -> object:
         if (loop := _loops.get(_loop_key(proxy))) is not None:
             loop.writes += 1
+            loop.additions += method.name in _ADDING
         return handler(proxy, method, values, result)
 
     return handle_write
@@ -204,18 +211,23 @@ def _loop_over_list(proxy: Shared, method: Method, values: list[Any], result: An
     elements = _collection(proxy, method, values, result)
     if type(elements) is not type(iter(())):  # the class has an iterator of its own
         return elements
-    return _warning_of_additions(proxy, elements)
+    return _checking_additions(proxy, elements)
 
 
-def _warning_of_additions(proxy: Any, elements: Iterator[object]) -> Iterator[object]:
-    """Yields the elements, and then warns if the loop's body has added more, which a plain loop would have reached."""
+def _checking_additions(proxy: Any, elements: Iterator[object]) -> Iterator[object]:
+    """Yields the elements, and then checks if the loop's body has added more, which a plain loop would reach."""
     loop = _loops.setdefault(_loop_key(proxy), _Loop())
-    writes_before = loop.writes
+    writes_before, additions_before = loop.writes, loop.additions
     count = 0
     for element in elements:
         count += 1
         yield element
     if loop.writes != writes_before and len(proxy) > count:
+        if loop.additions != additions_before:
+            raise RuntimeError(
+                f"a loop over {type(proxy).__name__} cannot reach the elements that were added during it. Loop over a"
+                " copy() to leave them out, or by index to reach them"
+            )
         copies.warn(
             f"a loop over {type(proxy).__name__} has ended without the elements that were added during it. Loop by"
             " index to reach them, or over a copy() to leave them out"

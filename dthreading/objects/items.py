@@ -34,7 +34,7 @@ def wrapped(item: object, codec: DataCodec) -> object:
     """
     with contextlib.suppress(NotPlain):
         # Plain data that contains the mark is wrapped too, or `unwrapped` would mistake it for a wrapped item.
-        if MARK not in _within_limit(codec.dumps(item, portable=True)):
+        if MARK not in _within_limit(codec.dumps(item)):
             return item
     return MARK + _within_limit(encode_item(item))
 

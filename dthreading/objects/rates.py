@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks the arguments of a `RateLimiter` in the caller, so that the checks also hold with older groups."""
+"""Checks the arguments of a `RateLimiter` in the caller, since the group makes the object only at its first call."""
 
 from __future__ import annotations
 
@@ -23,17 +23,15 @@ def takes_rate(cls: type) -> bool:
 
 
 def check_rate(calls: Any, seconds: Any = 1) -> None:
-    """Raises for arguments with which callers would wait for ever, and logs a rate that admits all or none."""
+    """Raises for arguments that are no rate, and logs a period of 0, which turns the limit off."""
     period: Any = in_seconds(seconds)
     if not isinstance(calls, Real | Decimal):
         raise TypeError(f"calls must be a number, not {type(calls).__name__}")
     if not isinstance(period, Real):
         raise TypeError(f"seconds must be an int, a float or a timedelta, not {type(seconds).__name__}")
-    if math.isnan(calls):
+    if math.isnan(calls) or calls < 0:
         raise ValueError(f"calls must be at least 0, not {calls!r}")
-    if math.isnan(period):
+    if math.isnan(period) or period < 0:
         raise ValueError(f"seconds must be positive, not {seconds!r}")
-    if calls < 0:
-        logger.warning("a RateLimiter with a limit of %s admits no call until it is resized", calls)
-    if period <= 0:
+    if period == 0:
         logger.warning("a RateLimiter with a period of %s seconds limits nothing", period)

@@ -15,6 +15,7 @@ import threading
 import time
 from pathlib import Path
 
+from dthreading._system.private_files import atomic_write
 from dthreading.testing.pipes import wait_readable
 
 __all__ = ["set_delay"]
@@ -24,9 +25,8 @@ def set_delay(data_dir: Path, seconds: float) -> None:
     """Delays each sync of the replica in `data_dir` by `seconds` from now on. 0 removes the delay."""
     file = _delay_file(data_dir)
     if seconds:
-        temporary = file.with_suffix(".new")
-        temporary.write_text(str(seconds))
-        temporary.replace(file)  # atomically: the replica may be reading it
+        with atomic_write(file, is_public=True) as new:  # the replica may be reading it
+            new.write(str(seconds).encode())
     else:
         file.unlink(missing_ok=True)
 

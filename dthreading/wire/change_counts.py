@@ -4,8 +4,8 @@
 A client reuses the answer to a read for as long as the object's count stays the same. The file is an array of unsigned
 64-bit integers in the machine's byte order: the counts, and then a random token that identifies the file.
 
-The replica offers the file to a client with `QueryAnswer(OFFER, (path, token))`, which releases up to 0.4.0 ignore. The
-file is valid only while the client's connection is open, so a file that an earlier replica has left is never used.
+The replica offers the file to a client with `QueryAnswer(OFFER, (path, token))`. The file is valid only while the
+client's connection is open, so a file that an earlier replica has left is never used.
 """
 
 import zlib
@@ -38,8 +38,7 @@ REUSABLE_READS: Final = frozenset({"entry", "is_set", "rows", "size"})
 CHECK_S: Final = 0.001
 """How long a client relies on the counts after it has seen its connection open.
 
-The counts of a killed replica no longer change, so the next replica waits this long before it changes any object. A
-replica of an earlier release does not wait, but takes far longer to recover its log and accept a session.
+The counts of a killed replica no longer change, so the next replica waits this long before it changes any object.
 """
 
 

@@ -12,7 +12,7 @@ from typing import Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import FRAME_BYTES_MAX
 
-__all__ = ["FrameDecoder", "frame"]
+__all__ = ["FrameDecoder", "body_of", "frame"]
 
 _LENGTH: Final = struct.Struct(">I")
 _LENGTH_BYTES: Final = _LENGTH.size
@@ -23,6 +23,11 @@ def frame(body: bytes) -> bytes:
     size = len(body)
     assert 0 < size <= FRAME_BYTES_MAX, f"a frame of {size} bytes: the sender checks FRAME_BYTES_MAX first"
     return _LENGTH.pack(size) + body
+
+
+def body_of(framed: bytes) -> bytes:
+    """The inverse of `frame`."""
+    return framed[_LENGTH_BYTES:]
 
 
 class FrameDecoder:

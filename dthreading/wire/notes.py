@@ -1,11 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a client tells the group about its process, for the lifetimes of unnamed and private objects.
 
-A note travels as an `Attach` with the handle 0, which groups below machine version 5 ignore. That `Attach` has the
-namespace, name and lifetime of the object that the note concerns. Its `create` says whether the lifetime of data
-depends on the note, in which case an embedded group of release 0.4.0 upgrades to version 5.
-
-A note may arrive late, or twice.
+A note travels as an `Attach` with the handle 0, and with the namespace, name and lifetime of the object that it
+concerns. It may arrive late, or twice.
 """
 
 from typing import Final, NamedTuple
@@ -13,9 +10,20 @@ from typing import Final, NamedTuple
 from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Attach, Lifetime
 
-__all__ = ["WITHOUT_DATA", "Note", "is_test_run", "needs_note", "note_in"]
+__all__ = [
+    "WITHOUT_DATA",
+    "Note",
+    "exit_note",
+    "is_exit_note",
+    "is_leaving_note",
+    "is_test_run",
+    "leaving_note",
+    "needs_note",
+    "note_in",
+]
 
 _NOTE_HANDLE: Final = 0
+_EXIT: Final = ("exit",)
 
 WITHOUT_DATA: Final = frozenset({"Lock", "RLock", "ReadWriteLock", "Condition"})
 """The kinds whose only state is holds and waits.
@@ -42,13 +50,8 @@ class Note(NamedTuple):
     has_raised: bool = False
     """Whether the process has raised ObjectGone for the object."""
 
-    def about(
-        self, session: int, namespace: str, name: str = "", lifetime: int = Lifetime.PRIVATE, *, has_data: bool = False
-    ) -> Attach:
-        """Returns the `Attach` that carries this note for the object `name`.
-
-        `has_data` says that the lifetime of data depends on the note.
-        """
+    def about(self, session: int, namespace: str, name: str = "", lifetime: int = Lifetime.PRIVATE) -> Attach:
+        """Returns the `Attach` that carries this note for the object `name`."""
         return Attach(
             session=session,
             handle=_NOTE_HANDLE,
@@ -57,12 +60,42 @@ class Note(NamedTuple):
             kind="",
             arguments=tuple(self),
             lifetime=int(lifetime),
-            create=has_data,
+            create=False,
         )
 
 
 _FIELD_TYPES: Final = tuple(Note.__annotations__.values())
 """The classes of a note's fields. This module must not postpone its annotations, which would make them strings."""
+
+
+def exit_note(session: int) -> Attach:
+    """The note that precedes the `Close` of a process that has exited normally.
+
+    A `Close` alone does not show that, since a client also closes a session whose lease has run out.
+    """
+    return Attach(session, _NOTE_HANDLE, "", "", "", _EXIT, int(Lifetime.PRIVATE), create=False)
+
+
+def is_exit_note(attach: Attach) -> bool:
+    """Whether the message is an `exit_note`."""
+    return attach.handle == _NOTE_HANDLE and attach.arguments == _EXIT
+
+
+_LEAVING: Final = "leave"
+"""Stands in the place of the kind in a `leaving_note`."""
+
+
+def leaving_note(session: int, namespace: str, name: str, last_handle: int) -> Attach:
+    """The note by which a session leaves the run of a temporary object. The previous release ignores it.
+
+    `last_handle` is the session's highest handle so far, by which the group recognizes a late copy.
+    """
+    return Attach(session, _NOTE_HANDLE, namespace, name, _LEAVING, (last_handle,), int(Lifetime.PRIVATE), create=False)
+
+
+def is_leaving_note(attach: Attach) -> bool:
+    """Whether the message is a `leaving_note`."""
+    return attach.handle == _NOTE_HANDLE and attach.kind == _LEAVING and [*map(type, attach.arguments)] == [int]
 
 
 def is_test_run(namespace: str) -> bool:

@@ -3,7 +3,7 @@
 
 Pickle calls the class with `args`, which fails if `__init__` takes something else, and it drops the cause. So an
 exception is copied like any other object: made without `__init__`, and then given its state. The pickle names only the
-standard library, so released clients read it, unless the class has its own `__setstate__` or `__setattr__`.
+standard library, unless the class has its own `__setstate__` or `__setattr__`.
 
 Stored data names this module, so it cannot be renamed.
 """
@@ -31,8 +31,7 @@ _SKIPPED_FIELDS: Final = frozenset({"message", "exceptions", "obj"})
 """The fields that are not copied, unless they are a class's own slots and hold a scalar.
 
 An ExceptionGroup's `message` and `exceptions` are read-only. An AttributeError's `obj` may be unpicklable, and CPython
-leaves it out of pickles too. A class's own slot with one of these names may be unpicklable as well, and programs
-written for 0.4.0 send such exceptions.
+leaves it out of pickles too. A class's own slot with one of these names may be unpicklable as well.
 """
 
 _SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The phrases by which a client tells apart refusals that have the same error code.
 
-A replica builds its message from the constant, and a client looks for it there. None may ever change: clients meet
-replicas of other releases, and replies are part of the replicated state.
+A replica builds its message from the constant, and a client looks for it there. None may change while clients of
+the previous release look for them, or a group can serve below FREE_TEXTS_SINCE.
 """
 
 from typing import Final
@@ -11,10 +11,16 @@ __all__ = [
     "DELETED",
     "DELETED_DURING_WAIT",
     "FAILED_ITEMS_NAME",
+    "FILLED_BY_OTHERS",
+    "INVALID_STEPS",
     "MISSING_METHOD",
     "MISSING_PACKAGE",
+    "NOT_ATTACHED",
+    "NO_ROOM",
     "OTHER_LOCK",
+    "PERMANENT",
     "TAKEN_BY_SESSION",
+    "TEMPORARY",
     "UNKNOWN_CLASS",
     "VALUE_IN_USE",
 ]
@@ -43,6 +49,16 @@ OTHER_LOCK: Final = "is over"
 FAILED_ITEMS_NAME: Final = "cannot name both"
 """The name of a queue's failed items belongs to an object of another kind."""
 
+PERMANENT: Final = "is permanent and has data, so it cannot be opened as temporary"
+"""Follows the object's name."""
+
+TEMPORARY: Final = (
+    "is temporary, so what this call stores would be lost when its run ends. To store it all the same, open it with"
+    " temporary=True or a TemporaryName here too. For permanent data, use another name, or end all processes that use"
+    " this one first"
+)
+"""Follows the object's name. Both replicas and their class workers refuse such calls."""
+
 # --- ClassMismatch
 
 UNKNOWN_CLASS: Final = "does not know the class"
@@ -51,7 +67,25 @@ UNKNOWN_CLASS: Final = "does not know the class"
 MISSING_PACKAGE: Final = "needs the package"
 """The class worker cannot import a package that the class uses."""
 
+# --- LimitExceeded
+
+NO_ROOM: Final = ("queued_bytes_per_session_max", "queued_bytes_per_namespace_max", "total_bytes_max", "(ENTRIES_MAX)")
+"""The limits on what is stored. A message names the one that was reached."""
+
+FILLED_BY_OTHERS: Final = "Other objects take all of that"
+"""Removing the entries of the called Dict would make no room."""
+
+# --- ProtocolError
+
+NOT_ATTACHED: Final = "is not attached in this session"
+"""Ends the message for a handle that the group has not bound. The handle is the word before it."""
+
 # --- TypeError
 
 MISSING_METHOD: Final = "has no method"
-"""The class lacks the method, whose quoted name follows. An older worker takes a call's marks for part of that name."""
+"""The class lacks the method, whose quoted name follows. Clients of the previous release look for it."""
+
+# --- ValueError
+
+INVALID_STEPS: Final = "the transaction has invalid steps or handles"
+"""The whole text. A group whose version lacks ids and lanes gives it for a step that has one."""

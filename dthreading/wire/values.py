@@ -314,7 +314,7 @@ def _serialize(serializer: Serializer, item: object) -> bytes:
 def _encode_text(serializer: Serializer, text: str) -> bytes:
     """Encodes the text that `serializer.dumps` has returned, and checks that `loads` accepts the bytes.
 
-    Readers of every release pass bytes to `loads`, so a serializer that reads only text must be refused before the item
+    Readers pass bytes to `loads`, so a serializer that reads only text must be refused before the item
     is stored.
     """
     body = text.encode(errors="surrogatepass")

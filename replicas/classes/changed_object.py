@@ -1,16 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds two cases in which a call leaves its object in another state than plain Python would, for a caller who asks.
+"""Finds two cases in which a call would leave its object in another state than plain Python does.
 
 An exception undoes the changes of its method. A generator is run to its end, although its caller may stop earlier.
 """
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterator
-from itertools import islice
-from types import GeneratorType
 
+from replicas.classes.failures import CallRefused
 from replicas.classes.images import Image
+from replicas.classes.methods import GuardedMethod
 
 __all__ = ["ObjectWatch"]
 
@@ -18,32 +19,41 @@ __all__ = ["ObjectWatch"]
 class ObjectWatch:
     """Observes one run of a method on the object of `image`."""
 
+    has_undone_change = False
+    """Whether the method has changed the object, and then failed."""
+    _suspect: GuardedMethod | None = None
+    """The method, if its generator may have changed the object."""
+
     def __init__(self, image: Image) -> None:
         self._image = image
-        self.has_undone_change = False
-        """Whether the method has changed the object, and then failed."""
-        self._is_generator = False
-        self._root_at_first_item: bytes | None = None
 
-    def observed(self, result: object) -> object:
-        """Returns the method's result, or a generator with the same items."""
-        if type(result) is not GeneratorType:
+    def observed(self, method: GuardedMethod, result: object) -> object:
+        """Returns the method's result, or an iterator with the same items."""
+        # The iterator of a container has a length, and runs no code. One of the user's classes is sent as it is.
+        is_lazy = hasattr(result, "__next__") and not hasattr(result, "__length_hint__")
+        if not is_lazy or id(type(result)) in self._image.loaded.names:
             return result
-        self._is_generator = True
-        return self._items_of(result)
+        return self._items_of(method, result)  # type: ignore[arg-type]
 
-    def _items_of(self, generator: Iterator[object]) -> Iterator[object]:
-        yield from islice(generator, 1)
-        self._root_at_first_item = self._image.preview_root()
-        yield from generator
+    def _items_of(self, method: GuardedMethod, items: Iterator[object]) -> Iterator[object]:
+        """What an ordinary method has changed before it returned a generator is allowed, if that can be told apart."""
+        before = None if inspect.isgeneratorfunction(method.function) else self._image.preview()
+        try:
+            yield from items
+        finally:
+            if before is None or before != self._image.preview():
+                self._suspect = method
+
+    def check_generator(self) -> None:
+        """Call this after the method, and before the capture. Raises CallRefused if its generator has made a change."""
+        if self._suspect is not None and self._image.differs_from_capture():
+            raise CallRefused(
+                "type",
+                f"{self._image.loaded.cls.__name__}.{self._suspect.name}() is or returns a generator that changes the"
+                " object, so the call was undone: the group runs a generator to its end, and a loop that stops early"
+                " would lose the other items. Return a list instead",
+            )
 
     def note_failure(self) -> None:
         """Call this before a failed method is rolled back."""
         self.has_undone_change = self._image.differs_from_capture()
-
-    def may_have_changed_after_first_item(self) -> bool:
-        """Call this once a change has been captured. A change before the first item happens in any plain loop too.
-
-        Without a preview of the state at that item, any change counts: a needless warning is better than lost items.
-        """
-        return self._is_generator and self._root_at_first_item != self._image.root

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads state by the names that its fields and members had in the class that wrote it.
 
-The stored form stays that of `pickle`, since earlier releases must read it. It is translated once, when an edited class
-first loads it.
+The stored form stays that of `pickle`, since the previous release must read it. It is translated once, when an edited
+class first loads it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,11 @@ from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.layouts import Edit, EnumEdit, Form, RecordEdit, edits_between, nested_again
 from replicas.classes.new_fields import reachable
 
-__all__ = ["FormerReader"]
+__all__ = ["AmbiguousEdit", "FormerReader"]
+
+
+class AmbiguousEdit(Exception):
+    """The state loads, but may have another meaning in the edited class. The message names the cure."""
 
 
 class FormerReader:
@@ -34,6 +38,7 @@ class FormerReader:
         self._edits = edits_between(writer, loaded)
         self._nested = nested_again(writer, loaded)
         by_name = loaded.options.by_name
+        self._upgrades = upgrades
         self._is_undecided = upgrades and by_name is None
         self._translated: dict[type, Edit] = {}
         if by_name is not False and not self._is_undecided:
@@ -93,22 +98,30 @@ class FormerReader:
                     if after in type(value).__mro__ and type(value).__dictoffset__:
                         _replace_prefix(vars(value), old, new)
 
-    def warnings(self, stored_digest: str) -> Iterator[str]:
-        """Yields how each doubtful edit was read."""
+    def check_meaning(self) -> None:
+        """Raises AmbiguousEdit if the state that was loaded may have been misread, and the class has not decided."""
+        by_name = self._loaded.options.by_name
         for edit in self._met:
-            note = edit.note
             if self._is_undecided and edit.is_misread:
-                note = (
-                    f"the stored values of {edit.name} have moved, and upgrade() has got them in their old"
-                    " places: pass by_name=True to @replicated, or by_name=False if upgrade() moves them itself"
+                raise AmbiguousEdit(
+                    f"the stored values of {edit.name} have moved, and upgrade() would get them in their old places:"
+                    " pass by_name=True to @replicated, or by_name=False if upgrade() moves them itself"
                 )
-            elif edit.is_misread and edit.before in self._translated and stored_digest != self._writer.digest:
-                note = (
+            is_decided = self._upgrades and (by_name is False or (by_name and not edit.is_read_by_value))
+            if edit.doubt and not is_decided:
+                raise AmbiguousEdit(
+                    f"{edit.doubt}. Keep the old names and values. Or else raise the version, convert what is stored in"
+                    " upgrade(), and confirm that with by_name=False in @replicated"
+                )
+
+    def warnings(self, stored_digest: str) -> Iterator[str]:
+        """Yields a warning for each class that was read by names of which it is not known that they are right."""
+        for edit in self._met:
+            if edit.is_misread and edit.before in self._translated and stored_digest != self._writer.digest:
+                yield (
                     f"the class that stored {edit.name} was not kept, so its values are read by the names"
                     " that they had in a later version"
                 )
-            if note:
-                yield note
 
     def hint(self) -> str:
         """An ending for the message of a failure that `by_name=True` might prevent; else an empty string."""

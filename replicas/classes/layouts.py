@@ -98,8 +98,10 @@ class Edit:
     """Whether it may do that, or fail."""
     breaks_calls: bool
     """Whether a program may misread the instances that the other version sends."""
-    note: str
-    """How an ambiguous edit is read; empty for any other."""
+    doubt: str
+    """How an ambiguous edit would be read; empty for any other."""
+    is_read_by_value = False
+    """Whether members have other values, and do not follow their names even with `by_name=True`."""
 
     def __init__(self, before: Any, after: Any) -> None:
         self.before = before
@@ -113,7 +115,7 @@ class Edit:
 
     def _describe_renamings(self) -> str:
         added = {self._new[name]: name for name in self.added}
-        pairs = [f"{name} is read as {added[self._old[name]]}" for name in self.gone if self._old[name] in added]
+        pairs = [f"{name} would be read as {added[self._old[name]]}" for name in self.gone if self._old[name] in added]
         return f"in {self.name}, the stored {' and '.join(pairs)}" if pairs else ""
 
 
@@ -133,12 +135,12 @@ class RecordEdit(Edit):
         is_ambiguous = bool(self.gone and self.added)  # a field may have been renamed
         has_other_fields = self.old_form not in _WITH_ANY_ATTRIBUTES and bool(self.gone or self.added)
         self.breaks_calls = self.is_misread or is_ambiguous or has_other_fields
-        self.note = ""
+        self.doubt = ""
         if is_ambiguous and self.old_form in _POSITIONAL:
-            self.note = self._describe_renamings()
-        if is_ambiguous and not self.note:
+            self.doubt = self._describe_renamings()
+        if is_ambiguous and not self.doubt:
             gone, added = " and ".join(self.gone), " and ".join(self.added)
-            self.note = f"in {self.name}, the stored {gone} is read as removed, and {added} as new"
+            self.doubt = f"in {self.name}, the stored {gone} would be read as removed, and {added} as new"
 
     def name_values(self, values: Sequence[object]) -> dict[str, object]:
         """Returns the fields of a record that was stored by position. Raises ValueError if that would be a guess."""
@@ -165,14 +167,15 @@ class EnumEdit(Edit):
         super().__init__(before, after)
         self._moved = [name for name in self._moved if not _is_alias(before, name)]
         self.is_misread = self.needs_translation = is_automatic and bool(self._moved)
-        self.note = self._describe_renamings()
-        self.breaks_calls = bool(self._moved or self.note)
+        self.doubt = self._describe_renamings()
+        self.breaks_calls = bool(self._moved or self.doubt)
         if self._moved and not is_automatic:
-            self.note = f"{self.name}.{self._moved[0]} has another value, and stored members are read by their values"
             # Release 0.5.0 may have stored the members of another enum of the same name.
             if not self.gone and not any(_may_accept(after, self._old[name]) for name in self._moved):
                 self.needs_translation = True
-                self.note = f"{self.name}.{self._moved[0]} has another value, and stored members are read by name"
+            else:
+                self.is_read_by_value = True
+                self.doubt = f"{self.name}.{self._moved[0]} has another value, and members would be read by value"
 
     def present_value(self, stored: Any) -> object:
         """Returns the value of a stored member or combination of flags. Raises ValueError if a member is gone."""
@@ -209,7 +212,7 @@ def edits_between(old: LoadedProgram, new: LoadedProgram) -> dict[type, Edit]:
                 edits.append(EnumEdit(before, after, is_automatic=is_automatic))
         elif Form.OWN not in {_form(before), _form(after)}:
             edits.append(RecordEdit(before, after))
-    return {edit.before: edit for edit in edits if edit.needs_translation or edit.breaks_calls or edit.note}
+    return {edit.before: edit for edit in edits if edit.needs_translation or edit.breaks_calls or edit.doubt}
 
 
 def misread_in_calls(old: LoadedProgram, new: LoadedProgram) -> list[str]:

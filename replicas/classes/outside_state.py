@@ -93,8 +93,8 @@ def in_function(name: str, function: FunctionType) -> ValuesByPath:
     """Yields the state in a function's defaults, attributes and closure."""
     defaults = function.__defaults__ or ()
     keyword_defaults = function.__kwdefaults__ or {}
-    # The defaults share one path, so only the last mutable one is watched. Watching the others would refuse calls that
-    # release 0.4.0 accepts.
+    # The defaults share one path, so only the last mutable one is watched. Watching the others would refuse calls of
+    # classes that groups have stored.
     for value in (*defaults, *keyword_defaults.values()):
         if type(value) in {*COPIED_TYPES, Count, Cycle}:
             yield f"a default of {name}()", value

@@ -84,6 +84,11 @@ class TableSet:
                 size += tracker.prepare(dumps, user_object)
         return size
 
+    def preview(self, dumps: DumpEntry, loads: LoadEntry) -> dict[int, object]:
+        """As `Tracker.preview`, by number, for the tables that have changed."""
+        previews = {number: tracker.preview(dumps, loads) for number, tracker in self.trackers.items()}
+        return {number: preview for number, preview in previews.items() if any(preview)}
+
     def commit(self, numbers_in_use: Container[int]) -> int:
         """Accepts the changes of the tables in use, and drops the other tables. Returns how many entries changed."""
         count = 0

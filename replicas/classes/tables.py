@@ -103,6 +103,20 @@ class Tracker:
         self._prepared = prepared
         return size
 
+    def preview(self, dumps: DumpEntry, loads: LoadEntry) -> tuple[list[bytes], set[object]]:
+        """The pickles of the changed entries that are not resident, and the deleted keys. It records nothing."""
+        changed = []
+        for key in self.touched:
+            row = self._rows.get(key)
+            if row is None or key in self.deleted:
+                changed.append(dumps((key, self.base.__getitem__(self.table, key))))
+            elif not row.is_resident:
+                piece = dumps((row.key, self.base.__getitem__(self.table, key)))
+                # An entry that was loaded may have another pickle, as a set does in another order.
+                if piece != row.piece and piece != dumps(loads(row.piece)):
+                    changed.append(piece)
+        return changed, {*self.deleted}
+
     def touch_all(self) -> None:
         """Makes the next `prepare` check every entry."""
         self.touched |= dict.fromkeys(self._rows)

@@ -25,6 +25,8 @@ class GuardedCall(NamedTuple):
     """Calls with equal keys pass the same arguments to the same guard, so one evaluation serves them all."""
     checks: str = ""
     """The suffixes of `call_marks` with which the caller asks what the method changes."""
+    rate: tuple[float, ...] = ()
+    """For a rate limiter, the calls and seconds of the caller's program. If it is empty, the object's own apply."""
 
 
 class WaitingCalls:

@@ -10,6 +10,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from dthreading._system.time_text import format_duration
 from dthreading.wire.admin.problems import Problem, ProblemKind, ProblemSubject
 
 __all__ = ["ProblemLines", "ProblemLog"]
@@ -90,15 +91,7 @@ class ProblemLog:
 
 def _closing_line(record: _ProblemRecord, now_ms: int, members: Collection[int]) -> str:
     replica, address = record.problem.about
-    duration = _format_duration((now_ms - record.since_ms) // 1000)
+    duration = format_duration((now_ms - record.since_ms) // 1000)
     if replica and replica not in members:  # the id is 0 if the problem is not about a member
         return f"replica {replica} at {address} is no member any more, after {duration}"
     return f"{record.problem.over}, after {duration}"
-
-
-def _format_duration(seconds: int) -> str:
-    """Formats the duration in the largest unit of which it has at least two."""
-    for unit_s, unit in ((86400, "d"), (3600, "h"), (60, "min")):
-        if seconds >= 2 * unit_s:
-            return f"{seconds // unit_s} {unit}"
-    return f"{seconds} s"

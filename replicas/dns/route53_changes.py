@@ -4,6 +4,9 @@
 Existing records are compared as text and passed back unparsed: other people's records may look like anything. Below,
 `existing` is what Route 53 has under the domain, `ours` is the part of it that the group may change, and `wanted` is
 what the group should have.
+
+An operator may add addresses of another type at one of the group's names. So the group lists each set of addresses
+that it writes in a TXT record, and changes only those.
 """
 
 from __future__ import annotations
@@ -21,9 +24,17 @@ __all__ = ["RecordChange", "RecordSet", "ZoneConflict", "plan_changes"]
 KINDS: Final = ("A", "AAAA", "SRV", "TXT")
 """The record types that we manage. NS and SOA are Amazon's."""
 
+ADDRESS_KINDS: Final = ("A", "AAAA")
+
 GROUP_TXT: Final = re.compile(r'"group=(?P<group>[0-9a-f.]+) epoch=(?P<epoch>[0-9]+)"')
 REPLICA_TXT: Final = re.compile(r'"replica=(?P<id>[0-9]+) address=.+"')
 """The TXT records that a group writes (see `zone`). They tell which of the other records are its own."""
+
+WRITTEN_TXT: Final = re.compile(r'"epoch=(?P<epoch>[0-9]+) wrote=(?P<kind>A|AAAA) at=(?P<label>\S+)"')
+"""The TXT record that lists a set of addresses as the group's. Its label is relative to the domain, which is `@`.
+
+A leader of release 0.14.0 keeps these records without updating them, so they count only in their own epoch.
+"""
 
 
 class ZoneConflict(Exception):
@@ -71,10 +82,11 @@ def plan_changes(listed: Iterable[RecordSet], zone: Zone, view: View) -> list[Re
     if existing.has_foreign_alias():
         wanted.pop(existing.alias_key, None)
     ours = existing.select_ours(wanted.keys())
-    if foreign := existing.foreign_texts():
-        # All TXT records of a name form one set, so ours are written together with the foreign ones.
-        key = existing.texts_key
-        wanted[key] = _record_set(key.name, key.kind, ours[key]["TTL"], _values(wanted[key]) | foreign)
+    key = existing.texts_key
+    texts = _values(wanted[key]) | _written_texts(wanted.keys(), existing.domain, view.epoch)
+    # All TXT records of a name form one set, so ours are written together with the foreign ones.
+    foreign = existing.foreign_texts()
+    wanted[key] = _record_set(key.name, key.kind, (ours if foreign else wanted)[key]["TTL"], texts | foreign)
     return list(_differences(ours, wanted))
 
 
@@ -99,7 +111,8 @@ class _ExistingRecords:
 
     def foreign_texts(self) -> set[str]:
         """The domain's TXT records that no group has written."""
-        return {text for text in self._texts if not GROUP_TXT.fullmatch(text) and not REPLICA_TXT.fullmatch(text)}
+        patterns = (GROUP_TXT, REPLICA_TXT, WRITTEN_TXT)
+        return {text for text in self._texts if not any(pattern.fullmatch(text) for pattern in patterns)}
 
     def has_foreign_alias(self) -> bool:
         """Whether somebody else uses the name of `alias_key`. Our alias shares a value with our main SRV records."""
@@ -117,20 +130,28 @@ class _ExistingRecords:
 
         """
         our_keys = self._our_keys(wanted)
-        wanted_names = {key.name for key in wanted}
+        our_names = {key.name for key in our_keys & self._entries.keys()} if self.claims else set()
         ours = {}
         for key, entry in self._entries.items():
-            name, kind = key
             # We write neither Amazon's alias targets nor routing policies.
             is_simple = "ResourceRecords" in entry and "SetIdentifier" not in entry
-            redirects_our_name = name in wanted_names and kind in {"A", "AAAA", "CNAME"}
             if key in our_keys and is_simple:
                 ours[key] = entry
-            elif key in wanted or redirects_our_name:
+            elif self._is_in_the_way(key, wanted, our_names):
                 raise ZoneConflict(
-                    f"{name} has {kind} records in Route 53 that no group made: delete them, or choose another --domain"
+                    f"{key.name} has {key.kind} records in Route 53 that no group made: delete them, or choose another"
+                    " --domain"
                 )
         return ours
+
+    def _is_in_the_way(self, foreign: _Key, wanted: Collection[_Key], our_names: Collection[str]) -> bool:
+        """Whether a foreign set has the place of a wanted one, or would lead programs elsewhere."""
+        name, kind = foreign
+        if kind == "NS":
+            is_apex = _Key(name, "SOA") in self._entries
+            return not is_apex and any(f".{key.name}".endswith(f".{name}") for key in wanted)
+        redirects = kind == "CNAME" or (kind in ADDRESS_KINDS and name not in our_names)
+        return foreign in wanted or (redirects and any(key.name == name for key in wanted))
 
     def _our_keys(self, wanted: Collection[_Key]) -> set[_Key]:
         """The keys under which the group may have written, going by its TXT records."""
@@ -138,8 +159,34 @@ class _ExistingRecords:
             return {self.texts_key}
         keys = {self.texts_key, self._service_key}
         keys.update(key for key in wanted if key.kind == "SRV")  # includes the alias, unless that is foreign
-        for name in {self.domain} | self._replica_names(wanted):
-            keys |= {_Key(name, "A"), _Key(name, "AAAA")}
+        return keys | (self._listed_addresses() or self._inferred_addresses(wanted))
+
+    def _listed_addresses(self) -> set[_Key]:
+        """The sets of addresses that the TXT records list as the group's."""
+        epochs = {epoch for _, epoch in self.claims}
+        return {
+            _Key(f"{match['label']}.{self.domain}".removeprefix("@."), match["kind"])
+            for match in map(WRITTEN_TXT.fullmatch, self._texts)
+            if match and int(match["epoch"]) in epochs
+        }
+
+    def _inferred_addresses(self, wanted: Collection[_Key]) -> set[_Key]:
+        """The sets of addresses that a leader has written without listing them, as those of release 0.14.0 do.
+
+        It gives each address of a `replica-N` to the domain too. That tells its own from others that it does not want.
+        """
+        names = self._replica_names(wanted)
+        keys = {key for key in wanted if key.kind in ADDRESS_KINDS and key.name in {self.domain, *names}}
+        for kind in ADDRESS_KINDS:
+            of_domain = _values(self._entries.get(_Key(self.domain, kind)))
+            of_replicas: set[str] = set()
+            for name in names:
+                values = _values(self._entries.get(_Key(name, kind)))
+                if values and values <= of_domain:
+                    keys.add(_Key(name, kind))
+                    of_replicas |= values
+            if of_replicas and of_replicas == of_domain:
+                keys.add(_Key(self.domain, kind))
         return keys
 
     def _replica_names(self, wanted: Collection[_Key]) -> set[str]:
@@ -149,7 +196,7 @@ class _ExistingRecords:
         N: the name must also be wanted now, or be the target of one of our SRV records.
         """
         listed = {f"replica-{match['id']}.{self.domain}" for match in map(REPLICA_TXT.fullmatch, self._texts) if match}
-        targets = {endpoint.split()[-1] for endpoint in self._endpoints}
+        targets = {endpoint.split()[-1].lower() for endpoint in self._endpoints}
         wanted_names = {key.name for key in wanted}
         return listed & (targets | wanted_names)
 
@@ -167,12 +214,19 @@ def _wanted_records(zone: Zone) -> dict[_Key, RecordSet]:
     """The zone's records of the types that we manage."""
     entries = {}
     for dns_name, kinds in zone.names.items():
-        name = dns_name.to_text()
+        name = dns_name.to_text().lower()  # as Route 53 stores it
         for kind, records in kinds.items():
             if kind.name in KINDS:
-                key = _Key(name.lower(), kind.name)
-                entries[key] = _record_set(name, kind.name, records.ttl, set(map(str, records)))
+                values = {str(record).lower() if kind.name == "SRV" else str(record) for record in records}
+                entries[_Key(name, kind.name)] = _record_set(name, kind.name, records.ttl, values)
     return entries
+
+
+def _written_texts(wanted: Iterable[_Key], domain: str, epoch: int) -> set[str]:
+    """The TXT records that list the wanted sets of addresses: see `WRITTEN_TXT`."""
+    addresses = [key for key in wanted if key.kind in ADDRESS_KINDS]
+    labels = {name: "@" if name == domain else name.removesuffix(f".{domain}") for name, _ in addresses}
+    return {f'"epoch={epoch} wrote={kind} at={labels[name]}"' for name, kind in addresses}
 
 
 def _differences(ours: dict[_Key, RecordSet], wanted: dict[_Key, RecordSet]) -> Iterator[RecordChange]:

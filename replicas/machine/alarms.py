@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from dthreading.wire.versions import READING_AGES_SINCE
 from replicas.machine import lifetimes
 from replicas.machine.quarantine import run_hook
 from replicas.machine.state import MachineState
+from replicas.migration.versions import READING_AGES_SINCE
 from replicas.objects.base import Replicated
 from replicas.objects.clock import WORK_AT_ONCE, Time
 

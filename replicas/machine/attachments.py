@@ -3,16 +3,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from dthreading.wire import messages
-from replicas.machine import lifetimes
-from replicas.machine.quarantine import note_fault
+from dthreading.wire.versions import OWN_OPTIONS_SINCE
+from replicas.machine import interactive_classes, lifetimes
+from replicas.machine.quarantine import note_fault, run_hook
 from replicas.machine.refused_handles import attach_to_retry, stored_refusal
 from replicas.machine.sessions import Session
 from replicas.machine.state import MachineState
 from replicas.objects.base import Guard, Refused, Replicated
+from replicas.objects.given_arguments import Given, GivenArguments
 from replicas.objects.registry import GONE
 
-__all__ = ["on_attach", "on_detach", "release", "retry_if_refused"]
+__all__ = [
+    "add_given",
+    "on_attach",
+    "on_detach",
+    "record_older_attachments",
+    "refuse_handles",
+    "release",
+    "retry_if_refused",
+]
 
 
 def on_attach(state: MachineState, session: Session, attach: messages.Attach) -> None:
@@ -46,9 +58,14 @@ def _bind(state: MachineState, session: Session, attach: messages.Attach) -> Non
     """Gives the handle its object, or the reason why it has none."""
     try:
         lifetimes.before_attach(state, session, attach)
+        if attach.kind == "Object" and (outdated := interactive_classes.unpin_for(state, attach)):
+            edited, error = outdated
+            refuse_handles(state, lambda other: other is edited, error)
         obj = state.registry.attach(attach)
         session.handles[attach.handle] = obj
         with Guard(obj):
+            if given := _record(state, session, attach.handle, obj, attach.arguments):
+                run_hook(state, obj, obj.given_changed, given)
             obj.count_handle(attach.handle, 1)
     except Refused as refusal:
         session.handles[attach.handle] = stored_refusal(refusal, attach, state.limits.machine_version)
@@ -59,18 +76,61 @@ def _bind(state: MachineState, session: Session, attach: messages.Attach) -> Non
         session.handles[attach.handle] = Refused("internal", f"{attach.kind}(): {type(error).__name__}")
 
 
+def _record(
+    state: MachineState, session: Session, handle: int, obj: Replicated, arguments: tuple[object, ...] | None
+) -> Given:
+    """Records the arguments by which the handle's calls go, and returns them."""
+    if state.limits.machine_version < OWN_OPTIONS_SINCE or obj.fault is not None:
+        return ()
+    given = obj.arguments_to_record(handle, arguments)
+    if given:
+        state.touch_session(session.id)
+        add_given(obj, session.id, handle, given)
+    return given
+
+
+def add_given(obj: Replicated, session: int, handle: int, given: Given) -> None:
+    """Adds an attachment to the object's `given`, for an entry or a snapshot."""
+    if obj.given is None:
+        obj.given = GivenArguments()
+    obj.given.add(session, handle, given)
+
+
+def record_older_attachments(state: MachineState) -> None:
+    """At the upgrade to OWN_OPTIONS_SINCE, lets the running programs keep the arguments that are in force."""
+    for session in state.sessions.values():
+        for handle, obj in session.handles.items():
+            if isinstance(obj, Replicated):
+                with Guard(obj):
+                    _record(state, session, handle, obj, None)
+
+
 def on_detach(state: MachineState, session: Session, detach: messages.Detach) -> None:
     """Ends a handle, which is never bound again."""
     lifetimes.before_detach(state, session, detach.handle)
-    release(state, detach.handle, session.handles.pop(detach.handle, None))
+    release(state, session, detach.handle, session.handles.pop(detach.handle, None))
     # The handle's `Attach` may still arrive over an old connection, and must then be ignored. Lower handles
     # are not affected, since the client has sent their `Attach` messages ahead of this `Detach`.
     session.handle_top = max(session.handle_top, detach.handle)
 
 
-def release(state: MachineState, handle: int, target: Replicated | Refused | None) -> None:
+def refuse_handles(state: MachineState, is_meant: Callable[[Replicated], bool], refusal: Refused) -> None:
+    """Ends all attachments to the objects that are meant. Later calls on those handles get `refusal`."""
+    for session in state.sessions.values():
+        for handle, obj in session.handles.items():
+            if isinstance(obj, Replicated) and is_meant(obj):
+                state.touch_session(session.id)
+                session.handles[handle] = refusal.fresh()
+                release(state, session, handle, obj)
+
+
+def release(state: MachineState, session: Session, handle: int, target: Replicated | Refused | None) -> None:
     """Stops counting the handle as an attachment of its object, if it has one."""
     if isinstance(target, Replicated) and target.fault is not GONE:
+        if target.given is not None and target.given.remove(session.id, handle):
+            run_hook(state, target, target.given_changed, ())
+            if target.given.is_empty():
+                target.given = None  # as after a snapshot, or a restored replica could decide otherwise
         with Guard(target):
             target.count_handle(handle, -1)
         state.registry.release(target)

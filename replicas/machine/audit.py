@@ -3,7 +3,7 @@
 
 A *part* is an object, a session, or the head (the global records). Its digest covers its *image*, the records that a
 snapshot would hold. Images are read from memory each time, so an audit also detects memory corruption in a part that no
-command has touched.
+command has touched. The texts of errors are left out, so that replicas of different releases may word them differently.
 
 The leader's `Audit` entry names the parts to compare. Each entry covers the next *piece* of the state, which has a
 fixed size, so the cost of an entry does not grow with the state.
@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVarTuple
 
 from dthreading._system.control_characters import escape_controls
 from dthreading.wire.codec import pack_state
+from dthreading.wire.messages import Status
+from dthreading.wire.versions import FREE_TEXTS_SINCE
 from replicas.machine.log_commands import Audit
 from replicas.machine.sessions import Session
 from replicas.machine.snapshot_images import Image, image_of_head, image_of_object, image_of_session
-from replicas.machine.snapshot_records import weight
+from replicas.machine.snapshot_records import ObjectRecord, RecordType, weight
 from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
 
@@ -51,6 +53,9 @@ _DIGEST_BYTES: Final = 8
 _PART: Final = struct.Struct(f">q{_DIGEST_BYTES}s")
 """The key and the digest of one part, as they are sent."""
 PART_BYTES: Final = _PART.size
+
+_FAULT_INDEX: Final = 1 + ObjectRecord._fields.index("fault")
+"""The place of the fault in an object's first record, which begins with its type."""
 
 _Arguments = TypeVarTuple("_Arguments")
 
@@ -168,7 +173,10 @@ def _head_image(machine: Machine) -> Image:
 
 def _object_image(obj: Replicated) -> Image:
     """An object's records. A snapshot may have restored only some of a broken object's rows."""
-    return image_of_object(obj, has_rows=not obj.is_untrusted)
+    image = image_of_object(obj, has_rows=not obj.is_untrusted)
+    if obj.fault is None or obj.machine.limits.machine_version < FREE_TEXTS_SINCE:
+        return image
+    return map(_without_error_text, image)
 
 
 def _is_alive(obj: Replicated) -> bool:
@@ -180,7 +188,22 @@ def _session_image(machine: Machine, session: Session, handles: tuple[int, ...])
     owners = machine.registry.owners
     uses = [(name, owners[name].sessions, owners[name].epoch) for name in session.namespaces]
     counts = (len(session.handles), len(session.holdings), *uses)
-    return iter([counts, *image_of_session(session, _is_alive, handles)])
+    image = image_of_session(session, _is_alive, handles)
+    if machine.limits.machine_version >= FREE_TEXTS_SINCE:
+        image = map(_without_error_text, image)
+    return iter([counts, *image])
+
+
+def _without_error_text(record: tuple[object, ...]) -> tuple[object, ...]:
+    """The record with the code in the place of an error. A refused handle keeps its details, which are its `Attach`."""
+    match record:
+        case (RecordType.CALL_SLOT, index, number, (Status.ERROR, (code, _, _)), *others):
+            return (RecordType.CALL_SLOT, index, number, (Status.ERROR, code), *others)
+        case (RecordType.HANDLE, handle, obj, (code, _, details)):
+            return (RecordType.HANDLE, handle, obj, (code, details))
+        case (RecordType.OBJECT, *_) if isinstance(fault := record[_FAULT_INDEX], tuple):
+            return (*record[:_FAULT_INDEX], fault[0], *record[_FAULT_INDEX + 1 :])
+    return record
 
 
 class AuditCursor:

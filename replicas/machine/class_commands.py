@@ -5,14 +5,15 @@ from __future__ import annotations
 
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages
-from dthreading.wire.classes.options import NO_OPTIONS, OPTIONS_TOO_NEW
+from dthreading.wire.classes.options import NO_OPTIONS
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX
-from dthreading.wire.versions import CLEAN_DROPS_SINCE, FORMER_CLASSES_SINCE
+from dthreading.wire.versions import OWN_CLASSES_SINCE
 from replicas.machine import attachments
 from replicas.machine.former_classes import ClassChange
 from replicas.machine.log_commands import Define, Forget
 from replicas.machine.state import MachineState
-from replicas.objects.base import Guard, Refused
+from replicas.migration.versions import CLEAN_DROPS_SINCE, FORMER_CLASSES_SINCE
+from replicas.objects.base import Guard, Refused, Replicated
 from replicas.objects.class_catalogue import Definition, is_reserved
 from replicas.objects.class_versions import refusal_after
 from replicas.objects.kinds.user_object import UserObject
@@ -31,13 +32,12 @@ def change_classes(state: MachineState, command: Define | Forget) -> None:
 
 def why_refused(state: MachineState, new: Definition, change: ClassChange, *, replaces: bool) -> str | None:
     """Returns why the group cannot take `new`, if so. The number of former classes is not considered."""
-    is_recent = state.limits.machine_version >= FORMER_CLASSES_SINCE
-    if new.options != NO_OPTIONS and not is_recent:
-        return OPTIONS_TOO_NEW
     if not new.options.serves_only_below(new.version):
         return f"version {new.version} of {new.name} can serve only earlier versions"
-    if is_recent and change.undoes_failed_upgrade:
+    if change.undoes_failed_upgrade and state.limits.machine_version >= FORMER_CLASSES_SINCE:
         return None
+    if _is_confined(state, new) and state.classes.find(*new.key) is not None:
+        return None  # each object checks its own version
     return state.classes.why_refused(new, replaces=replaces)
 
 
@@ -53,6 +53,8 @@ def _define(state: MachineState, command: Define) -> None:
     old = state.classes.find(*new.key)
     if old is not None and old.identity == new.identity:
         return  # the group has this class already
+    if new.options != NO_OPTIONS and state.limits.machine_version < FORMER_CLASSES_SINCE:
+        return
     change = ClassChange(state, new.key, new, Guard)
     if why_refused(state, new, change, replaces=command.replaces):
         return
@@ -66,9 +68,12 @@ def _define(state: MachineState, command: Define) -> None:
             with Guard(obj):
                 obj.discard_state()
     state.classes.add(new)
+    if old is not None and old.writer != new.writer and _is_confined(state, new):
+        _pin_objects(state, change, old)
+        return
     if old is not None and (refusal := refusal_after(old, new, state.limits.machine_version)):
         _detach_outdated(state, old, refusal, spares_private=new.version == old.version)
-    _update_objects(state, change)
+    _update_objects(state, [obj for obj in change.objects if obj.pinned_to is None])
 
 
 def _forget(state: MachineState, command: Forget) -> None:
@@ -79,11 +84,11 @@ def _forget(state: MachineState, command: Forget) -> None:
     if _keeps_former(state, command):
         _keep_former(state, change)
     state.classes.remove(*key)
-    _update_objects(state, change)
+    _update_objects(state, change.objects)
 
 
 def _keeps_former(state: MachineState, command: Define | Forget) -> bool:
-    """Whether the command itself updates the former classes. In an older group, the leader logs commands for that."""
+    """Whether the command itself updates the former classes. An older log has further commands for that."""
     return state.limits.machine_version >= FORMER_CLASSES_SINCE and not is_reserved(command.namespace)
 
 
@@ -97,13 +102,26 @@ def _keep_former(state: MachineState, change: ClassChange) -> None:
             state.classes.add(former)
 
 
-def _update_objects(state: MachineState, change: ClassChange) -> None:
+def _update_objects(state: MachineState, objects: list[UserObject]) -> None:
     """Notifies the objects of a class that was added, replaced or removed."""
-    for obj in change.objects:
+    for obj in objects:
         if obj.number in state.registry.numbers:  # otherwise it was dropped with its last attachment
             state.touch(obj)
             with Guard(obj):
                 obj.class_changed()
+
+
+def _is_confined(state: MachineState, new: Definition) -> bool:
+    """Whether the class applies only to the objects that are opened with it: see `interactive_classes`."""
+    return new.is_interactive and state.limits.machine_version >= OWN_CLASSES_SINCE
+
+
+def _pin_objects(state: MachineState, change: ClassChange, old: Definition) -> None:
+    """Leaves each object with the class that it has had."""
+    for obj in change.objects:
+        state.touch(obj)
+        with Guard(obj):
+            obj.pin(obj.pinned_to or old.writer)
 
 
 def _detach_outdated(state: MachineState, old: Definition, refusal: Refused, *, spares_private: bool) -> None:
@@ -111,14 +129,12 @@ def _detach_outdated(state: MachineState, old: Definition, refusal: Refused, *, 
 
     A private object is dropped with its last attachment. With `spares_private`, private objects stay attached.
     """
-    for session in state.sessions.values():
-        for handle, obj in session.handles.items():
-            if not isinstance(obj, UserObject) or (obj.namespace, obj.class_name) != old.key:
-                continue
-            if obj.fault is GONE and state.limits.machine_version >= CLEAN_DROPS_SINCE:
-                continue  # a replica that has loaded a snapshot has only the refusal GONE for this handle
-            if spares_private and obj.lifetime == messages.Lifetime.PRIVATE:
-                continue
-            state.touch_session(session.id)
-            session.handles[handle] = refusal.fresh()
-            attachments.release(state, handle, obj)
+
+    def is_outdated(obj: Replicated) -> bool:
+        if not isinstance(obj, UserObject) or (obj.namespace, obj.class_name) != old.key:
+            return False
+        if obj.fault is GONE and state.limits.machine_version >= CLEAN_DROPS_SINCE:
+            return False  # a replica that has loaded a snapshot has only the refusal GONE for this handle
+        return not (spares_private and obj.lifetime == messages.Lifetime.PRIVATE)
+
+    attachments.refuse_handles(state, is_outdated, refusal)

@@ -1,15 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides which former classes a group keeps, and whether it may go back to one.
 
-A *former class* is an earlier text of a replicated class, which a deploy has replaced. The group needs it in two cases,
-and otherwise drops it at the next change of the class:
+A *former class* is an earlier text of a replicated class, which a deploy has replaced. The group needs it in three
+cases, and otherwise drops it at the next change of the class:
 
 - An object's stored state was last written by it. The version and digest of that text are the state's *writer*.
 - Programs of its version may still call, because the present class lists that version in `@replicated(serves=...)`.
   The former class is then *served*.
+- An object is *pinned* to it: see `interactive_classes`.
 
-Former classes are kept in a reserved namespace, so that a worker can translate their state. Below machine version 7,
-the leader logs that as ordinary entries.
+Former classes are kept in a reserved namespace, so that a worker can translate their state. A stored log below
+machine version 7 has ordinary entries for that.
 """
 
 from __future__ import annotations
@@ -75,7 +76,8 @@ class ClassChange:
 
     def _choose_kept(self) -> Former:
         """The former classes after the change."""
-        needed = self._by_writer.keys() | self._served
+        pins = {obj.pinned_to for obj in self.objects if self._new is not None}
+        needed = self._by_writer.keys() | self._served | pins
         kept = {writer: former for writer, former in self._former.items() if writer in needed}
         old = self._old
         if old is None or not old.digest:  # a ready-made class has no digest, and no text to keep
@@ -112,7 +114,7 @@ class ClassChange:
     def why_too_many(self) -> str:
         """The message that refuses a change which `keeps_too_many`."""
         _, name = self._key
-        oldest, *_ = self._by_writer[min(self._by_writer)]
+        oldest, *_ = self._by_writer[min(self._by_writer)] if self._by_writer else self.objects
         return (
             f"objects have the state of more than FORMER_CLASSES_MAX = {FORMER_CLASSES_MAX} former versions of {name}:"
             f" call or delete those of the oldest, such as {oldest.name!r}"
@@ -123,8 +125,9 @@ class ClassChange:
         if self._old is None:
             return []
         spare = [writer for writer in self._kept if writer != self._old.writer and writer not in self._served]
-        groups = [self._by_writer[writer] for writer in spare]
-        loadable = [group for group in groups if not any(obj in self._failed_to_load or obj.fault for obj in group)]
+        groups = [self._by_writer[writer] for writer in spare if writer in self._by_writer]
+        stuck = self._failed_to_load | {obj for obj in self.objects if obj.fault or obj.pinned_to}
+        loadable = [group for group in groups if stuck.isdisjoint(group)]
         return min(loadable, key=len, default=[])
 
     def commands(self) -> list[Define | Forget]:

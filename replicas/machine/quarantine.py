@@ -23,9 +23,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dthreading.wire import refusal_texts
-from dthreading.wire.versions import BLAME_SINCE
 from replicas.machine.recount import recount_attachments
 from replicas.machine.state import MachineState
+from replicas.migration.versions import BLAME_SINCE
 from replicas.objects.base import Guard, Refused, Replicated, Waiter
 from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.registry import GONE

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import FLAGS_SINCE, RESIZE_SINCE
+from replicas.migration.versions import FLAGS_SINCE, RESIZE_SINCE
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated
 from replicas.objects.resizable import Resizable

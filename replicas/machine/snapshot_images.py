@@ -82,9 +82,9 @@ def image_of_session(
         called = (waiter.owner.number, waiter.operation.name)
         records.append((RecordType.WAIT, index, waiter.number, *called, waiter.thread, waiter.payload))
     if handles is not None:
-        records.extend(_handle_record(handle, session.handles.get(handle), is_alive) for handle in handles)
+        records.extend(_handle_record(session, handle, is_alive) for handle in handles)
     else:
-        records.extend(_handle_record(handle, target, is_alive) for handle, target in session.handles.items())
+        records.extend(_handle_record(session, handle, is_alive) for handle in session.handles)
         records.extend(
             (RecordType.HOLDING, holding.number) for holding in session.holdings.values() if is_alive(holding)
         )
@@ -97,11 +97,13 @@ def image_of_session(
     return iter(records)
 
 
-def _handle_record(handle: int, target: Replicated | Refused | None, is_alive: Callable[[Replicated], bool]) -> _Record:
+def _handle_record(session: Session, handle: int, is_alive: Callable[[Replicated], bool]) -> _Record:
+    target = session.handles.get(handle)
     if isinstance(target, Refused):
         return (RecordType.HANDLE, handle, NO_OBJECT, target.value)
     if target is not None and is_alive(target):
-        return (RecordType.HANDLE, handle, target.number, None)
+        given = target.given.of_handle(session.id, handle) if target.given is not None else ()
+        return (RecordType.HANDLE, handle, target.number, None, *given)
     return (RecordType.HANDLE, handle, NO_OBJECT, GONE.value)
 
 

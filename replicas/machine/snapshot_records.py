@@ -59,7 +59,7 @@ class RecordType(IntEnum):
     SESSION = 2  # the fields of `Session` up to `handle_top`
     CALL_SLOT = 3  # index, call number, (status, value) or None, subject, operation
     WAIT = 4  # call slot, call number, object, operation, thread, payload
-    HANDLE = 5  # handle, object, refusal or None
+    HANDLE = 5  # handle, object, refusal or None, and the (position, value) of each argument in `GivenArguments`
     HOLDING = 6  # object
     USES = 7  # namespace
     PROCESS = 21  # key, is_outlived

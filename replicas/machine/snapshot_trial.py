@@ -126,7 +126,7 @@ class _Trial(LenientLoader):
             case RecordType.ROW, row:
                 # `weight` compares the type by identity, and a decoded record has a plain int there.
                 self._take_row(record, weight((RecordType.ROW, row), body))
-            case (RecordType.HANDLE, _, number, None) | (RecordType.HOLDING, number):
+            case (RecordType.HANDLE, _, number, None, *_) | (RecordType.HOLDING, number):
                 # None: the handle is not refused, so its object must come.
                 self._awaited.add(number)
             case RecordType.CALL_SLOT, index, call, (status, _), number, operation:

@@ -60,6 +60,8 @@ class Definition:
         self.environment = program.origin.environment
         self.identity = self.digest, version, self.environment
         """Defining a class again with the same identity changes nothing."""
+        self.is_interactive = program.name.startswith("__main__.")
+        """Whether it was typed into a notebook or an interpreter. The class of a script is named after its file."""
         self.is_election = program.defines(ELECTION)
         self.has_timers = _PACKED_AT in data
         """Whether the class may have an `@at` method. Only `LegacyJournal` asks, and a false positive merely makes it

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dthreading.wire.versions import REVISED_SINCE
+from replicas.migration.versions import REVISED_SINCE
 from replicas.objects.base import Refused
 from replicas.objects.class_catalogue import Catalogue, Definition, other_constants
 

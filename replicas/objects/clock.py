@@ -110,7 +110,7 @@ class GroupClock:
     def dump(self) -> tuple[object, ...]:
         """Its state as plain values. Each alarm is saved with its object."""
         state = self.now_us, self.wall_us, self.slot, self.is_current, tuple(self.offsets.items())
-        # Below READING_AGES_SINCE nothing is appended, so that older releases can load the state and have its digest.
+        # Below READING_AGES_SINCE nothing is appended, so that a stored log is replayed to the state that wrote it.
         return *state, *self.read_at.items()
 
     def load(self, state: tuple[Any, ...]) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import FLAGS_SINCE
+from replicas.migration.versions import FLAGS_SINCE
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.user_object import UserObject
 

@@ -7,17 +7,13 @@ changed limit can go on using the existing object.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import msgpack
 
-__all__ = ["ACCEPTED_MAX", "Rate", "rate_in_answer", "rate_in_arguments"]
-
-ACCEPTED_MAX: Final = 16
-"""How many limits given to `resize` an object remembers, and still accepts from programs that attach. Without a bound,
-a program that resizes repeatedly would fill the state.
-"""
+__all__ = ["Rate", "encode_rate", "rate_in_answer", "rate_in_arguments"]
 
 ENCODED_BYTES_MAX: Final = 64
 """The largest input that is decoded. Two numbers with their keywords take less."""
@@ -28,6 +24,19 @@ class Rate(NamedTuple):
 
     calls: float
     seconds: float = 1
+
+    @property
+    def period(self) -> float:
+        """For how long a call counts. A fraction of calls is rounded up, and the period grows to match."""
+        if 0 < self.calls < math.inf:
+            return self.seconds * (math.ceil(self.calls) / self.calls)
+        return self.seconds
+
+
+def encode_rate(rate: Rate) -> bytes:
+    """The inverse of `rate_in_arguments`."""
+    encoded: bytes = msgpack.packb([[*rate], {}])
+    return encoded
 
 
 def rate_in_arguments(encoded: bytes) -> Rate | None:

@@ -88,7 +88,7 @@ def built_lines(call: ast.Call) -> Iterator[str]:
         options, values = TARGET, [*values, DASHED]
     for value in values:
         words = [argument.replace(VALUE, value) for argument in arguments]
-        yield command_line(*words, options=[(name, value) for name in options])
+        yield command_line(*words, options=[(name, "7" if name == "--session" else value) for name in options])
 
 
 def parses(line: str) -> bool:

@@ -66,6 +66,17 @@ def test_parts_together_have_each_interpreter() -> None:
     assert tried == set(make_variable("OTHERS"))
 
 
+def test_script_installs_each_interpreter() -> None:
+    (listing,) = re.findall(r"^for version in \$\((.*)\); do", (ROOT / ".ci/run").read_text("utf-8"), re.MULTILINE)
+    assert run("sh", "-c", listing).stdout.split() == make_variable("OTHERS") != []
+
+
+def test_unknown_suite_fails_instead_of_selecting_the_quick_tests() -> None:
+    ran = run("make", "--eval=show: ; @echo $(call suite,misspelt)", "show")
+    assert (ran.returncode, ran.stdout) == (2, "")
+    assert "tests/suites.txt has no suite misspelt" in ran.stderr
+
+
 def test_stages_go_on_after_failure_and_report_it_with_their_part(tmp_path: Path) -> None:
     (tmp_path / "Makefile").write_text("bad:\n\t@echo why >&2; false\ngood:\n\t@touch good\n", encoding="utf-8")
     ran = run(ROOT / ".ci/stages", "bad", "good", cwd=tmp_path, PART="2", PARTS="4")

@@ -113,5 +113,4 @@ def test_docs_command_prints_installed_pages(wheel: zipfile.ZipFile, tmp_path: P
     for page in pages.values():
         assert page.is_relative_to(tmp_path.resolve())
         assert page.is_file()
-    assert docs("mistakes") == docs("troubleshooting")
     assert docs("errors") == pages["errors"].read_text(encoding="utf-8")

@@ -17,6 +17,7 @@ from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall, Targ
 from dthreading._client.session.core import ClientSession
 from dthreading._system.os_calls import getpid
 from dthreading.wire.messages import Status
+from dthreading.wire.session_marks import KEPT_LOCKS
 
 if TYPE_CHECKING:
     from dthreading._client.calls.client import Client
@@ -30,9 +31,6 @@ free lock, and the group learns which thread has a long hold.
 
 TRUST_S: Final = 0.001
 """How long one check of the lease is trusted."""
-
-KEPT_MAX: Final = 100
-"""The most locks that are kept at one time: the service thread checks each of them in every iteration."""
 
 
 class KeepProtocol:
@@ -60,13 +58,14 @@ class KeepProtocol:
         self.target = target
         self._link = self._service.dialer.link
         """The connection of the request. The lock is kept only as long as this one is in use."""
+        self._lapses = session.lapses
+        """The lock is also kept only as long as the lease has no gap, in which the embedded group may have freed it."""
         self._pid = getpid()
         self._token = new_token()
         """Identifies this request in the group's recall, and in `give_back`."""
         # `_send_request` may replace the call's target with an older one. `others` has this one attached all the same.
-        self._call = PendingCall(
-            target, "keep", (self._token,), ACQUIRE, others=(target,), wake=self, within=session.id
-        )
+        policy = ACQUIRE._replace(is_ignored=True)  # no caller gets its error, so a deletion is still to be reported
+        self._call = PendingCall(target, "keep", (self._token,), policy, others=(target,), wake=self, within=session.id)
         self._is_requested = False
         self._is_given_back = False
         self._trusted_until = self.clock()
@@ -107,10 +106,13 @@ class KeepProtocol:
             # intervals.
             self._client.yield_to_threads()
         until = self.clock() + TRUST_S
-        if self._session.runs(until) and getpid() == self._pid and not self._service.is_served_here():
+        if self._is_leased(until) and getpid() == self._pid and not self._service.is_served_here():
             self._trusted_until = until
         else:
             self.close()
+
+    def _is_leased(self, now: float) -> bool:
+        return self._session.runs(now) and self._session.lapses == self._lapses
 
     def _give_back(self, held: int) -> None:
         """Sends `give_back`, ahead of the caller's next call.
@@ -140,7 +142,7 @@ class KeepProtocol:
         """Advances the protocol. Returns when to be called again, or None if keeping has ended."""
         is_safe = self._is_safe(now)
         if not self._is_requested:
-            if not is_safe or len(self._service.periodic_tasks) > KEPT_MAX:
+            if not is_safe or len(self._service.periodic_tasks) > KEPT_LOCKS:
                 return None
             has_begun = self._begin(now)
             if not has_begun:
@@ -163,7 +165,7 @@ class KeepProtocol:
             return False
         if dialer.link_without_keeping is not None and dialer.link_without_keeping is self._link:
             return False  # a replica that cannot see this process die would leave a free lock with it for a lease
-        return self._session.ready and self._session.runs(now)
+        return self._session.ready and self._is_leased(now)
 
     def _must_give_back(self, now: float) -> bool:
         return self.is_closed or self._token in self._service.dialer.recalled or self._endangers_other_holds(now)

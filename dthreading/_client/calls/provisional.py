@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from dthreading._client.calls.client import Client
+from dthreading._client.calls.client_class import ProcessClient
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.lease import State
 from dthreading._client.settings.config import Settings
@@ -29,7 +30,7 @@ HAND_OVER_LEASES: Final = 2
 """For how many lease periods it waits. The provisional session ends sooner, unless its service thread is stuck."""
 
 
-class ProvisionalClient(Client):
+class ProvisionalClient(ProcessClient):
     """A client without `on_lost`. At the first other use, it becomes the process's client or hands over to one."""
 
     def __init__(self, settings: Settings) -> None:
@@ -59,7 +60,7 @@ class ProvisionalClient(Client):
         can_connect_anew = not sys.is_finalizing()  # connecting needs imports
         if is_connected and (settings == self.settings or not can_connect_anew):
             return self
-        successor = Client(settings)
+        successor = ProcessClient(settings)
         successor.service.hand_over = self._hand_over
         return successor
 

@@ -34,13 +34,14 @@ from dthreading._client.connection.service_errors import ServiceErrors
 from dthreading._client.connection.service_thread import ServiceThread
 from dthreading._client.connection.session_events import Reporter, SilenceLog
 from dthreading._client.connection.stalls import STALL_S, Stalls
-from dthreading._client.connection.unused_objects import UnusedObjects
+from dthreading._client.connection.unused_objects import UnusedObjects, sweeps
 from dthreading._client.discovery.discovery import Finder
-from dthreading._client.discovery.presence_file import present_nonce
+from dthreading._client.discovery.presence_file import map_marks, present_nonce
 from dthreading._client.process import lineage
 from dthreading._client.process.waker import Waker
 from dthreading._client.session.calls import PendingCall
 from dthreading._client.session.core import ClientSession
+from dthreading._client.session.marking import Marker
 from dthreading._system.os_calls import NEVER, urandom
 from dthreading._system.os_calls import poll as new_poll
 from dthreading._system.platforms import POLLIN, POLLOUT
@@ -126,6 +127,8 @@ class ServiceLoop(ServiceThread):
         self.dialer = Dialer(self._finder, settings.lease, new_nonce=new_nonce)
         self.read_cache: ReadCache | None = None
         """The cache for the latest connection on which the embedded group has offered its change counts."""
+        if settings.embedded:
+            self.dialer.open_marks = self._open_marks
         if settings.embedded and threaded:
             self.dialer.on_counts = self._start_read_cache
         self._requests: deque[_Request] = deque()
@@ -421,6 +424,8 @@ class ServiceLoop(ServiceThread):
             action, arguments = self._requests.popleft()
             action(*arguments)
         self._in_request = False
+        for sweep in sweeps:
+            sweep()
         if self._unused:
             self._detach_unused(now, had_requests=had_requests)
 
@@ -453,6 +458,10 @@ class ServiceLoop(ServiceThread):
             group=self._settings.key,
         )
         return self.session
+
+    def _open_marks(self, nonce: bytes) -> Marker | None:
+        file = map_marks(nonce)
+        return None if file is None else Marker(file, self._clock)
 
     def _start_read_cache(self, link: Link, session: ClientSession, path: bytes, token: int) -> None:
         if (counts := map_counts(path, token)) is not None:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from dthreading._client.session.calls import Target
 
-__all__ = ["UnusedObjects", "is_collecting"]
+__all__ = ["UnusedObjects", "is_collecting", "sweeps"]
 
 # The collector calls `callback(phase, info)`. With `move_to_end` as the callback, the latest phase is the last key.
 # (`info` is never empty, so it acts as `last=True`.)
@@ -24,6 +24,9 @@ __all__ = ["UnusedObjects", "is_collecting"]
 _phases: Final = OrderedDict.fromkeys(("start", "stop"))
 _record_phase: Final[Any] = _phases.move_to_end  # `Any`, since `info` is not a bool
 gc.callbacks.append(_record_phase)
+
+sweeps: Final[list[Callable[[], None]]] = []
+"""Hooks that give up the objects which were kept for a while. A service calls them at least at each keepalive."""
 
 
 def is_collecting() -> bool:

@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 import math
+import reprlib
 from contextlib import suppress
 from numbers import Number
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from dthreading._client.containers import steps
 from dthreading._client.containers.base import Container
 from dthreading._client.containers.nested_values import nested
+from dthreading._client.containers.nested_values.nodes import Node
 from dthreading._client.containers.steps import Step, Steps
 from dthreading._client.primitives.durations import Duration, in_seconds
 from dthreading._client.session.calls import CALL
@@ -43,11 +45,43 @@ class _MissingError(Exception):
 class Expiring(Container):
     """A container whose entries may have a time to live. Its methods take encoded keys."""
 
+    _proxy_ttl_advice: ClassVar[str]
+    """What to call instead of assigning to an entry that has a time to live."""
+
+    def _proxy_assign_key(self, key: bytes, value: object) -> Steps[None]:
+        """A plain assignment. It does not say whether a time to live is to go on, so it is refused if there is one."""
+        if isinstance(value, Node) and (source := nested.own_source(self, key, value)) is not None:
+            has_ttl, row = yield from steps.assign_nothing(key)
+            if has_ttl:
+                raise self._proxy_ttl_error(key, value)
+            if nested.assign_back(row, source):
+                return
+        row = yield from steps.assign(key, self._proxy_encode_value(value))
+        if row is None:
+            raise self._proxy_ttl_error(key, value)
+        nested.note_stored(self, row, value)
+
+    def _proxy_ttl_error(self, key: bytes, value: object) -> RuntimeError:
+        message = (
+            f"{reprlib.repr(self._proxy_decode_key(key))} of {self._proxy_target} has a time to live, so it was not"
+            f" assigned. {self._proxy_ttl_advice}"
+        )
+        if nested.is_live(value):
+            message += ". A nested change before the assignment, as by +=, is written already, and stays"
+        return RuntimeError(message)
+
     def _proxy_store(
-        self, key: bytes, value: object, ttl: Duration | None, expected: int | None = steps.ANY_VERSION
+        self, key: bytes, value: Any, ttl: Duration | None, expected: int | None = steps.ANY_VERSION
     ) -> Steps[bool]:
         """Stores `value` if the entry has the version `expected`, and returns whether it did."""
         ttl_us = ttl_in_us(ttl)
+        may_be_held = isinstance(value, Node) and expected is steps.ANY_VERSION
+        if (
+            may_be_held
+            and (yield from self._proxy_assign_back(key, value))
+            and (yield from self._proxy_touch(key, ttl))
+        ):
+            return True
         is_stored, row = yield from steps.store_if(key, self._proxy_encode_value(value), expected, ttl_us)
         if is_stored:
             assert row is not None

@@ -86,6 +86,12 @@ class ListBase(Indexed, Generic[T]):
         yield from steps.splice(slice(bounded_index(index), bounded_index(index)), self._proxy_encode([value]))
         self._proxy_note_addition()
 
+    def _proxy_assign_slice(self, where: slice, values: list[object]) -> Steps[None]:
+        size = (yield from steps.size()) if self._proxy_is_looping() else None
+        yield from super()._proxy_assign_slice(where, values)
+        if size is not None and len(values) > len(range(size)[where]):
+            self._proxy_note_addition()
+
     def _proxy_delete(self, where: SupportsIndex | slice) -> Steps[None]:
         if isinstance(where, slice):
             yield from self._proxy_delete_slice(where)
@@ -267,4 +273,6 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
             elements *= times
 
         self._proxy_run(self._proxy_rewrite(repeat))
+        if operator.index(times) > 1:
+            self._proxy_note_addition()
         return self

@@ -7,7 +7,6 @@ A lookup may block for seconds, and the caller is the thread that keeps the leas
 from __future__ import annotations
 
 import contextlib
-import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
@@ -15,6 +14,7 @@ from typing import Final, TypeAlias
 from dthreading._client.discovery import resolve
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading._client.process.logger import in_background
+from dthreading._system import unpatched
 from dthreading._system.os_calls import NEVER, BlockedByPatch, run_in_thread
 from dthreading.errors import DThreadingError, GroupUnreachable
 
@@ -58,7 +58,7 @@ class NameLookups:
 
     def prefetch(self, name: str) -> None:
         """Looks up a name only for `last_known`, if that is possible in the background."""
-        if name in self._prefetching or name in self._pending or not threading.main_thread().is_alive():
+        if name in self._prefetching or name in self._pending or not unpatched.main_thread().is_alive():
             return
         self._prefetching.add(name)
         try:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """DNS queries for the SRV records of a group's name, and for addresses. The only user of dnspython.
 
-The C library has no call for SRV records, so dnspython parses the system's configuration and the messages. This module
-sends the queries itself, because dnspython's resolver gives up at the first name of the search list that fails, and
-waits for a dead server again with each query.
+The C library has no call for SRV records, so dnspython reads the system's configuration and the replies. This module
+chooses whom to ask, because dnspython's resolver takes a referral for the answer that there are no records, gives up at
+the first name of the search list that fails, and waits for a dead server again with each query.
 
 A query may block for seconds, so the client's service thread must never make one.
 """
@@ -14,13 +14,16 @@ import io
 import math
 import os
 import socket
+import time
 from typing import Final, NamedTuple
 
 import dns.exception
+import dns.flags
 import dns.message
 import dns.name
 import dns.query
 import dns.rcode
+import dns.rdatatype
 import dns.resolver
 import dns.rrset
 
@@ -35,8 +38,6 @@ SERVICE: Final = "_dthreading._tcp"
 RESOLV_CONF: Final = "/etc/resolv.conf"
 
 PORT: Final = 53
-
-DATAGRAM_BYTES_MAX: Final = 65535
 
 DEFAULT_NDOTS: Final = 1
 """A name with at least this many dots is tried as it is before the search list, as in the C library."""
@@ -138,13 +139,16 @@ class NameServers:
                 break
             try:
                 reply = self._exchange(query, host, port)
-                if reply.rcode() in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
+                if reply.rcode() not in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
+                    why = dns.rcode.to_text(reply.rcode())
+                elif _is_referral(reply):
+                    why = "it only refers to other name servers"
+                else:
                     assert isinstance(reply, dns.message.QueryMessage)  # a response has the opcode of its query
                     answer = reply.resolve_chaining().answer
                     if kind == "AAAA":
                         self._aaaa_failures = 0
                     return answer
-                why = dns.rcode.to_text(reply.rcode())
             except (OSError, EOFError, dns.exception.DNSException) as error:
                 self._servers.remove((host, port))
                 if kind == "AAAA":
@@ -156,21 +160,32 @@ class NameServers:
         return None
 
     def _exchange(self, query: dns.message.Message, host: str, port: int) -> dns.message.Message:
-        """Sends the query to one name server over UDP, and again over TCP if the reply is truncated."""
+        """Sends the query to one name server over UDP, and again over TCP if the reply is truncated.
+
+        Datagrams that are no reply to this query are ignored.
+        """
         with socket.socket(family_of(host) or socket.AF_INET, socket.SOCK_DGRAM) as udp:
-            udp.settimeout(self._try_s)
+            udp.setblocking(False)
             # Connected, so that a closed port fails at once. getaddrinfo parses a scope such as `%eth0`.
             with looking_up():
                 *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
             udp.connect(address)
             udp.send(query.to_wire())
             try:
-                reply = dns.message.from_wire(udp.recv(DATAGRAM_BYTES_MAX), raise_on_truncation=True)
+                reply: dns.message.Message = dns.query.receive_udp(
+                    udp, expiration=time.time() + self._try_s, raise_on_truncation=True, ignore_errors=True, query=query
+                )[0]
             except dns.message.Truncated:
                 return dns.query.tcp(query, host, self._try_s, port)
-        if not query.is_response(reply):
-            raise dns.query.BadResponse
         return reply
+
+
+def _is_referral(reply: dns.message.Message) -> bool:
+    """Whether the server only names others, which does not mean that there are no records (RFC 2308, section 2.2)."""
+    if reply.rcode() != dns.rcode.NOERROR or reply.answer or reply.flags & dns.flags.AA:
+        return False
+    types = {records.rdtype for records in reply.authority}
+    return dns.rdatatype.NS in types and dns.rdatatype.SOA not in types
 
 
 def _system_configuration() -> _SystemConfiguration:

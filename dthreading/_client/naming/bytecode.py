@@ -14,8 +14,8 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 __all__ = [
     "JUMPS", "TERMINATORS", "UNIT", "StoreInstruction", "attribute_store_after", "cache_last_code", "called_name",
-    "depth_change", "instruction_at", "instructions", "is_collected", "is_stored_under_key", "next_store",
-    "operation_after", "operation_at", "store_after",
+    "depth_after_swap", "depth_change", "instruction_at", "instructions", "is_stored_under_key", "operation_after",
+    "operation_at", "store_after",
 ]  # fmt: skip
 
 T = TypeVar("T")
@@ -41,12 +41,6 @@ _PUSHES: Final = frozenset({"LOAD_NAME", "LOAD_GLOBAL", "LOAD_CONST", "LOAD_SMAL
 """The instructions with which an expression begins in a module or class: they take nothing from the stack."""
 
 _SEQUENCES: Final = frozenset({"BUILD_TUPLE", "BUILD_LIST"})
-
-_DISPLAYS: Final = _SEQUENCES | {"BUILD_MAP", "BUILD_CONST_KEY_MAP"}
-"""The instructions that build a display, such as `[a, b]` or `{key: a}`."""
-
-_COMPREHENSION_ADDS: Final = frozenset({"LIST_APPEND", "MAP_ADD", "YIELD_VALUE"})
-"""The instructions that take one item of a comprehension or generator expression."""
 
 
 _Instruction: TypeAlias = tuple[int, str, int]
@@ -107,32 +101,6 @@ def store_after(code: CodeType, call: int) -> StoreInstruction | None:
     return _store(code, operation, argument)
 
 
-def is_collected(code: CodeType, call: int) -> bool:
-    """Whether the call's result is an item of a comprehension, or of a display that is assigned and not passed on."""
-    offset, operation, _ = _consumer(code, call)
-    is_in_display = operation in _DISPLAYS
-    while operation in _DISPLAYS:  # follows nested displays to the outermost
-        offset, operation, _ = _consumer(code, offset)
-    if operation in _COMPREHENSION_ADDS:
-        return True
-    return is_in_display and operation.startswith((*_NAME_STORES, "UNPACK_"))
-
-
-def next_store(code: CodeType, start: int) -> StoreInstruction | None:
-    """The assignment to a variable that ends the statement at offset `start`.
-
-    Returns None if the statement assigns to an attribute or item, is a `for` statement, or discards a call's result.
-    """
-    for offset, operation, argument in instructions(code, start):
-        if operation in _NAME_STORES:
-            return _store(code, operation, argument)
-        if operation in {"STORE_ATTR", "STORE_SUBSCR", "FOR_ITER"} and offset > start:
-            break
-        if operation.startswith("CALL") and operation_after(code, offset) == "POP_TOP":
-            break
-    return None
-
-
 def _consumer(code: CodeType, call: int) -> _Instruction:
     """The instruction that takes the call's result from the stack.
 
@@ -149,7 +117,7 @@ def _consumer(code: CodeType, call: int) -> _Instruction:
                 return offset, _NO_OPERATION, argument
             break
         elif operation == "SWAP":
-            depth = _depth_after_swap(depth, argument - 1)  # SWAP counts the top of the stack as 1
+            depth = depth_after_swap(depth, argument - 1)  # SWAP counts the top of the stack as 1
         elif operation in _SEQUENCES and _is_unpacked(code, offset, argument):
             offset, _, _ = _next_significant(code, offset)  # skips the UNPACK_SEQUENCE
             if depth < argument:  # packing and unpacking reverse the values
@@ -166,7 +134,7 @@ def _consumer(code: CodeType, call: int) -> _Instruction:
     return offset, operation, argument
 
 
-def _depth_after_swap(depth: int, swapped: int) -> int:
+def depth_after_swap(depth: int, swapped: int) -> int:
     """Where the value at `depth` is once the top of the stack has changed places with the value at `swapped`."""
     if depth == 0:
         return swapped
@@ -181,12 +149,12 @@ def _is_unpacked(code: CodeType, offset: int, length: int) -> bool:
     return operation == "UNPACK_SEQUENCE" and argument == length
 
 
-def depth_change(operation: str, argument: int) -> int:
-    """How many values an instruction adds to the stack, if it does not jump."""
+def depth_change(operation: str, argument: int, *, jump: bool = False) -> int:
+    """How many values an instruction adds to the stack, if it jumps or if it does not."""
     number = opmap[operation]
     if number < HAVE_ARGUMENT:
         return stack_effect(number)
-    return stack_effect(number, argument, jump=False)
+    return stack_effect(number, argument, jump=jump)
 
 
 def _takes_value_at(depth: int, operation: str, effect: int) -> bool:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from dthreading._client.naming.bytecode import JUMPS, TERMINATORS, UNIT, cache_last_code, instructions, operation_at
 
-__all__ = ["inside_loop"]
+__all__ = ["inside_loop", "jump_target"]
 
 # The exception table has four numbers for each entry, and each number takes one or more bytes.
 _HANDLER_FIELDS: Final = 4
@@ -73,12 +73,13 @@ def _jumps(code: CodeType) -> Iterator[_Jump]:
     for offset, operation, argument in instructions(code):
         is_terminator = operation.startswith(TERMINATORS)
         if operation in JUMPS:
-            yield _Jump(offset, _jump_target(code, offset, operation, argument), is_terminator)
+            yield _Jump(offset, jump_target(code, offset, operation, argument), is_terminator)
         elif is_terminator:
             yield _Jump(offset, target=None, is_terminator=True)
 
 
-def _jump_target(code: CodeType, offset: int, operation: str, argument: int) -> int:
+def jump_target(code: CodeType, offset: int, operation: str, argument: int) -> int:
+    """The offset to which the instruction at `offset` jumps."""
     following = offset + UNIT
     while following < len(code.co_code) and operation_at(code, following) == "CACHE":
         following += UNIT  # the distance counts from the end of the jump's caches

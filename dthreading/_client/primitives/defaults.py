@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Default values of constructors, which can be distinguished from an equal argument.
 
-`Semaphore(name="s")` accepts whatever value the named object has already, while `Semaphore(1, name="s")` insists on 1.
+`Semaphore(name="s")` accepts whatever value the named object has already, while `Semaphore(1, name="s")` goes by 1.
 """
 
 from typing import Any, Final

@@ -13,10 +13,12 @@ import functools
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.primitives.with_statement import WithBlock
-from dthreading._client.process import outer_waits
+from dthreading._client.process import deadlines, outer_waits
+from dthreading._client.process.deadlines import current_limit
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.holding.holds import KeptWaiter
 from dthreading._client.proxies.proxy import Proxy
+from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,6 +47,13 @@ class Keepable(WithBlock, Proxy):
         """Releases a waiter that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
 
+    def _proxy_has_given_name(self) -> bool:
+        """Whether it was made with `name=`, so that only a process that holds it may release it."""
+        named = getattr(self, "_proxy_named", None)
+        if named is None:  # a local lock may have no name yet
+            return False
+        return named.lifetime == Lifetime.NAMED or bool(named.flags)  # temporary objects and test runs have flags
+
     def _for_log(self) -> object:
         return getattr(self, "_proxy_target", self)  # a local object may have none, and its repr makes no call
 
@@ -70,13 +79,19 @@ class Keepable(WithBlock, Proxy):
         """
         if self._proxy_target is not kept.target and not self._join_keeping(kept):
             return self._ask_to_acquire(blocking, timeout)
-        waiter = _new_tuple(KeptWaiter, (thread, _thread.allocate_lock(), outer))
+        if current_limit() is not None and not outer and deadlines.has_passed():
+            return self._ask_to_acquire(blocking, timeout)  # which raises
+        # An acquire that may not wait fails without joining the line, whose timeout would end the keeping.
+        if (not blocking or timeout == 0) and not outer and kept.is_full():
+            return False
+        try:
+            cell = kept.free_cells.pop()
+        except IndexError:
+            cell = kept.give_up_cells()
+        waiter = _new_tuple(KeptWaiter, (thread, _thread.allocate_lock(), outer, cell))
         began = kept.clock() if timeout > 0 else 0.0  # needed only to shorten a timeout
         give_way = None
         try:
-            # An acquire that may not wait fails without joining the line, whose timeout would end the keeping.
-            if (not blocking or timeout == 0) and not outer and kept.is_full():
-                return False
             granted = kept.enter(waiter)
             if not granted:
                 # A signal handler that acquires a lock during the wait calls `give_way`: see `outer_waits`.

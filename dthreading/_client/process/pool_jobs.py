@@ -11,7 +11,6 @@ that frame is still on the stack, at another instruction. Threads outside pools 
 # ruff: noqa: SLF001 - there is no other way to see who calls
 
 import sys
-import threading
 import weakref
 from collections.abc import Iterable, Iterator
 from types import CodeType, FrameType
@@ -19,6 +18,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from dthreading._client.process.stacks import is_ours
 from dthreading._client.process.thread_ids import thread_token
+from dthreading._system import unpatched
 
 __all__ = ["is_delegated_call", "is_pool_thread", "left_behind", "note_grant"]
 
@@ -48,7 +48,7 @@ class _Place(NamedTuple):
     instruction: int
 
 
-class _ThreadPlaces(threading.local):
+class _ThreadPlaces(unpatched.local):
     def __init__(self) -> None:
         self.places = _by_thread[thread_token()] = weakref.WeakKeyDictionary[_Record, _Place]()
         """Where this thread last acquired each lock or semaphore."""

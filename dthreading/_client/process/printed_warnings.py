@@ -13,7 +13,7 @@ from typing import Final, TextIO
 
 from dthreading._client.process.logger import WARNING, logger
 
-__all__ = ["warn", "warn_once"]
+__all__ = ["warn", "warn_once", "write_line"]
 
 WARNINGS_MAX: Final = 1000
 """The most warnings that a process prints and remembers, since a program may make objects and classes without end."""
@@ -33,8 +33,13 @@ def warn_once(message: str) -> None:
 def warn(message: str) -> None:
     """Prints the message, unless the level of the logger `dthreading` hides warnings."""
     if logger.is_enabled(WARNING):
-        with contextlib.suppress(Exception):  # standard error may be closed or broken
-            _write(f"dthreading: {message}\n")
+        write_line(message)
+
+
+def write_line(message: str) -> None:
+    """Prints the message, whatever the level of the logger."""
+    with contextlib.suppress(Exception):  # standard error may be closed or broken
+        _write(f"dthreading: {message}\n")
 
 
 def _write(line: str) -> None:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Passes extra arguments through a subclass's `put` or `get` to the methods of the base class.
 
-If a subclass overrides those methods, `put_many(delay=...)` and `with task()` call them for each item. An override has
-no parameter for the delay or the `task()` block, so these travel in a context variable.
+If a subclass overrides those methods, `put_many` and `with task()` call them for each item. An override has
+no parameter for the delay, the lane or the `task()` block, so these travel in a context variable.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from dthreading._client.queues.tasks import Block
+    from dthreading.wire.kinds.labels import WireLabel
 
 __all__ = ["CallContext", "context_of"]
 
@@ -28,18 +29,20 @@ class CallContext:
 
     queue: object = None
 
-    def __init__(self, delay_us: int = 0, block: Block | None = None) -> None:
+    def __init__(self, delay_us: int = 0, block: Block | None = None, label: WireLabel | None = None) -> None:
         self.delay_us = delay_us
         """The delay of the items that are put; 0 for none."""
         self.block = block
         """The `task()` block that records the items that are taken; None outside a block."""
+        self.label = label
+        """The lane of the items that are put, if they have one."""
 
     def begin(self, queue: object) -> None:
         """Makes this the innermost context of the queue, and drops the contexts that have ended.
 
-        A context with neither a delay nor a block has nothing to pass on. It is skipped, so an outer one still applies.
+        A context that has nothing to pass on is skipped, so an outer one still applies.
         """
-        if self.delay_us or self.block is not None:
+        if self.delay_us or self.block is not None or self.label is not None:
             self.queue = queue
             outer = [context for context in _contexts.get() if context.queue is not None]
             _contexts.set((self, *outer))
@@ -49,7 +52,7 @@ _PLAIN: Final = CallContext()
 
 
 def context_of(queue: object) -> CallContext:
-    """The innermost context that applies to that queue, or else one without a delay or block."""
+    """The innermost context that applies to that queue, or else one that passes nothing on."""
     for context in _contexts.get():
         if context.queue is queue:
             return context

@@ -1,20 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warns, once for each `redeliver=True` queue, when a plain `task_done()` may acknowledge the wrong item.
+"""Warns, once for each `redeliver=True` queue, when an item may miss its redelivery, or stay taken.
 
-`task_done()` does not say which item is done. With redelivery that matters: if the process dies, a finished item could
-be delivered again, and an unfinished one be lost.
+Both can be intended: a worker may mark its sentinel as done while it exits, or leave `task_done()` to another thread.
 """
 
 from __future__ import annotations
 
 import sys
-import threading
 import traceback
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.logger import in_background, logger
 from dthreading._client.process.stacks import places
 from dthreading._client.session.calls import NO_SESSION
+from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid
 from dthreading.wire.messages import Lifetime
 
@@ -65,15 +64,12 @@ def _warn(target: Target, place: str, problem: str) -> None:
         )  # fmt: skip
 
 
-def check_task_done(target: Target, n: int, choices: int, *, is_cancelled: bool = False) -> None:
-    """Warns if a `task_done(n)` may mark an unfinished item as done. It could mean any of `choices` items."""
+def check_task_done(target: Target, *, is_cancelled: bool = False) -> None:
+    """Warns if a `task_done` may mark an item as done whose work was interrupted."""
     error = sys.exception()  # set if `task_done` is called in a `finally` or `except` clause
     is_exiting = error is not None and not isinstance(error, (Exception, GeneratorExit))
     if is_cancelled or is_exiting:
         problem = "task_done() runs during a cancellation or an exit, so an unfinished item may count as done"
-        _warn(target, caller_place(), problem)
-    elif choices > n:
-        problem = f"task_done() has to guess which of {choices} items is done; it acknowledges the oldest"
         _warn(target, caller_place(), problem)
 
 
@@ -109,7 +105,7 @@ class _UnfinishedItems:
                 warn_of_ended_taker(self.target, self.place, "thread")
 
 
-class _Own(threading.local):
+class _Own(unpatched.local):
     """The calling thread's unfinished items, by the record of their queue."""
 
     def __init__(self) -> None:
@@ -130,8 +126,7 @@ def thread_took(target: Target, taken: Taken, session: int, n: int) -> None:
 
 def before_thread_task_done(target: Target, taken: Taken, n: int) -> None:
     """Checks and counts a `task_done(n)` of the calling thread."""
-    of_thread, of_process = taken.counts()
-    check_task_done(target, n, choices=of_thread or of_process)  # a thread without items means another thread's
+    check_task_done(target)
     thread_gave_back(taken, n)
 
 

@@ -22,7 +22,7 @@ class ProcessNotes:
 
     Args:
         namespace: the namespace of the program's names.
-        describe: returns the current note about the process. With None no notes are sent, as by release 0.3.0.
+        describe: returns the current note about the process. With None no notes are sent.
         former: the notes of the client's previous session, whose effect this session has to repeat; None for its
             first session.
 

@@ -28,4 +28,5 @@ def _run(arguments: argparse.Namespace) -> int:
     words = ["--recover-unsafe", arguments.directory, "--data-dir", arguments.new, "--listen", arguments.listen]
     if arguments.yes:
         words.append("--yes")
-    return subprocess.call([sys.executable, "-m", "replicas.cli", *words])  # noqa: S603 - our own program
+    # -P keeps the working directory off `sys.path`, where the user may have a `replicas.py`.
+    return subprocess.call([sys.executable, "-P", "-m", "replicas.cli", *words])  # noqa: S603 - our own program

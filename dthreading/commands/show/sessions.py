@@ -46,6 +46,8 @@ def _row(session: ShownSession) -> tuple[str, ...]:
     lease = f"{session['ttl_ms'] / 1000:g} s"
     if "lease_left_s" in session:  # present only if the session has been silent for half its lease
         lease += f", ends in {session['lease_left_s']:.0f} s: it is silent"
+    elif session.get("is_stopped"):
+        lease = "none: it is stopped or hangs"
     return (
         str(session["session"]),
         session["label"] or "?",

@@ -12,7 +12,7 @@ from dthreading._client.discovery import resolve
 from dthreading.commands.failures import FAILED
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
 from dthreading.commands.queries import ask_all, configure_client, has_answered
-from dthreading.commands.show.diagnosis import is_stray, member_ids, problems, upgrade_warning, zone_warning
+from dthreading.commands.show.diagnosis import is_stray, member_ids, problems, remarks, upgrade_warning, zone_warning
 from dthreading.commands.subcommands import Subcommands
 from dthreading.wire.admin.status import ReplicaStatus
 
@@ -35,13 +35,15 @@ def _run(arguments: argparse.Namespace) -> int:
     settings = configure_client(arguments)
     answers = ask_all(settings)
     _add_lag(answers)
-    errors = list(problems(answers, tuple(resolve.each(settings.servers)), time.time()))
+    configured = tuple(resolve.each(settings.servers))
+    errors = list(problems(answers, configured, time.time()))
+    harmless = list(remarks(answers, configured))
     with contextlib.suppress(BrokenPipeError):  # the exit code tells of problems even if the reader has gone
         if arguments.json:
-            print_json({"replicas": answers, "worries": errors})  # scripts rely on this key of earlier releases
+            print_json({"replicas": answers, "worries": errors, "remarks": harmless})
         else:
             _print_replicas(answers)
-            _print_problems(answers, errors)
+            _print_problems(answers, [*errors, *harmless])
     return FAILED if errors else 0
 
 

@@ -141,7 +141,10 @@ def _headlines(overview: OverviewDocument) -> Iterator[Line]:
     for problem in overview["worries"]:
         yield Line(YELLOW, problem)
     for session in overview["endangered"]:
-        text = f"{session['label']} is silent: its lease ends in {session['lease_left_s']:.0f} s"
+        if session.get("is_stopped"):
+            text = f"{session['label']} is stopped or hangs, and keeps what it has"
+        else:
+            text = f"{session['label']} is silent: its lease ends in {session['lease_left_s']:.0f} s"
         if session["holds"]:
             text += f"; it holds {', '.join(session['holds'])}"
         yield Line(YELLOW, text)

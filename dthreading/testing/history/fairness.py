@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from dthreading.testing.history.models.queue_labels import label_of_put
 from dthreading.testing.history.models.queues import delay_of
 from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call, Outcome, freeze
 
@@ -33,7 +34,7 @@ def check(name: str, kind: str, calls: Sequence[Call]) -> None:
     if kind in FIFO_KINDS and not any(map(_may_return_items, calls)):
         puts = _puts_by_item(calls)
     for operation in OPERATIONS:
-        competing = [call for call in calls if call.operation == operation]
+        competing = [call for call in calls if call.operation == operation and not _may_need_no_room(call)]
         for earlier, later in _began_while_waiting(competing):
             evidence = _evidence_of_overtaking(earlier, later, puts)
             if evidence is not None:
@@ -55,18 +56,26 @@ def _began_while_waiting(calls: Sequence[Call]) -> Iterator[tuple[Call, Call]]:
                 yield earlier, later
 
 
+def _may_need_no_room(call: Call) -> bool:
+    """Whether the call is a put with an id. As a duplicate or a replacement, it does not wait behind other puts."""
+    label = label_of_put(call)
+    return label is not None and bool(label.id)
+
+
 def _may_return_items(call: Call) -> bool:
     """Whether the call may send taken items back to the queue, which newer items may have left meanwhile."""
     if call.operation == "end_tasks":
         _number, is_done = call.arguments
         return not is_done
-    return call.operation in {SESSION_ENDED, UNDO}
+    return call.operation in {SESSION_ENDED, UNDO, "postpone_tasks"}
 
 
 def _puts_by_item(calls: Sequence[Call]) -> dict[object, Call]:
-    """Returns the put of each item; nothing if any is repeated or delayed, since their order is then unknown."""
+    """Returns the put of each item; nothing if any is repeated, delayed or labelled, which leaves the order open."""
     puts = [call for call in calls if call.operation == "put"]
-    by_item = {freeze(put.argument(0, default=None)): put for put in puts if not delay_of(put)}
+    by_item = {
+        freeze(put.argument(0, default=None)): put for put in puts if not delay_of(put) and not label_of_put(put)
+    }
     if len(by_item) != len(puts):
         return {}
     return by_item

@@ -101,7 +101,7 @@ class History(Recording):
         for name in self._searched_objects():
             calls, finding = self.judge(name, configurations_max=configurations_max, settled=settled)
             if finding.verdict is Verdict.VIOLATION:
-                raise AssertionError(describe(name, self.objects[name], calls, finding))
+                raise AssertionError(describe(name, self.objects[name].without_sharing(), calls, finding))
             if finding.verdict is Verdict.UNDECIDED:
                 undecided.append(f"{name} ({len(calls)} calls)")
         for mark, cause in UNCHECKABLE.items():

@@ -18,6 +18,8 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 __all__ = [
+    "NAMED",
+    "PRIVATE",
     "SESSION_ENDED",
     "SEVERAL_PERMITS",
     "TASK_FROM",
@@ -38,6 +40,11 @@ __all__ = [
 
 SESSION_ENDED: Final = "session ended"
 """The operation for the end of a session. Like the expiry of a lease, it may take effect at any later moment."""
+
+NAMED: Final = "named"
+"""The last argument of a Lock or semaphore with a name, which a process cannot release without holding it."""
+PRIVATE: Final = "private"
+"""The last argument of a private semaphore, whose permits stay taken if their process exits normally."""
 
 TRANSACTION: Final = "used in a transaction"
 TASK_FROM: Final = "used in task_from"
@@ -72,6 +79,12 @@ class Declaration(NamedTuple):
 
     kind: str
     arguments: tuple[Any, ...]
+
+    def without_sharing(self) -> Declaration:
+        """Returns it without a last argument NAMED or PRIVATE, which a program's own declaration may leave out."""
+        if self.kind in {"Lock", "Semaphore", "BoundedSemaphore"} and self.arguments[-1:] in ((NAMED,), (PRIVATE,)):
+            return Declaration(self.kind, self.arguments[:-1])
+        return self
 
 
 class Error(NamedTuple):

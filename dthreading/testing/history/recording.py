@@ -45,7 +45,8 @@ class Recording:
             object: its name in the calls.
             kind: "Lock", "Queue", ...; a "Condition" takes the name of its lock as its argument.
             arguments: those of its model: Semaphore(value), Barrier(parties, has_action, timeout),
-                Queue(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max).
+                Queue(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max). A Lock or semaphore may
+                have "named" as its last argument, and a semaphore "private".
 
         """
         if kind not in MODELS and kind != "Condition":
@@ -53,7 +54,10 @@ class Recording:
         declaration = Declaration(kind, arguments)
         if self._journal is not None and object not in self.objects:
             self._journal.declare(object, declaration)
-        if self.objects.setdefault(object, declaration) != declaration:
+        known = self.objects.setdefault(object, declaration)
+        if known == declaration.without_sharing():
+            self.objects[object] = declaration
+        elif known.without_sharing() != declaration.without_sharing():
             raise ValueError(f"{object!r} is already declared as {tuple(self.objects[object])}")
 
     def invoke(
@@ -145,9 +149,12 @@ class Recording:
             self.session_lost(call.process, at)
         self.unknown(call, at)
 
-    def gave_up(self, call: Call, at: float | None = None) -> None:
-        """Records that the caller abandoned `call` at the time `at`, and gives back whatever the call obtains."""
-        self.unknown(call, at)
+    def gave_up(self, call: Call, at: float | None = None, *, error: str | None = None) -> None:
+        """Records that the caller abandoned `call` at the time `at`, and gives back whatever the call obtains.
+
+        `error` names the exception that the caller got, if any.
+        """
+        self.unknown(call, at, error=error)
         undo = self.invoke(call.process, call.object, UNDO, (call.number,), at, thread=call.thread)
         undo.session = call.session
         undo.after = call.number

@@ -11,14 +11,16 @@ import functools
 import threading
 from typing import Any, Final
 
+from dthreading._client.primitives.keepable import Keepable
 from dthreading._client.proxies.local import Local
 from dthreading.objects.class_proxy import Method, Shared
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
-from dthreading.testing.history.recorded import UNOWNED
+from dthreading.testing.history.recorded import NAMED, PRIVATE, UNOWNED
 from dthreading.testing.history.watched_containers import WRAPPERS, content_of
 from dthreading.testing.history.watched_primitives import Watched
 from dthreading.testing.history.watcher import Watcher
+from dthreading.wire.messages import Lifetime
 
 __all__ = ["watch"]
 
@@ -48,7 +50,7 @@ def watch(watcher: Watcher, proxy: Any, name: str | None, made_with: tuple[objec
     else:
         if made_with is None:
             made_with = _model_arguments(kind, proxy)
-        watcher.history.declare(name, kind, *made_with)
+        watcher.history.declare(name, kind, *made_with, *_sharing_of(kind, proxy))
     watcher.add(name, proxy)
     if not getattr(proxy, "_proxy_is_owned", True):
         watcher.mark_uncheckable(name, UNOWNED)
@@ -71,7 +73,7 @@ def _declare_condition(watcher: Watcher, condition: Any, name: str) -> None:
     """Declares a condition together with its lock, which keeps any name that it already has."""
     lock = condition._lock  # noqa: SLF001 - a Condition has no public name for its lock
     lock_name = watcher.name_of(lock) or getattr(lock, "name", None) or f"{name}.lock"
-    watcher.history.declare(lock_name, _kind_of(lock))
+    watcher.history.declare(lock_name, _kind_of(lock), *_sharing_of(_kind_of(lock), lock))
     watcher.history.declare(name, "Condition", lock_name)
 
 
@@ -107,6 +109,15 @@ def _kind_of(proxy: object) -> str:
         if name in MODELS or name == "Condition":
             return name
     raise TypeError(f"there is no model of a {type(proxy).__qualname__}")
+
+
+def _sharing_of(kind: str, proxy: object) -> tuple[str, ...]:
+    """Returns NAMED or PRIVATE as a last argument, if the object's model depends on that."""
+    if kind == "RLock" or not isinstance(proxy, Keepable):
+        return ()
+    if isinstance(proxy, Local) or proxy._proxy_target.lifetime == Lifetime.PRIVATE:  # noqa: SLF001 - no public name
+        return () if kind == "Lock" else (PRIVATE,)
+    return (NAMED,) if proxy._proxy_has_given_name() else ()  # noqa: SLF001 - no public name
 
 
 def _model_arguments(kind: str, proxy: Any) -> tuple[object, ...]:

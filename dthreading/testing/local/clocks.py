@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from dthreading._client.process import deadlines
+
 __all__ = ["Clock"]
 
 
@@ -46,11 +48,12 @@ class Clock:
         return time.time() + self._ahead_s
 
     def advance(self, seconds: float) -> None:
-        """Moves the clock forward, as if all processes were paused for `seconds`. Leases and timeouts may expire."""
+        """Moves the clock forward, as if all processes were paused for `seconds`. Leases and deadlines may expire."""
         if seconds < 0:
             raise ValueError(f"time does not go back: {seconds}")
         with self._advance_lock:
             self._ahead_s += seconds
+            deadlines.advance(seconds)
             self._on_advance(seconds)
             for until, wake in list(self._sleepers.values()):
                 if until <= self.now():

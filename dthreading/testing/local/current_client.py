@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
 from dthreading._client.session.calls import OWN_GROUP, Target
+from dthreading._system import unpatched
 
 __all__ = ["CurrentClient", "known_as"]
 
@@ -33,7 +33,7 @@ class _Entered(NamedTuple):
     former_token: int
 
 
-class _ClientStack(threading.local):
+class _ClientStack(unpatched.local):
     """For each thread, the clients that it has entered."""
 
     def __init__(self) -> None:

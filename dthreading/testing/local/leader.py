@@ -6,6 +6,8 @@
 
 from __future__ import annotations
 
+import importlib
+import importlib.util
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -21,6 +23,16 @@ if TYPE_CHECKING:
 __all__ = ["LocalLeader"]
 
 
+def _check_server_package() -> None:
+    """Raises ImportError if the name `replicas` leads to a module of the user's."""
+    package = importlib.import_module("replicas")
+    if not hasattr(package, "__path__") or importlib.util.find_spec("replicas.paxos") is None:
+        raise ImportError(
+            f"{package.__file__ or next(iter(package.__path__))} hides dthreading's package `replicas`, which"
+            " testing.local needs: rename it, or move it into your own package"
+        )
+
+
 class LocalLeader:
     """Owns the state machine, and does what a leader does around each entry.
 
@@ -31,6 +43,7 @@ class LocalLeader:
     """
 
     def __init__(self, clock: Clock, deliver: Callable[[Effects], None]) -> None:
+        _check_server_package()
         from replicas.machine.core import Machine  # noqa: PLC0415
         from replicas.objects.machine_limits import Limits  # noqa: PLC0415
         from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot  # noqa: PLC0415

@@ -84,7 +84,7 @@ def _depends_on_version(kind: str, operation: str, arguments: tuple[object, ...]
     if kind not in CONTAINER_KINDS or operation not in CONDITIONAL_WRITES:
         return False
     *_, version = arguments
-    return bool(version)
+    return isinstance(version, int) and version > 0
 
 
 def _needs_other_party(kind: str, policy: CallPolicy) -> bool:

@@ -20,6 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from dthreading._system.os_calls import daemon_thread
 from dthreading._system.platforms import IS_POSIX
 
 __all__ = ["Wait", "Waits"]
@@ -106,7 +107,7 @@ class Waits:
             self._main_greenlet = greenlet.getcurrent()
         if self._polling_pid != os.getpid():
             self._polling_pid = os.getpid()
-            threading.Thread(target=self._poll, name="dthreading-waits", daemon=True).start()
+            daemon_thread(self._poll, "dthreading-waits").start()
         former = signal.signal(WAKE, self._raise_if_still_waiting)
         self._checks.append(check)
         try:

@@ -6,7 +6,7 @@ Rows and notes are plain tuples, since that is how they arrive from msgpack.
 
 from typing import TypeAlias, TypedDict
 
-__all__ = ["ItemNote", "ShownContents", "StoredRow"]
+__all__ = ["ItemDetails", "ItemNote", "ShownContents", "StoredRow"]
 
 ItemNote: TypeAlias = tuple[str, int, str] | int | None
 """For a failed item (reason, time, worker); for a delayed item the time when it is due; otherwise None.
@@ -18,11 +18,28 @@ StoredRow: TypeAlias = tuple[bytes, bytes, int, ItemNote]
 """(key, value, size, note). The key and value may be cut; `size` is that of the whole value. Items have no key."""
 
 
+class ItemDetails(TypedDict, total=False):
+    """What a queue knows of an item besides its row."""
+
+    id: str
+    lane: str
+
+    # A running item.
+    session: int
+    worker: str
+    """The label of that session."""
+
+
 class ShownContents(TypedDict, total=False):
     """The contents of one object."""
 
     rows: list[StoredRow]
     delayed: list[StoredRow]
+    running: list[StoredRow]
+    """The items that workers have, as far as the queue stores them."""
+    running_total: int
+    details: dict[str, list[ItemDetails]]
+    """For each of a queue's three lists, the details of its rows. The commands of 0.14.0 cannot read longer rows."""
     origin: tuple[str, tuple[object, ...]] | tuple[()]
     """For a queue of failed items, the kind and arguments of the queue in which they failed."""
     refused: str

@@ -42,10 +42,7 @@ class ShownDeadlock(TypedDict):
 
 
 def with_name(places: tuple[str, ...], who: str) -> tuple[str, ...]:
-    """Returns the `places` of a `Wait` message: the innermost frames, and then the thread's or task's name `who`.
-
-    The name travels among the frames because older replicas would refuse a message with another field.
-    """
+    """Returns the `places` of a `Wait` message: the innermost frames, and then the thread's or task's name `who`."""
     frames = places[:PLACES_SHOWN]
     if not who:
         return frames

@@ -26,6 +26,6 @@ def query_keepalive(reason: str) -> MoveOn:
     """The message that restarts a command's timeout while its query is being answered.
 
     To a client with a session, `MoveOn` means "use another replica". It serves here because it is the only message
-    that the commands of every release skip.
+    that a command skips.
     """
     return MoveOn(reason)

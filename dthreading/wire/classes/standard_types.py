@@ -87,7 +87,7 @@ ARGUMENT_WRITERS: Final[dict[type, Writer]] = {
     array: lambda value: ("array", value.typecode, value.tolist()),
     re.Pattern: lambda value: ("pattern", value.pattern, value.flags),
 }
-"""Writers that are used only for arguments. Answers pickle these types, since callers of 0.2.0 lack the readers."""
+"""Writers that are used only for arguments. Answers pickle these types, which holds an array of any length."""
 
 TEXT_CLASSES: Final = {
     **dict.fromkeys(("PosixPath", "PurePosixPath", "PureWindowsPath", "WindowsPath"), "pathlib"),

@@ -21,6 +21,7 @@ __all__ = [
     "READ_AHEAD_BYTES_MAX",
     "READ_AHEAD_ENTRIES_MAX",
     "SPELLED",
+    "WITHOUT_TTL",
     "identity_of",
     "pack_numbers",
     "pack_strings",
@@ -34,6 +35,12 @@ __all__ = [
 
 CUT_EXTENDED: Final = "thin"
 """The operation that removes a slice with a step, as in `del items[::2]`. Stored logs fix its name."""
+
+WITHOUT_TTL: Final = -1
+"""In the place of the version that a `store` expects: any, unless the entry has a time to live.
+
+Below `ASSIGNMENTS_SINCE` it is a version that no entry has, so the write fails as after a conflict.
+"""
 
 KEYS_AT_ONCE_MAX: Final = 4096
 """The most keys in one `values_at` call. Other calls wait for the lookups, which take some ten milliseconds."""

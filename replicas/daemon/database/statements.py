@@ -35,7 +35,7 @@ __all__ = ["HOLDS_OUR_GROUP", "IS_CONNECTED", "STATEMENTS", "BoundStatement", "b
 # Makes a write conditional on our group, since the tables may be replaced under a connection.
 HOLDS_OUR_GROUP: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
 
-# Has a row if the server `s` is still connected. A session pooler may append to the name of a 0.5.0 server.
+# Has a row if the server `s` is still connected. A session pooler may append to its name.
 IS_CONNECTED: Final = """
     SELECT FROM pg_stat_get_activity(s.backend)
     WHERE starts_with(application_name, s.process)

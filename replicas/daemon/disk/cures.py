@@ -186,12 +186,12 @@ def _database_command(options: Options) -> str:
         source = ("--config", options.database_config)
     elif PASSWORD.search(options.database):  # the file was a pipe
         source = ("--config", "FILE")
-    return shell_line(sys.executable, "-m", "replicas.cli", *source, "--recover-database")
+    return shell_line(sys.executable, "-P", "-m", "replicas.cli", *source, "--recover-database")
 
 
 def _recover_command(directory: Path, new: Path, address: Address) -> str:
     # The script `dthreading` is not on PATH unless its environment is activated.
-    return shell_line(sys.executable, "-m", "dthreading", "recover-unsafe", directory, new, "--listen", address)
+    return shell_line(sys.executable, "-P", "-m", "dthreading", "recover-unsafe", directory, new, "--listen", address)
 
 
 def _unused_names(directory: Path, *prefixes: str) -> list[Path]:

@@ -31,7 +31,6 @@ from typing import Final, NamedTuple
 
 from dthreading.wire.kinds.deletions import deletion_in
 from dthreading.wire.messages import Attach, Call, Close, Open
-from dthreading.wire.versions import DELETE_ONCE_SINCE
 from replicas.classes.worker_messages import CallOutcome, leaver_of
 from replicas.daemon.disk.usable_state import describe_loss, describe_quarantine, without_sessions
 from replicas.machine import log_commands
@@ -43,6 +42,7 @@ from replicas.machine.logged_objects import LoggedObjects, calls_of, commands_in
 from replicas.machine.lost_objects import LostObjects
 from replicas.machine.sessions import objects_of
 from replicas.machine.unfinished_uploads import drop_uploads, parts_in
+from replicas.migration.versions import DELETE_ONCE_SINCE
 from replicas.paxos.values import Configuration, Entry, EntryKind, decode_configuration
 from replicas.storage import StorageError
 

@@ -3,7 +3,7 @@
 
 It ends with its input, so it does not outlive its replica.
 
-A replica of an earlier release starts this program if a later one was installed while it ran. So this module's path,
+A replica of the previous release starts this program if a later one was installed while it ran. So this module's path,
 the name and parameter of `main`, and the form of the answer must not change. That replica gets no verdict, since this
 code says nothing about what its own could load.
 """

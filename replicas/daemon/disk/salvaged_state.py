@@ -17,10 +17,11 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dthreading.wire.versions import EMBEDDED_VERSION
+from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
 from replicas.daemon.disk.directory_contents import DirectoryContents, admission_and_mark, refusing_unreadable
 from replicas.daemon.disk.lenient_replay import Replayed, StoredState, replay_leniently
 from replicas.objects.machine_limits import Limits
@@ -126,7 +127,7 @@ def _logged_configurations(remains: Remains) -> list[Configuration]:
 
 
 def _new_configuration(address: str) -> Configuration:
-    settings = Limits(machine_version=EMBEDDED_VERSION).to_settings()
+    settings = Limits(machine_version=OLDEST_SERVED).to_settings()
     return Configuration(os.urandom(8).hex(), 1, (Member(1, address, os.urandom(16)),), settings)
 
 
@@ -135,9 +136,13 @@ def _first_configuration(remains: Remains, admission: Admission | None, address:
     has_first_entry = 1 in remains.entries
     if remains.snapshot is not None and not has_first_entry:
         return remains.snapshot.configuration
-    if admission is not None:
+    if admission is None:
+        return _new_configuration(address)
+    limits = Limits.from_settings(admission.genesis.settings)
+    if has_first_entry or _logged_configurations(remains) or limits.machine_version < OLDEST_SERVED:
         return admission.genesis
-    return _new_configuration(address)
+    # The upgrade may be among the lost entries, as in each embedded group. A lower version would refuse newer calls.
+    return admission.genesis._replace(settings=replace(limits, machine_version=MACHINE_VERSION).to_settings())
 
 
 def _only_member(configuration: Configuration) -> int:

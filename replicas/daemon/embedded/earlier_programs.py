@@ -43,7 +43,7 @@ def endings(machine: Machine, dead: Iterable[Session]) -> Iterator[Finish | Rese
         if is_of_other_boot(pid_space_in(session.nonce), ours):
             used_before_boot.update(session.namespaces, session.owners)
     for key, owner in owners.items():
-        if not owner.programs:  # as with clients of 0.3.0
+        if not owner.programs:  # its sessions have sent no notes
             if key in used_before_boot and not is_process(key):
                 yield Reset(key, owner.epoch, *machine.ballot_in_force)
         elif all(is_of_other_boot(program.encode(), ours) for program in owner.programs):

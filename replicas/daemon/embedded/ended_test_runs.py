@@ -21,7 +21,7 @@ __all__ = ["classes_to_forget"]
 CLASSES_KEPT: Final = 500
 """So many of the latest classes of test runs are never forgotten.
 
-A child may outlive its runner. It has to register a forgotten class again, which releases up to 0.11.0 do not do.
+A child may outlive its runner, and would have to register a forgotten class again.
 """
 
 FORGOTTEN_AT_ONCE: Final = 50

@@ -9,7 +9,7 @@ is a new program, and gets new objects.
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 
 from dthreading._system.modules.module_names import REMOTE_RUN, XDIST_RUN, run_in
@@ -26,6 +26,10 @@ class _KnownOwner:
     users: set[str] = field(default_factory=set)
     stack: int | None = None
     """If the owner is a process, its stack address. Forks inherit the address, and are found by it."""
+
+
+def _pid_of(user: str) -> int:
+    return int(user.partition(".")[0])
 
 
 def _worker_of(process: Process, run: str) -> Process:
@@ -47,10 +51,12 @@ class NamespaceUsers:
     Args:
         grace_s: how long an owner without known users is kept. It was used before this replica started, or by
             processes that it cannot see.
+        on_user: called with the pid of each new user of an owner.
 
     """
 
-    def __init__(self, grace_s: float) -> None:
+    def __init__(self, grace_s: float, on_user: Callable[[int], None] = lambda _: None) -> None:
+        self._on_user = on_user
         self._grace_s = grace_s
         self._owners: dict[str, _KnownOwner] = {}
         self._grace_began_s: dict[str, float] = {}
@@ -58,6 +64,8 @@ class NamespaceUsers:
         # By user, when it was last seen running. `poll` moves a user that has exited from the first to the second.
         self._running_seen_s: dict[str, float] = {}
         self._exited_seen_s: dict[str, float] = {}
+        self._unended: dict[int, str] = {}
+        """By pid, the running users whose end `note_end` has not been told of since they were last seen."""
         self._exiting: set[str] = set()
         """The users that have announced their exit."""
 
@@ -76,18 +84,35 @@ class NamespaceUsers:
                 self._add_users(owner, [str(_worker_of(process, run_in(key)))], now_s)
             if is_process(key):
                 owner.stack = process.stack
-        self._running_seen_s[user] = now_s
+        self._see(user, now_s)
 
     def _add_users(self, owner: _KnownOwner, users: list[str], now_s: float) -> None:
         owner.users.update(users)
-        self._running_seen_s.update(dict.fromkeys(users, now_s))
+        for user in users:
+            self._see(user, now_s)
+            self._on_user(_pid_of(user))
+
+    def _see(self, user: str, now_s: float) -> None:
+        self._running_seen_s[user] = now_s
+        self._unended[_pid_of(user)] = user
+
+    def note_end(self, pid: int, now_s: float) -> None:
+        """Notes that a process has run until now, as its connection or the process itself has just ended.
+
+        A poll alone would date its end up to a second too early, and a process that started in that second would not
+        continue its run. Only the first notice counts, since the replica may be slow to get to the second.
+        """
+        if (user := self._unended.pop(pid, None)) in self._running_seen_s:
+            self._running_seen_s[user] = now_s
 
     def poll(self, now_s: float) -> None:
         """Notes which users are running now."""
         for user in list(self._running_seen_s):
             if is_alive(user):
-                self._running_seen_s[user] = now_s
+                self._see(user, now_s)
             else:
+                if self._unended.get(_pid_of(user)) == user:
+                    del self._unended[_pid_of(user)]
                 self._exited_seen_s[user] = self._running_seen_s.pop(user)
 
     def must_keep(self, key: str, now_s: float) -> bool:

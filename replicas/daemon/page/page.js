@@ -81,7 +81,7 @@ function place(text, { short = false } = {}) {
   return h("code.place", { title: text }, !short && h("span.folder", folder), h("b", file));
 }
 
-const silentTag = (party) => "lease_left_s" in party && h("span.tag.warn", "silent");
+const silentTag = (party) => ("lease_left_s" in party || "is_stopped" in party) && h("span.tag.warn", "silent");
 
 // --- what needs a look
 
@@ -97,6 +97,9 @@ function stackLines(party) {
   ];
 }
 
+/** The ids and lanes of the items that a worker has. */
+const jobs = (holder) => holder.jobs && [" with ", h("bdi", holder.jobs)];
+
 /** From the object to whoever it all depends on. */
 function chain(object) {
   const steps = [object, ...object.chain];
@@ -106,7 +109,7 @@ function chain(object) {
     if (!holder) return h("li", h("p", lead, " by nobody"));
     return h(at === steps.length - 1 ? "li.root" : "li",
       h("p", lead, duration(holder) && [" for ", h("b", duration(holder))], " by ", program(holder),
-        others.length > 0 && ` and ${others.length} more`, " ", silentTag(holder)),
+        jobs(holder), others.length > 0 && ` and ${others.length} more`, " ", silentTag(holder)),
       stackLines(holder));
   }));
 }
@@ -123,8 +126,7 @@ function stuckCard(object) {
 
 const letter = (index) => h("span.letter", String.fromCharCode(97 + index));
 
-/** A replica of an earlier release sends no command. */
-function deadlock({ size, waits }, command = "dthreading release --force") {
+function deadlock({ size, waits }, command) {
   const wait = (one, index) => h("li", letter(index), h("div",
     h("p", one.operation ? [program(one), " waits at ", named(one)] : "One of another namespace waits",
       " for ", one.waits_for.length ? one.waits_for.map(letter) : "one that is not listed"),
@@ -138,13 +140,18 @@ function deadlock({ size, waits }, command = "dthreading release --force") {
         "None goes on by itself. End one of these programs, or use ", h("code", command), ".")));
 }
 
+function silentSession(session) {
+  const holds = session.holds.join(", ");
+  if (session.is_stopped) return h("p.notice", program(session), " is stopped or hangs", holds && `, and keeps ${holds}`);
+  return h("p.notice", program(session), " is silent: its lease ends in ",
+    h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`), holds && `, and with it its hold of ${holds}`);
+}
+
 function urgent(overview) {
   const notices = [
     overview.deadlocks.map((one) => deadlock(one, overview.release_command)),
     overview.worries.map((problem) => h("p.notice", sentence(problem))),
-    overview.endangered.map((session) => h("p.notice", program(session), " is silent: its lease ends in ",
-      h("b", `${Math.max(0, Math.round(session.lease_left_s))}\u00a0s`),
-      session.holds.length > 0 && `, and with it its hold of ${session.holds.join(", ")}`)),
+    overview.endangered.map(silentSession),
     overview.objects.filter((object) => object.is_stuck).map(stuckCard),
   ].flat();
   if (notices.length || $("search").value) return notices;
@@ -154,7 +161,7 @@ function urgent(overview) {
 // --- the objects
 
 function details(object) {
-  const party = (one) => h("li", program(one), " ", silentTag(one),
+  const party = (one) => h("li", program(one), jobs(one), " ", silentTag(one),
     h("span.faint", one.operation && ` in ${one.operation}`, duration(one) && ` for ${duration(one)}`), " ",
     one.line && place(one.line, { short: true }));
   const more = object.waiting - object.waiters.length;
@@ -194,7 +201,7 @@ function row(object, longest) {
         bar(object.waiting / longest, object.is_stuck),
         h("span.faint", duration(object.waiters[0]))]),
       h("span.holder", object.fault && h("span.tag.bad", "broken"), backlog(object), holder ? [
-        h("span", h("span.faint", object.is_kept ? "kept by " : "held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
+        h("span", h("span.faint", object.is_kept ? "kept by " : "held by "), program(holder), jobs(holder), others.length > 0 && ` +${others.length}`, " ", silentTag(holder)),
         h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], duration(holder)),
       ] : !backlog(object) && h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
     isOpen && details(object));

@@ -71,10 +71,6 @@ def _is_unacknowledged(connection: Connection) -> bool:
 class PeersHandler(DialerHandler, Protocol):
     """What the links need of the daemon around them."""
 
-    @property
-    def shares_links(self) -> bool:
-        """Whether all members accept any message on a connection that they have dialed."""
-
     def on_peer_message(self, source: int, message: PeerMessage) -> None: ...
 
 
@@ -173,13 +169,14 @@ class Peers:
     def _borrow_link(self, dialer: PeerDialer) -> Connection | None:
         """Returns the connection that the peer has dialed, if we may send on it. Its first use introduces us."""
         incoming = self._incoming.get(dialer.replica)
-        if incoming is None or incoming.closed:
-            return None
-        if not (incoming.both_ways and self.handler.shares_links):
+        if incoming is None or incoming.closed or not incoming.both_ways:
             return None
         if dialer.borrowed is not incoming:
+            introduction = self.handler.introduction(dialer.replica)
+            if not introduction.cluster:  # the peer would not count us as a member, even once we are one
+                return None
             dialer.borrowed = incoming
-            incoming.send(introductions.encode(self.handler.introduction(dialer.replica)))
+            incoming.send(introductions.encode(introduction))
         return incoming
 
     def send_synced(self, messages: list[tuple[int, PeerMessage]]) -> None:
@@ -268,7 +265,7 @@ class Peers:
         dialer = self._dialers.get(source)
         if dialer is not None:
             dialer.skip_backoff()
-        connection.send(PULSE)  # the first one tells the peer to expect more
+        connection.send(PULSE)
         self._schedule_pulses()
         is_in_group = bool(introduction.cluster)
         if is_in_group:

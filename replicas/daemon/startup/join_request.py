@@ -242,7 +242,7 @@ class JoinRequest:
             finally:
                 connection.disconnect()
         if not isinstance(answer, dict):
-            raise _NotAdmitted(f"{server} does not know how to let a replica in: is it an older version?")
+            raise _NotAdmitted(f"{server} has sent an invalid answer to the request to join")
         return answer
 
     async def _connect(self, connection: AdminConnection, server: Address, identity: Identity | None) -> Welcome:

@@ -154,7 +154,7 @@ def _wheel_platforms(bundle: Bundle) -> list[str]:
 
 def _fetch_libraries(bundle: Bundle, folder: Path) -> dict[str, Path]:
     """Has pip install the libraries for the bundle's platform into `folder`, and returns their files by name."""
-    command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--only-binary=:all:"]
+    command = [sys.executable, "-P", "-m", "pip", "install", "--quiet", "--no-compile", "--only-binary=:all:"]
     command += [f"--target={folder}", f"--python-version={bundle.python_version}", f"--abi={bundle.abi}"]
     command += [f"--platform={tag}" for tag in _wheel_platforms(bundle)]
     result = run_locally([*command, *requirements(bundle.libraries)], stdin=b"")

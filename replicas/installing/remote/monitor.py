@@ -106,7 +106,7 @@ class GroupMonitor:
         if report is None:
             raise StepFailed(f"{self._hosts.query_host.name} cannot ask the group: {reply.text}")
         answers = {answer["address"]: answer for answer in report["replicas"] if "error" not in answer}
-        return GroupStatus(answers, problems=report["worries"])  # the key that all releases use
+        return GroupStatus(answers, problems=report["worries"])
 
     def status_after_election(self) -> GroupStatus:
         """Returns the first status in which no election is under way, or else the last one."""

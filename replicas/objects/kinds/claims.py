@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from dthreading.wire.versions import TAKERS_SINCE
+from replicas.migration.versions import TAKERS_SINCE
 from replicas.objects.base import Services
 
 __all__ = ["NO_TAKER", "ClaimTaker", "is_taken"]

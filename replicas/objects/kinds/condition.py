@@ -18,10 +18,10 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.wire import refusal_texts
 from replicas.objects.base import Blockers, Caller, Parked, Refused, Replicated, Services, Waiter, WaitQueue
-from replicas.objects.kinds.lock import Ownable
+from replicas.objects.kinds.lock import Ownable, RLock
 from replicas.objects.operations import operation
 
-__all__ = ["Condition", "is_payload_of_condition"]
+__all__ = ["Condition", "details_for_resuming", "is_payload_of_condition"]
 
 RECORD_ELEMENTS_MAX: Final = 65_000
 """The most sessions and call slots of `unacknowledged` in one snapshot record, since an array has at most ELEMENTS_MAX
@@ -44,6 +44,12 @@ class _Payload(NamedTuple):
 def is_payload_of_condition(payload: object) -> bool:
     """Whether a waiter in the operation "wait" has called a Condition, and not an Event or a Barrier."""
     return isinstance(payload, tuple) and len(payload) == len(_Payload._fields)
+
+
+def details_for_resuming(waiter: Waiter) -> tuple[int, bool]:
+    """The last arguments of the `resume_wait` that continues this wait after it was taken back."""
+    payload = _Payload(*waiter.payload)
+    return payload.depth, payload.is_notified
 
 
 class Condition(Replicated):
@@ -74,6 +80,41 @@ class Condition(Replicated):
             self.machine.blame(lock, error)
             self._refuse_waiters_of(lock)
         return parked
+
+    @operation(follow=True)
+    def resume_wait(self, call: Caller, lock_handle: int, thread: int, depth: int, is_notified: bool) -> Parked:
+        """Continues a `wait` that was taken back when it needed only the lock. Answers as that does."""
+        if depth < 1:
+            raise Refused("value", "the depth to restore must be 1 or more")
+        lock = self._lock_by_handle(call.session, lock_handle)
+        if lock.kept or (depth > 1 and not isinstance(lock, RLock)):
+            raise Refused("runtime", "cannot resume a wait on this lock")
+        self.machine.pin(lock)
+        self.machine.pin(self)
+        parked = call.park(self.waiting, _Payload(depth, is_notified, lock.number), thread)
+        self.withdrawn(next(reversed(self.waiting)))
+        return parked
+
+    def take_back(self, session: int, call_slot: int, answer: tuple[bool, int]) -> tuple[int, bool] | None:
+        """Frees the lock that a `wait` has got back, and passes its notification on.
+
+        Returns the `details_for_resuming`, or None if the hold has ended otherwise.
+        """
+        is_notified, fence = answer
+        namespace, name, _kind = self.arguments
+        lock = self.machine.find(namespace, name)
+        if not isinstance(lock, Ownable) or lock.fault is not None or (lock.owner, lock.fence) != (session, fence):
+            return None
+        self.machine.touch(lock)
+        self.acknowledged(session, call_slot)
+        self._notify(int(is_notified))
+        depth = lock.count
+        try:
+            lock.give_up()
+        except Exception as error:  # noqa: BLE001 - see `Services.blame`
+            self.machine.blame(lock, error)
+            self._refuse_waiters_of(lock)
+        return depth, is_notified
 
     @operation
     def notify(self, call: Caller, lock_handle: int, thread: int, n: int, fence: int | None) -> None:

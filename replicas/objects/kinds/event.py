@@ -25,7 +25,7 @@ class Event(Replicated):
         """While an unnamed event is set, the nonce of the session that set it.
 
         `daemon/stale_events.py` reads it, to warn of an event that an earlier program has left set. It changes no
-        answer, so snapshots omit it, which keeps them readable for older releases.
+        answer, so snapshots omit it.
         """
         self.waiting = WaitQueue(self)
 

@@ -47,6 +47,9 @@ class Expiry:
         for serial in list(islice(self._starting, most)):
             self._schedule(serial, now_us + self._starting.pop(serial))
 
+    def __contains__(self, serial: int) -> bool:
+        return serial in self._starting or self._due.get(serial) is not None
+
     def has_expired(self, serial: int, now_us: int) -> bool:
         """Whether that entry's time is over."""
         due_us = self._due.get(serial)

@@ -18,6 +18,7 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.core import Machine
 from replicas.machine.reports.inspection import WAITERS_MAX, holder_of, limit_parties, session_of
+from replicas.machine.reports.items import jobs_text, kept_deliveries
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.queues.deliveries import Deliveries, Delivery
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
@@ -55,6 +56,14 @@ def _open_blocks(deliveries: Deliveries) -> Iterator[_Block]:
                 yield _Block(ticket, session, delivery)
 
 
+def _add_jobs(queue: SimpleQueue, sessions: list[ShownParty]) -> None:
+    """Adds the ids and lanes of the items that these sessions have taken with `redeliver`."""
+    if queue.contents.labels is not None and queue.contents.options.redeliver:
+        for holder in sessions:
+            if jobs := jobs_text(queue, kept_deliveries(queue, holder["session"])):
+                holder["jobs"] = jobs
+
+
 class Observer(NamedTuple):
     """What one replica knows about time at the moment `now_ms`."""
 
@@ -72,6 +81,9 @@ class Observer(NamedTuple):
             self.complete_objects(machine, report)
         elif query.name in {_SESSIONS_QUERY, _JEOPARDY_QUERY}:
             self.add_times(report)
+        if query.name == _JEOPARDY_QUERY:
+            for session in report:
+                session.setdefault("lease_left_s", session["ttl_ms"] / 1000)  # `top` of release 0.14.0 needs it
         return QueryAnswer(query.number, report)
 
     def _run_query(self, machine: Machine, query: Query) -> Any:
@@ -97,6 +109,7 @@ class Observer(NamedTuple):
             obj = machine.registry.objects.get(key)
             if isinstance(obj, SimpleQueue):
                 self._add_backlog_ages(obj, shown)
+                _add_jobs(obj, shown["holders"])
                 self._add_blocks(machine, obj, shown)
         limit_parties(objects)
 
@@ -119,6 +132,8 @@ class Observer(NamedTuple):
     def _shown_block(self, machine: Machine, queue: SimpleQueue, block: _Block) -> ShownParty:
         delivery = block.delivery
         holder = ShownHolder(session=block.session, thread=delivery.thread, block_items=len(delivery.entries))
+        if queue.contents.labels is not None and (jobs := jobs_text(queue, [delivery])):
+            holder["jobs"] = jobs
         age = self.ages.of_delivery(queue, block.ticket, self.now_ms)
         return {**holder_of(machine, holder), **age.shown()}
 
@@ -146,7 +161,11 @@ class Observer(NamedTuple):
             fence = party.pop("fence", None)
             self._add_age(party, slot, fence)
             left_ms = self._jeopardy_ms(party["session"])
-            if left_ms is not None:
+            if left_ms is None or self.leadership is None:
+                continue
+            if self.leadership.outlasts_lease(party["session"]):
+                party["is_stopped"] = True
+            else:
                 party["lease_left_s"] = left_ms / 1000
 
     def _add_age(self, party: ShownAge, slot: int | None, fence: int | None) -> None:

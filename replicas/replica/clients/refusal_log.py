@@ -28,6 +28,8 @@ class RefusalLog:
 
     def record(self, refusal: QuotaRefusal, now_ms: int, output: ReplicaOutput) -> None:
         """Counts a refusal, and logs it if it is new."""
+        if refusal.is_routine:
+            return
         self._counts[refusal.quota.value] += 1
         if now_ms - self._interval_began_ms >= LOG_INTERVAL_MS:
             self._interval_began_ms = now_ms

@@ -4,13 +4,13 @@
 import os
 from pathlib import Path
 
-from dthreading._system.mapped_files import map_for_reading
+from dthreading._system.mapped_files import map_file
 
 
 def test_mapping_shows_later_writes_and_ends_with_its_view(tmp_path):
     path = tmp_path / "counts"
     path.write_bytes(b"before")
-    view = map_for_reading(bytes(path), 6)
+    view = map_file(bytes(path), 6)
     with path.open("r+b") as file:
         file.write(b"behind")
     assert (bytes(view), view.readonly) == (b"behind", True)

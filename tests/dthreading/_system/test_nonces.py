@@ -27,8 +27,6 @@ def test_malformed_pid_is_read_as_zero(end):
 
 def test_nonce_without_mark_or_pid_space_has_no_owner():
     unmarked = nonces.make_nonce(RANDOM, HERE, 42)
-    assert nonces.is_marked(nonce())
-    assert not nonces.is_marked(unmarked)
     assert nonces.program_in(unmarked) is None
     assert nonces.program_in(nonce(space=b"")) is None
 

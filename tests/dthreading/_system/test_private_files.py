@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from dthreading._system.private_files import chown_to_folder_owner, home_folder, make_folders
+from dthreading._system.private_files import atomic_write, chown_to_folder_owner, make_folders
 
 USER = 12345
 
@@ -47,10 +47,22 @@ def test_chown_skips_file_with_second_link(users_folder, is_linked, owner):
     assert (users_folder / "secret").stat().st_uid == owner
 
 
-def test_home_folder_raises_for_user_without_home(monkeypatch):
-    monkeypatch.setenv("HOME", "/home/ada")
-    assert home_folder() == "/home/ada"
-    monkeypatch.delenv("HOME")
-    monkeypatch.setattr(os, "getuid", lambda: 2**31 - 5)
-    with pytest.raises(RuntimeError, match="no home"):
-        home_folder()
+@pytest.mark.parametrize(("is_public", "mode"), [(False, 0o600), (True, 0o644)])
+def test_atomic_write_replaces_file_only_at_the_end(tmp_path, is_public, mode):
+    path = tmp_path / "file"
+    path.write_bytes(b"old")
+    with atomic_write(path, is_public=is_public) as file:
+        file.write(b"new")
+        file.flush()
+        assert path.read_bytes() == b"old"
+    assert (path.read_bytes(), path.stat().st_mode & 0o777, list(tmp_path.iterdir())) == (b"new", mode, [path])
+
+
+def test_atomic_write_that_fails_leaves_only_the_old_file(tmp_path):
+    path = tmp_path / "file"
+    path.write_bytes(b"old")
+    with pytest.raises(KeyboardInterrupt), atomic_write(path):
+        raise KeyboardInterrupt
+    with pytest.raises(FileExistsError), atomic_write(path, replaces=False) as file:
+        file.write(b"new")
+    assert (path.read_bytes(), list(tmp_path.iterdir())) == (b"old", [path])

@@ -2,7 +2,6 @@
 """Reading a TOML file of settings."""
 
 import os
-import re
 
 import pytest
 
@@ -22,7 +21,7 @@ def test_keys_are_normalized_and_values_keep_their_types(tmp_path, encoding):
     ("text", "message"),
     [
         ("lease: 5", "is not a TOML file"),
-        ("lease =\xa05", "is not a TOML file: Invalid value (at line 1, column 8); that line has a no-break space"),
+        ("lease =\xa05", "is not a TOML file: Invalid value (at line 1, column 8)"),
         ("leese = 5", "has an unknown key 'leese'; known are lease, secret-file"),
         ("[client]\nlease = 5", "has a table [client], and takes none"),
         ('secret-file = "a"\nsecret_file = "b"', "has the key 'secret-file' twice"),
@@ -76,28 +75,19 @@ def test_group_may_write_only_if_it_is_the_owners_own(tmp_path, caplog, group, w
 
 
 @pytest.mark.parametrize(
-    ("line", "correct"),
-    [
-        ("lease = 10s", 'lease = "10s"'),
-        ("  Lease=2 min  # long", 'Lease = "2 min"'),
-        ("embedded = False", 'embedded = "False"'),
-        ("secret_file = ~/my secret", 'secret_file = "~/my secret"'),
-        ("servers = one:7450,[::1]:7450", 'servers = "one:7450,[::1]:7450"'),
-    ],
-)
-@pytest.mark.parametrize("end", ["", "\r\n"])
-def test_error_for_value_without_quotes_shows_the_correct_line(tmp_path, line, correct, end):
-    path = tmp_path / "client.toml"
-    path.write_text(f"# settings\n{line}{end}")
-    with pytest.raises(ValueError, match=f"; write {re.escape(correct)}$"):
-        read_settings(str(path), {*KNOWN, "embedded", "servers"})
-
-
-@pytest.mark.parametrize(
     "line", [f"secret-file = {'ab' * 32}", "password = hidden", "database = postgresql://ada:hidden@db/locks"]
 )
 def test_error_shows_no_value_that_may_be_secret(tmp_path, line):
     path = tmp_path / "client.toml"
     path.write_text(line)
-    with pytest.raises(ValueError, match=r'its lines look like key = "value"$'):
+    with pytest.raises(ValueError, match=r"is not a TOML file: Invalid value \(at line 1, column \d+\)$"):
         read_settings(str(path), {*KNOWN, "database"})
+
+
+@pytest.mark.parametrize(("encoding", "line"), [("utf-16", 1), ("cp1252", 2)])
+def test_file_in_other_encoding_is_refused_with_its_line(tmp_path, encoding, line):
+    path = tmp_path / "client.toml"
+    path.write_text('lease = 5\r\nsecret-file = "/ä"\r\n', encoding=encoding)
+    with pytest.raises(ValueError) as raised:
+        read_settings(str(path), KNOWN)
+    assert str(raised.value) == f"{path} is not saved in UTF-8 (line {line}): save it as that"

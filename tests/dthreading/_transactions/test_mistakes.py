@@ -1,16 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The usual mistakes with transactions get one warning, and correct programs that look similar get none."""
+"""The usual mistakes with transactions get an error or one warning, and correct programs that look similar do not."""
 
 import copy
-from contextlib import suppress
+import pickle
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 import pytest
 
-from dthreading import Conflict, Dict, Event, Transaction, asyncio
+from dthreading import Conflict, Dict, Event, List, Namespace, Set, Transaction, Value, asyncio
 from dthreading._client.containers import missing_keys
+from dthreading._client.containers.base import PICKLED_INITIAL_BYTES_MAX
 from dthreading._client.process import notices
 from dthreading.queue import Queue
+from dthreading.wire.limits import ITEM_BYTES_MAX
 
 pytestmark = pytest.mark.usefixtures("late_group", "_quiet_names")
 
@@ -30,33 +33,96 @@ def retry(steps):
             steps(t)
 
 
-@pytest.mark.parametrize(
-    "change", [lambda d: d.set("n", 1), lambda d: d["row"][1].append(1), lambda d: Queue(name="out").put(1)]
-)
-def test_direct_change_without_steps_is_logged_once(data, caplog, change):
-    retry(lambda t: change(data))
-    assert caplog.text.count("has no steps") == 1
+DIRECT_CHANGES = [
+    "data['n'] += 1",
+    "data['row'][1].append(1)",
+    "data['pair'][1].extend([1])",
+    "data.change('n', lambda n: n + 1)",
+    "data.update(n=1)",
+    "del data['n']",
+    "[data.pop(key) for key in data]",
+    "data['large'] = bytes(ITEM_BYTES_MAX + 1)",
+    "log.append(1)",
+    "seen |= {1}",
+    "hits.value = 1",
+    "options.debug = True",
+    "out.put(1)",
+    "out.put_many([1, 2])",
+]
 
 
-def test_direct_change_of_coroutine_is_logged_although_job_is_finished(data, caplog):
+@pytest.mark.parametrize("statement", DIRECT_CHANGES)
+def test_direct_change_is_refused_and_changes_nothing(data, statement):
+    names = {"Transaction": Transaction, "ITEM_BYTES_MAX": ITEM_BYTES_MAX, "data": data, "out": Queue(name="out")}
+    names |= {"log": List(name="log"), "seen": Set(name="seen"), "hits": Value(0, name="hits")}
+    names |= {"options": Namespace(name="options")}
+
+    def state():
+        shown = [str(names[name]) for name in ("data", "log", "seen", "options")]
+        return shown, names["hits"].value, names["out"].qsize()
+
+    before = state()
+    with pytest.raises(RuntimeError, match=r"was not changed.*t\.set\(\)"):
+        exec(f"with Transaction() as t:\n    t.set(data, 'step', 1)\n    {statement}", names)
+    assert state() == before
+    exec(statement, names)
+    assert state() != before
+
+
+@pytest.mark.parametrize("way", ["increment", "put", "put_nowait", "put_many"])
+def test_direct_change_of_coroutine_is_refused(data, way):
     async def work():
         jobs = asyncio.Queue(name="jobs")
-        await jobs.put(1)
-        async with jobs.task(), Transaction(finish=jobs):
-            await asyncio.Dict(name="data").increment("n")
+        with pytest.raises(RuntimeError, match="was not changed"):  # noqa: PT012 - the write must be in the block
+            async with Transaction():
+                if way == "increment":
+                    await asyncio.Dict(name="data").increment("n")
+                elif way == "put_nowait":
+                    jobs.put_nowait(1)
+                else:
+                    await getattr(jobs, way)([1])
 
     asyncio.run(work())
-    assert "has no steps" in caplog.text
+    assert (data["n"], Queue(name="jobs").qsize()) == (0, 0)
 
 
-def test_changes_that_are_not_mistaken_for_steps_are_silent(data, caplog, background):
-    with Transaction():
+def test_direct_change_is_refused_under_an_exit_stack_and_beside_the_transaction_of_a_generator(data):
+    def suspended():
+        with Transaction():
+            yield
+
+    with pytest.raises(RuntimeError, match="was not changed"), ExitStack() as stack:  # noqa: PT012 - likewise
+        stack.enter_context(Transaction())
+        stack.enter_context(closing(generator := suspended()))
+        next(generator)
+        data["n"] = 1
+    assert data["n"] == 0
+
+
+def test_changes_that_are_not_mistaken_for_steps_go_ahead(data, caplog, background):
+    def count():
+        data["n"] += 1
+
+    private, lines = Queue(), []
+    private.put("earlier")
+    data["row"]["lines"] = lines
+    lines.append("earlier")
+    with Transaction() as t:
         data.get("n"), Event(name="event").set()
         background(data.increment, "n").result()
-        with Transaction() as t:
-            t.expect(data, "pair", data["pair"])
-            data["row"][1].append(1)
-    assert not caplog.text
+        count()
+        t.put(private, "step")
+        large = List(range(PICKLED_INITIAL_BYTES_MAX))
+    assert (data["n"], data.copy()["row"]["lines"], len(large)) == (2, ["earlier"], PICKLED_INITIAL_BYTES_MAX)
+    assert (private.get(), private.get(), caplog.text) == ("earlier", "step", "")
+
+
+def test_private_queue_may_move_inside_a_block(data):
+    private = Queue()
+    private.put("earlier")
+    with Transaction():
+        copied = pickle.loads(pickle.dumps(private))
+    assert copied.get_nowait() == "earlier"
 
 
 @pytest.mark.filterwarnings("error")
@@ -140,9 +206,12 @@ def test_edit_that_conflicts_only_once_is_no_error(data):
 
 
 def test_edit_before_expectation_is_logged(data, caplog):
+    def add_tea():
+        value[1].append("tea")
+
     value = data["pair"]
     with Transaction() as t:
-        value[1].append("tea"), t.expect(data, "pair", value)
+        add_tea(), t.expect(data, "pair", value)
     assert "deepcopy" in caplog.text
 
 

@@ -63,7 +63,11 @@ class Wrapping(Queue):
 # --- steps
 
 
-def test_steps_happen_at_end_of_block_and_other_calls_at_once(data):
+def write_at_once(data):
+    data["call"] = 2
+
+
+def test_steps_happen_at_end_of_block_and_calls_of_other_functions_at_once(data):
     seen, log, hits, out = Set(["old"]), List(), Value("d", 1), Queue()
     with Transaction() as t:
         t.set(data, "step", 1)
@@ -72,7 +76,7 @@ def test_steps_happen_at_end_of_block_and_other_calls_at_once(data):
         t.append(log, [1])
         t.increment(hits, "value", 2)
         t.put(out, "item")
-        data["call"] = 2
+        write_at_once(data)
         assert (data, seen, log, hits.value, out.peek(9)) == ({"call": 2}, {"old"}, [], 1, [])
     assert (data, seen, log, hits.value, out.peek(9)) == ({"call": 2, "step": 1}, {"new"}, [[1]], 3, ["item"])
 

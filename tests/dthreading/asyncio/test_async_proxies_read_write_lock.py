@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The asyncio ReadWriteLock: the same lock that threads use, with holds owned by tasks."""
 
-import copy
+import contextvars
+import pickle
 from pathlib import Path
 
 import pytest
@@ -22,12 +23,66 @@ async def enter(side):
 async def test_readers_share_and_waiting_writer_blocks_later_readers(name):
     lock = asyncio.ReadWriteLock(name=name)
     async with lock.reader:
-        assert await asyncio.create_task(enter(copy.deepcopy(lock.reader))) > lock.reader.fence
-        writer, reader = asyncio.create_task(enter(lock.writer)), asyncio.create_task(enter(lock.reader))
+        assert await asyncio.create_task(enter(pickle.loads(pickle.dumps(lock.reader)))) > lock.reader.fence
+        writer = asyncio.create_task(enter(lock.writer))
+        reader = asyncio.create_task(enter(lock.reader), context=contextvars.Context())  # not started under the hold
         await asyncio.sleep(0)
         assert lock.reader.locked()
         assert not lock.writer.locked()
     assert await writer < await reader
+
+
+async def start_waiting_writer(group, lock):
+    writer = asyncio.create_task(enter(lock.writer), context=contextvars.Context())
+    await asyncio.sleep(0)
+    group.catch_up()
+    return writer
+
+
+async def test_tasks_that_a_reader_has_started_may_read_ahead_of_a_writer(group):
+    lock = asyncio.ReadWriteLock(name="prices")
+
+    async def read(depth):
+        async with lock.reader:
+            if depth:
+                await asyncio.gather(read(depth - 1), read(depth - 1))
+
+    async with lock.reader:
+        writer = await start_waiting_writer(group, lock)
+        assert await asyncio.create_task(try_to_read(lock))
+        await asyncio.gather(read(1), read(1))
+        assert not writer.done()
+    await writer
+
+
+async def try_to_read(lock):
+    if is_acquired := await lock.reader.acquire(blocking=False):
+        await lock.reader.release()
+    return is_acquired
+
+
+async def test_task_that_a_writer_has_started_may_not_read():
+    lock = asyncio.ReadWriteLock(name="prices")
+    async with lock.writer, lock.reader:
+        assert not await asyncio.create_task(try_to_read(lock))
+
+
+async def test_task_that_outlasts_its_reader_keeps_the_writer_out_and_lets_no_new_reader_pass(group):
+    lock, has_entered, may_leave = asyncio.ReadWriteLock(name="prices"), asyncio.Future(), asyncio.Future()
+
+    async def read_long():
+        async with lock.reader:
+            has_entered.set_result(None)
+            await may_leave
+
+    async with lock.reader:
+        writer = await start_waiting_writer(group, lock)
+        child = asyncio.create_task(read_long())
+        await asyncio.wait_for(has_entered, 20)
+    assert not await try_to_read(lock)
+    assert not lock.writer.locked()
+    may_leave.set_result(None)
+    await asyncio.gather(child, writer)
 
 
 async def test_reentrancy_is_per_task():

@@ -2,12 +2,14 @@
 """`awaited()`: calling objects of user-defined replicated classes from coroutines."""
 
 import asyncio
+import contextlib
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from dthreading import OutcomeUnknown, deadline
 from dthreading.objects import awaited, named, reads, replicated, when
 
 
@@ -129,3 +131,16 @@ async def test_cancel_after_completion_is_deferred_to_next_await(granted):
     with pytest.raises(asyncio.CancelledError, match="enough"):
         await task
     assert (got, task.cancelling()) == (["job"], 1)
+
+
+@pytest.mark.parametrize("is_awaited", [True, False])
+async def test_block_ends_after_the_deadline(is_awaited):
+    jobs = named("jobs", Jobs)
+    with contextlib.suppress(OutcomeUnknown), contextlib.ExitStack() as late:  # a busy group answers late
+        if is_awaited:
+            async with awaited(jobs):
+                late.enter_context(deadline(0))
+        else:
+            with jobs:
+                late.enter_context(deadline(0))
+    assert await awaited(jobs).state == (0, 0)

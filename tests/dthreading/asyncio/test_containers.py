@@ -144,11 +144,17 @@ async def test_missing_may_be_a_coroutine_function():
     assert (await groups["a"], await groups.get("b"), await groups.keys()) == ([], None, ["a"])
 
 
-async def test_loop_warns_only_of_additions_by_its_own_task():
+def append_by_step(pages, page):
+    with dthreading.Transaction() as t:
+        t.append(pages, page)
+
+
+async def test_loop_raises_only_for_additions_by_its_own_task():
     pages = List(["/"], private=True)
     async for page in pages:
         await asyncio.create_task(pages.append(page))
-    with pytest.warns(RuntimeWarning, match="added during it"):
+        await asyncio.to_thread(append_by_step, pages, page)
+    with pytest.raises(RuntimeError, match="added during it"):
         [await pages.append(page) async for page in pages]
 
 

@@ -3,7 +3,6 @@
 
 import asyncio as plain
 import contextvars
-import dataclasses
 from contextlib import suppress
 
 import pytest
@@ -52,14 +51,6 @@ async def test_failed_item_has_its_reason_and_can_be_retried(make_queue):
     await fail(jobs.task())
     assert [(one.item, one.reason) for one in await jobs.peek_failed(9)] == [(1, "JobFailed")]
     assert (await jobs.retry_failed(), await drain(jobs), jobs.failed.qsize()) == (1, [1], 0)
-
-
-async def test_failing_block_logs_nothing_on_group_of_previous_release(group, caplog):
-    group.machine.limits = dataclasses.replace(group.machine.limits, machine_version=4)
-    jobs = asyncio.Queue(name="jobs")
-    await jobs.put(1)
-    assert await fail(jobs.task()) == await fail(jobs.task()) == 1
-    assert not caplog.records
 
 
 async def test_lost_block_is_cancelled_and_its_tasks_stay_fenced(group):

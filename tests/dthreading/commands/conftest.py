@@ -9,9 +9,10 @@ from dthreading._client.settings import config
 from dthreading.commands.cli import main
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Query
-from replicas.machine.log_commands import Delete, codec
+from replicas.machine.log_commands import codec
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
+from replicas.replica.admin.operator_commands import plan_delete
 from tests.client_files import host_in
 from tests.dthreading.commands.harness import FakeGroup, Result
 
@@ -25,8 +26,9 @@ def host(tmp_path):
 
 @pytest.fixture
 def fake_group(host, monkeypatch) -> FakeGroup:
-    """Three healthy replicas, which the settings name. No socket is opened."""
+    """Three healthy replicas, which the settings name. No socket is opened, so a deletion is sent as a query."""
     group = FakeGroup()
+    monkeypatch.setattr("dthreading.commands.manage.delete.try_delete", lambda *_: None)
     monkeypatch.setattr(admin_client, "with_connection", group.with_connection)
     config.configure(servers=list(group.statuses), namespace="shop")
     return group
@@ -40,14 +42,15 @@ def shop(fake_group, group, monkeypatch):
     def reply(server, name, arguments):
         group.catch_up()
         if name == "delete":
-            group.submit(codec.encode(Delete(*arguments[:2])), wait=True)
+            for command in plan_delete(*arguments[:2], group.machine):
+                group.submit(codec.encode(command), wait=True)
             return True
         if name == "record":
             return True
         if name in {"locks", "contents"}:
             answer = Observer(Ages(), None, 0, tuple).answer(group.machine, Query(1, name, arguments))
             return decode(encode(answer)).value
-        return prepared(server, name, arguments) | {"machine_version": group.machine.limits.machine_version}
+        return prepared(server, name, arguments)
 
     monkeypatch.setattr(fake_group, "_reply", reply)
     return group

@@ -7,6 +7,7 @@ import os
 import subprocess
 from typing import Any, NamedTuple
 
+from dthreading.wire.versions import MACHINE_VERSION
 from tests.cluster import Cluster
 from tests.command_runner import run
 
@@ -31,7 +32,8 @@ def status(address: str, **fields: object) -> dict[str, Any]:
     return {
         "address": address, "replica": int(address[-1]), "role": "leader" if address == LEADER else "follower",
         "cluster": "g1", "leader": 2, "epoch": 1, "servers": [FIRST, LEADER, THIRD], "ids": [1, 2, 3],
-        "applied": 9, "chosen": 9, "version": "0.4.0", "serves_page": False, "forced": "", **fields,
+        "applied": 9, "chosen": 9, "version": "0.4.0", "machine_version": MACHINE_VERSION, "serves_page": False,
+        "forced": "", **fields,
     }  # fmt: skip
 
 

@@ -107,7 +107,8 @@ def test_shared_limits_concurrent_commands(start: Start) -> None:
     both = [start("--shared 2 room"), start("--shared 2 room")]
     assert [hears(process) for process in both] == ["has no fence"] * 2
     assert ends(start("--shared 2 --no-wait room"))[0] == 75
-    assert ends(start("--shared 3 room"))[0] == ends(start("room"))[0] == 2
+    assert ends(start("--shared 3 --no-wait room")) == (0, "")
+    assert ends(start("room"))[0] == 2
     assert ends(both[0]) == (0, "")
     assert ends(start("--shared 2 --no-wait room")) == (0, "")
 
@@ -253,3 +254,44 @@ def test_unconfigured_lock_uses_project_namespace(start: Start, tmp_path: Path) 
 
 def test_label_names_script_but_no_other_argument() -> None:
     assert _label(["/usr/bin/python", "--password=secret", __file__, "more"]) == "lock -- python test_lock.py"
+
+
+# Runs `python -m dthreading.commands ...`, with a function that fails from its nth call on.
+FAILING = """
+import pkgutil, sys
+from dthreading.commands.cli import main
+owner, name, error, successes = sys.argv[1:5]
+owner = pkgutil.resolve_name(owner)
+real, left = getattr(owner, name), iter(range(int(successes)))
+def fail(*arguments, **options):
+    if next(left, None) is None:
+        raise eval(error)
+    return real(*arguments, **options)
+setattr(owner, name, fail)
+del sys.argv[1:8]
+sys.exit(main())
+"""
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "error", "successes"),
+    [
+        *[("threading", "Thread.start", "RuntimeError('no room')", count) for count in range(3)],
+        *[("os", "fork", "BlockingIOError(11, 'no room')", count) for count in range(2)],
+    ],
+)
+def test_command_is_not_run_without_room_for_a_thread_or_a_process(
+    start: Start, owner: str, name: str, error: str, successes: int
+) -> None:
+    owner, _, name = f"{owner}.{name}".rpartition(".")
+    before = (sys.executable, "-c", FAILING, owner, name, error, str(successes))
+    code, said = ends(start("crowded", "echo ran >&2", before=before))
+    assert code == 126
+    assert said.startswith("dthreading: the command was not run: ")
+    assert said.endswith("no room\n")
+
+
+def test_error_while_the_command_runs_is_reported_as_a_lost_lock(start: Start) -> None:
+    before = (sys.executable, "-c", FAILING, "dthreading.commands.supervisor", "reap_children", "OSError('oops')", "0")
+    code, said = ends(start("broken", "exec sleep 3600", before=before))
+    assert (code, said) == (70, "dthreading: the command can no longer be supervised: OSError('oops')\n")

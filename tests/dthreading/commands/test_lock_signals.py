@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import os
 import pty
+import re
+import select
 import shlex
 import shutil
 import signal
@@ -277,12 +279,12 @@ def test_sigint_by_command_line_reaches_a_command_once(text: str, laptop: Laptop
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=pytest.mark.deep)])
-def test_ctrl_c_reaches_a_command_once_without_the_witness(number: int, laptop: Laptop, tmp_path: Path) -> None:
+def test_sigint_is_passed_on_without_the_witness(number: int, laptop: Laptop, tmp_path: Path) -> None:
     command = [*LOCK, "counted", "--", sys.executable, "-c", COUNTER]
-    with in_terminal(command, laptop, tmp_path) as (terminal, shell, lock):
+    with in_terminal(command, laptop, tmp_path) as (_, shell, lock):
         witness = min(lock.children(), key=lambda child: (child.create_time(), child.pid))
         witness.send_signal(number)
-        os.write(terminal, b"\x03")
+        lock.send_signal(signal.SIGINT)
         until((tmp_path / "interrupted").exists)
         lock.terminate()
         assert int(shell.stdout.readline()) == 1
@@ -312,3 +314,92 @@ def test_ctrl_c_reaches_a_command_once_although_a_launcher_repeats_it(laptop: La
         until((tmp_path / "launched").exists)
         os.write(terminal, b"\x03")
         assert int(shell.stdout.readline()) == 1
+
+
+# Prints its pid, and then the number of each signal that it gets, until SIGUSR2 comes.
+REPORTER = """
+import os, signal
+awaited = {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
+signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+print(os.getpid(), flush=True)
+while (number := signal.sigwait(awaited)) != signal.SIGUSR2:
+    print(int(number), flush=True)
+"""
+
+
+@contextlib.contextmanager
+def job_without_terminal(laptop: Laptop, prelude: str = "") -> Iterator[subprocess.Popen[str]]:
+    """Runs `REPORTER` under a `lock` that leads a process group, as a service manager does."""
+    words = [*LOCK, "reported", "--", sys.executable, "-c", prelude + REPORTER]
+    options = {"env": laptop.environment, "text": True, "start_new_session": True}
+    with subprocess.Popen(words, stdout=subprocess.PIPE, preexec_fn=handle_hangups, **options) as lock:  # noqa: PLW1509
+        command = psutil.Process(int(lock.stdout.readline()))
+        try:
+            yield lock
+        finally:
+            kill(command)
+
+
+def handle_hangups() -> None:
+    """The tests may run under nohup, or in the background of a script."""
+    for number in signal.SIGHUP, signal.SIGINT, signal.SIGQUIT:
+        signal.signal(number, signal.SIG_DFL)
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="elsewhere a signal by name also reaches the witness")
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT, signal.SIGTERM])
+def test_signal_to_a_group_without_a_terminal_reaches_a_command_once(number: int, laptop: Laptop) -> None:
+    with job_without_terminal(laptop) as lock:
+        lock.send_signal(signal.SIGSTOP)  # or the system could merge a forwarded signal with the group's
+        until(lambda: psutil.Process(lock.pid).status() == psutil.STATUS_STOPPED)
+        os.killpg(lock.pid, number)
+        assert int(lock.stdout.readline()) == number
+        lock.send_signal(signal.SIGCONT)
+        lock.send_signal(signal.SIGQUIT)
+        assert int(lock.stdout.readline()) == signal.SIGQUIT
+        lock.send_signal(signal.SIGUSR2)
+        assert lock.stdout.read() == ""
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="elsewhere the witness cannot change its command line")
+@pytest.mark.parametrize("pattern", ["os.execv", "lock.*sigwait"])
+def test_sigterm_by_a_pattern_that_misses_the_command_is_passed_on(pattern: str, laptop: Laptop) -> None:
+    """As `pkill -f`, for words that the command has lost by `exec`, or for those of `lock` and the command together."""
+    replace = f"import os, sys; os.execv(sys.executable, ['python', '-c', {REPORTER!r}])"
+    with job_without_terminal(laptop, replace if pattern == "os.execv" else "") as lock:
+        children = psutil.Process(lock.pid).children()
+        until(lambda: not any("os.execv" in " ".join(child.cmdline()) for child in children))
+        for child in children:
+            if re.search(pattern, " ".join(child.cmdline()), re.DOTALL):
+                child.terminate()
+        lock.terminate()
+        until(lambda: select.select([lock.stdout], [], [], 0)[0])
+        assert int(lock.stdout.readline()) == signal.SIGTERM
+
+
+@pytest.mark.parametrize("leave", ["setsid()", "setpgid(0, 0)"])
+def test_signal_to_the_group_is_passed_on_to_a_command_that_has_left_it(leave: str, laptop: Laptop) -> None:
+    with job_without_terminal(laptop, f"import os; os.{leave}") as lock:
+        os.killpg(lock.pid, signal.SIGTERM)
+        assert int(lock.stdout.readline()) == signal.SIGTERM
+
+
+@pytest.mark.parametrize(("later_s", "is_repeat"), [(0.5, True), (1.5, False)])
+def test_launcher_may_repeat_a_signal_for_one_second(later_s: float, is_repeat: bool, laptop: Laptop) -> None:
+    program = f"""
+import os, signal, time
+from dthreading.commands.witness import Witness
+signal.signal(signal.SIGINT, lambda *_: None)
+if os.fork() == 0:  # so that the parent is a launcher in the same group
+    time.monotonic = lambda: 100.0
+    witness = Witness([])
+    witness.has_group_had(signal.SIGHUP, 100.0)  # once it has answered, it blocks all signals
+    os.killpg(0, signal.SIGINT)
+    print(witness.has_group_had(signal.SIGINT, 100.0), witness.has_group_had(signal.SIGINT, 100 + {later_s}))
+    witness.close()
+else:
+    os.wait()
+"""
+    words = [sys.executable, "-c", program]
+    said = subprocess.check_output(words, env=laptop.environment, text=True, start_new_session=True)
+    assert said == f"True {is_repeat}\n"

@@ -253,3 +253,36 @@ subprocess.Popen = Popen
 """
     script = f"trap 'exit 0' HUP; {STEP} & wait"
     assert not step_outlives(script, lambda process, _: print(file=process.stdin, flush=True), prelude=slow_start)
+
+
+def test_command_is_not_started_without_a_thread_that_waits_for_it():
+    no_threads = """
+import threading
+def start(_):
+    raise RuntimeError("can't start new thread")
+threading.Thread.start = start
+"""
+    with supervised("echo began", 0, no_threads) as process:
+        assert process.stdout.read() == ""
+        assert process.wait() == 1
+
+
+@pytest.mark.parametrize("error", ["OSError", "MemoryError", "KeyboardInterrupt"])
+@pytest.mark.parametrize("broken", [["reap_children"], ["reap_children", "process_tree"]], ids=["once", "throughout"])
+def test_error_in_the_supervisor_stops_the_command_and_its_descendants(error, broken):
+    failing = f"""
+import os
+from dthreading.commands import supervisor
+def fail(*_, **__):
+    os.read(0, 1)
+    raise {error}
+for name in {broken}:
+    setattr(supervisor, name, fail)
+"""
+    with supervised(f"{STEP}; :", 3600, failing) as process:
+        step = processes.find(int(process.stdout.readline()))
+        process.stdin.close()
+        process.wait()
+    if is_alive := processes.is_alive(str(step)):
+        os.kill(step.pid, signal.SIGKILL)
+    assert not is_alive

@@ -84,7 +84,7 @@ def test_first_call_outlasts_an_outage_only_if_it_may_wait(group, monkeypatch, s
         await counter.add()
         return await watcher
 
-    servers = mock.Mock(embedded=False, patience=1)
+    servers = mock.Mock(embedded=False, patience=1, lease=1)
     monkeypatch.setattr("dthreading.objects.async_proxy.AsyncCaller._settings", servers)
     monkeypatch.setattr(event_loops, "await_call", call_in_outage)
     assert asyncio.run(main()) == 1

@@ -525,11 +525,17 @@ def test_items_that_are_attributes_are_protected(group):
         settings.hosts.append("b")
 
 
-@pytest.mark.parametrize("method", ["append", "add"])
-def test_loop_warns_if_it_misses_what_its_body_adds(method):
+def test_loop_raises_if_it_misses_what_its_body_appends():
+    rows = private(Rows, [1])
+    with pytest.raises(RuntimeError, match="cannot reach the elements that were added"):
+        list(map(rows.append, rows))
+    assert rows == [1, 1]
+
+
+def test_loop_warns_if_a_method_of_the_class_may_have_added_elements():
     rows = private(Rows, [1])
     with pytest.warns(RuntimeWarning, match="without the elements that were added"):
-        assert [getattr(rows, method)(row + 1) for row in rows] == [None]
+        assert [rows.add(row + 1) for row in rows] == [None]
 
 
 def test_loop_that_replaces_elements_or_is_over_a_copy_does_not_warn():

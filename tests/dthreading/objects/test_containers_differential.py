@@ -182,7 +182,7 @@ def compare_change_of_item(read, change, plain, shared, operands):
 @pytest.mark.parametrize("cls", OPERATIONS, ids=lambda cls: cls.__bases__[1].__name__)
 def test_replicated_container_equals_plain_one_after_each_step(group, cls, seed):
     chance = random.Random(seed)
-    plain, shared = cls(), private(replicated(cls))
+    plain, shared = cls(), private(replicated(on_error="undo")(cls))
     steps = OPERATIONS[cls].split("; ")
     reads = READS_OF_ITEMS[Mapping if issubclass(cls, dict) else object].split("; ")
     for number in range(STEPS):

@@ -9,6 +9,7 @@ from unittest import mock
 import pytest
 
 import dthreading
+from dthreading._client.session.calls import RELEASE
 from dthreading.errors import Busy, LockLost
 from dthreading.objects import awaited, named, replicated, reset, when, within
 from dthreading.objects.class_proxy import Shared
@@ -227,8 +228,8 @@ def test_block_whose_lock_was_taken_away_leads_until_its_end(group, election, le
     seen = []
 
     def body():
-        with group.client():
-            dthreading.Lock(name="leader (leading)").release()
+        lock = dthreading.Lock(name="leader (leading)")
+        lock._proxy_call("release", (None,), RELEASE)  # as an operator does, on the holder's behalf
         attempt = waiting(group, lambda: in_thread(election, list, timeout=0))
         seen.extend([type(attempt.exception()), election.leader()])
 

@@ -54,14 +54,13 @@ def test_subclass_with_its_own_constructor_may_take_text():
     assert named("api", Parsing, "3", "1").resize(4) == (4, 1)
 
 
-@pytest.mark.parametrize("seconds", [0, -1, timedelta()])
+@pytest.mark.parametrize("seconds", [0, timedelta()])
 def test_period_that_limits_nothing_is_logged(seconds, caplog):
     named("api", RateLimiter, 1, seconds).take()
     assert "limits nothing" in caplog.text
 
 
-def test_negative_limit_is_logged_and_can_be_resized(caplog):
-    limiter = named("api", RateLimiter, -1, 1)
-    assert "admits no call" in caplog.text
-    limiter.resize(1)
-    assert limiter.try_spend()
+@pytest.mark.parametrize(("calls", "seconds"), [(-1, 1), (1, -1), (1, timedelta(seconds=-1))])
+def test_negative_limit_or_period_is_refused(calls, seconds):
+    with pytest.raises(ValueError, match="must be"):
+        named("api", RateLimiter, calls, seconds)

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from dthreading.errors import LimitExceeded, ObjectMismatch
+from dthreading.errors import LimitExceeded
 from dthreading.objects import items, named, ready, replicated, reset, within
 from dthreading.objects.bundling.bundler import pack, plain_class
 from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
@@ -202,17 +202,15 @@ def test_ended_claims_and_idle_limiters_are_dropped(group: LocalGroup) -> None:
 # --- RateLimiter
 
 
-def test_changed_rate_takes_effect_when_old_users_are_gone(group: LocalGroup) -> None:
+def test_each_program_goes_by_its_own_rate(group: LocalGroup) -> None:
     with group.client() as old:
         in_use = named("api", RateLimiter, 2, 600)
         assert admitted(in_use) == 2
     new = named("api", RateLimiter, 5, 600)
-    with pytest.raises(ObjectMismatch):
-        within(0, new.take)
-    group.lose(old)
-    assert admitted(new) == 3
-    with pytest.raises(ObjectMismatch):
-        within(0, named("api", RateLimiter, 2, 600).take)
+    within(0, new.take)
+    with old:
+        assert admitted(in_use) == 0
+    assert admitted(new) == 2
 
 
 @pytest.mark.usefixtures("group")
@@ -226,8 +224,6 @@ def test_resized_limiter_accepts_either_rate(group: LocalGroup) -> None:
     limiter = named("api", RateLimiter, 2, 600)
     assert limiter.resize(4) == (4, 600)
     assert admitted(named("api", RateLimiter, 4, seconds=600)) == 4
-    with pytest.raises(ObjectMismatch):
-        within(0, named("api", RateLimiter, 3, 600).take)
     assert limiter.resize(5, 2) == (5, 2)
     del limiter
     gc.collect()

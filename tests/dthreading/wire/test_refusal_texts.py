@@ -9,6 +9,7 @@ RELEASED = {
     "FAILED_ITEMS_NAME": "cannot name both",
     "MISSING_METHOD": "has no method",
     "MISSING_PACKAGE": "needs the package",
+    "NOT_ATTACHED": "is not attached in this session",
     "OTHER_LOCK": "is over",
     "TAKEN_BY_SESSION": "what session",
     "UNKNOWN_CLASS": "does not know the class",

@@ -141,7 +141,7 @@ class Tasks:
     async def _check(self) -> None:
         told = reports(self._folder)
         while queue.Queue(name=self._names.name).unfinished_tasks:
-            with suppress(asyncio.QueueEmpty):
+            with suppress(asyncio.QueueEmpty, asyncio.GroupUnreachable):
                 async with self._names.tasks(1000, timeout=PAUSE_S) as names, Transaction(finish=self._names) as t:
                     for name in names:
                         t.increment(self._counts, name)

@@ -129,9 +129,6 @@ class Fire:
 
     """
 
-    fences_jump = False
-    """Whether a fault may make the fences jump ahead."""
-
     def __init__(
         self, folder: Path, size: int, kinds: tuple[str, ...], seed: int, *, machines: bool = True, sync_s: float = 0.0
     ) -> None:
@@ -158,9 +155,7 @@ class Fire:
                 assert client.hears() == "busy", (self.folder / f"{client.label}.log").read_text()
             self.inject_faults(seconds)
             left = self.end()
-        # A long run writes snapshots, and a leader that has loaded one raises the fences of elections.
-        has_snapshot = any(self.folder.glob("group/*/snapshot"))
-        self.judgement = check_histories(self.folder, fences_jump=self.fences_jump or has_snapshot)
+        self.judgement = check_histories(self.folder)
         self.judgement.faults += left
         return self.judgement
 

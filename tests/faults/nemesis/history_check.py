@@ -18,7 +18,6 @@ from dthreading.testing.history.recorded import SESSION_ENDED, UNDO, Call
 from dthreading.testing.history.report import describe
 from dthreading.testing.resource import Resource
 from tests.faults.nemesis import coroutines
-from tests.faults.nemesis.fence_jumps import allow_fence_jumps
 from tests.faults.nemesis.transactions import acknowledged_jobs
 
 OF_THE_GROUP: Final = frozenset({"LockLost", "OutcomeUnknown", "GroupUnreachable", "ObjectGone", "InternalError"})
@@ -70,7 +69,7 @@ class CheckResult:
         )
 
 
-def check_histories(folder: Path, *, fences_jump: bool = False) -> CheckResult:
+def check_histories(folder: Path) -> CheckResult:
     """Check all histories recorded in a folder."""
     result = CheckResult()
     histories = [History.from_journal(path) for path in sorted(folder.glob("*.journal"))]
@@ -81,8 +80,6 @@ def check_histories(folder: Path, *, fences_jump: bool = False) -> CheckResult:
             if not _is_promised(kind, call):
                 result.faults.append(f"no document promises that {kind}.{call.operation} raises {call.value}: {call}")
         history.calls = [call for call in history.calls if not _has_not_happened(call)]
-        if fences_jump:
-            allow_fence_jumps(history)
     merged = History.merged(histories)
     for name in merged._searched_objects():  # separately, so that one violation does not hide another
         calls, finding = merged.judge(name, settled=True)

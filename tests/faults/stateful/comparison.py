@@ -15,6 +15,8 @@ from typing import Any
 
 import dthreading
 import dthreading.queue
+from dthreading._client.naming.names import Name
+from dthreading.wire.messages import Lifetime
 from tests.faults.stateful.reference import reference
 from tests.faults.stateful.scheduler import ScheduledLock, Scheduler, Worker
 from tests.faults.stateful.stepped_client import processes
@@ -96,10 +98,16 @@ class Comparison:
 
     def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
         """Create our objects for each process."""
-        return [
-            self.processes.make(process, lambda: make(OURS, self.ours.simulation, lambda name: {"name": name}))
-            for process in range(process_count)
-        ]
+
+        def make_shared() -> dict[str, Any]:
+            objects = make(OURS, self.ours.simulation, lambda name: {"name": name})
+            it = objects["it"]
+            if it._proxy_kind in {"Lock", "Semaphore", "BoundedSemaphore"}:
+                # Only without a name do these let anybody release, as the standard library's do.
+                it._proxy_set_name(Name("it", Lifetime.AUTOMATIC), it._proxy_target.arguments)
+            return objects
+
+        return [self.processes.make(process, make_shared) for process in range(process_count)]
 
     def _enter(self, place: dict[Worker, int], worker: Worker) -> None:
         self.processes.enter(place[worker])

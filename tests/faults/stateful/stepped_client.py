@@ -94,6 +94,7 @@ class SteppedClient:
         self.closed = False
         self.over = False
         self.nonce = label.encode()
+        self._service = self
         self._group = group
         self._news: list[PendingCall] = []
         self._outbox: deque[bytes] = deque()

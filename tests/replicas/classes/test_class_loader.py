@@ -14,7 +14,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from dthreading.errors import ClassMismatch
+from dthreading.errors import ChangeUndone, ClassMismatch
 from dthreading.objects import named
 from dthreading.objects.bundling.bundler import pack, plain_class
 from dthreading.objects.ready import Counter
@@ -195,8 +195,9 @@ def test_mutation_in_read_method_is_persisted(echo: Any) -> None:
     with local.group():
         shared = echo.Echo()
         assert [shared.next(), shared.next()] == [1, 2]
-        with pytest.raises(RuntimeError, match="SystemExit"):
+        with pytest.raises(ChangeUndone) as raised:
             shared.leave()
+        assert "SystemExit" in str(raised.value.__cause__)
         assert shared.next() == 3
 
 

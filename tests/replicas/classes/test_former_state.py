@@ -15,30 +15,45 @@ KEEPS = method("def upgrade(self, old): pass")
 SWAPS = method("def upgrade(self, old): self.items = {k: Item(v.sku, v.price) for k, v in self.items.items()}")
 
 
-@pytest.mark.parametrize(
-    ("options", "upgrade", "warnings"),
-    [("", SWAPS, 1), ("by_name=False", SWAPS, 0), ("by_name=True", KEEPS, 0)],
-    ids=["unsaid", "by place", "by name"],
-)
-def test_upgrade_gets_values_in_old_places_unless_it_asks(shop, capsys, options, upgrade, warnings):
+@pytest.mark.parametrize(("options", "upgrade"), [("by_name=False", SWAPS), ("by_name=True", KEEPS)])
+def test_class_with_upgrade_has_to_say_who_moves_the_values(shop, capsys, options, upgrade):
     shop("").add("tea", 250)
+    with pytest.raises(ClassMismatch, match=r"values of Item have moved.*pass by_name=True"):
+        shop("version=2", REORDERED, upgrade).price("tea")
     assert shop(f"version=2, {options}", REORDERED, upgrade).price("tea") == 250
-    assert capsys.readouterr().err.count("the stored values of Item have moved") == warnings
+    assert not capsys.readouterr().err
 
 
-def test_failed_upgrade_suggests_by_name(shop):
+def test_renamed_field_is_refused_until_upgrade_decides(shop):
     shop("").add("tea", 250)
-    adds = method("def upgrade(self, old): self.total = sum(item.price for item in self.items.values())")
-    with pytest.raises(ClassMismatch, match="pass by_name=True"):
-        shop("version=2", REORDERED, adds).price("tea")
-    assert shop("version=2, by_name=True", REORDERED, adds).total == 250
+    for options, edits in ("", ()), ("version=2", [KEEPS]), ("version=2, by_name=False", ()):
+        with pytest.raises(ClassMismatch, match=r"price would be read as cost.*version.*upgrade"):
+            shop(options, ("price", "cost"), *edits).cost("tea")
+    assert shop("version=2, by_name=False", ("price", "cost"), KEEPS).cost("tea") == 250
 
 
-def test_renamed_field_is_logged_once_for_all_objects(shop, capsys):
-    for name in "ab":
-        shop("", called=name).add("tea", 250)
-    assert [shop("", ("price", "cost"), called=name).cost("tea") for name in "ab"] == [250, 250]
-    assert capsys.readouterr().err == "warning: in Item, the stored price is read as cost\n"
+def states(members):
+    return (
+        ("@replicated", f"import enum\nclass State(enum.Enum): {members}\n@replicated"),
+        method("def pay(self): self.items[7] = State.PAID"),
+        method("def state(self): return self.items[7].name"),
+    )
+
+
+def test_renumbered_enum_is_refused_until_upgrade_converts_it(shop):
+    old, new = states("NEW = 1; PAID = 2"), states("NEW = 1; CANCELLED = 2; PAID = 3")
+    converts = method("def upgrade(self, old): self.items[7] = State(self.items[7].value + 1)")
+    shop("", *old).pay()
+    for options, edits in ("", ()), ("version=2", [KEEPS]), ("version=2, by_name=True", [KEEPS]):
+        with pytest.raises(ClassMismatch, match=r"State.PAID has another value.*version.*upgrade"):
+            shop(options, *new, *edits).state()
+        assert shop("", *old).state() == "PAID"
+    assert shop("version=2, by_name=False", *new, converts).state() == "PAID"
+
+
+def test_edit_of_enum_that_is_not_stored_is_not_refused(shop):
+    shop("", *states("NEW = 1; PAID = 2")).add("tea", 250)
+    assert shop("", *states("NEW = 2; PAID = 1")).price("tea") == 250
 
 
 def test_object_that_has_skipped_versions_is_read_as_its_writer_stored_it(shop):
@@ -121,22 +136,26 @@ def test_merged_classes_with_different_fields_in_one_object_are_refused(shop):
     assert (old.price("tea"), old.price("rum")) == (250, 900)
 
 
-def test_upgrade_is_warned_if_slots_become_attrs_class(shop, capsys):
+def test_upgrade_has_to_decide_if_slots_become_attrs_class(shop):
     shop("", ("frozen=True, ", "")).add("tea", 250)
-    shop("version=2", ("@dataclass(frozen=True, slots=True)", "import attrs\n@attrs.define"), KEEPS).price("tea")
-    assert "the stored values of Item have moved" in capsys.readouterr().err
+    with pytest.raises(ClassMismatch, match="the stored values of Item have moved"):
+        shop("version=2", ("@dataclass(frozen=True, slots=True)", "import attrs\n@attrs.define"), KEEPS).price("tea")
 
 
-@pytest.mark.parametrize(("old", "stored"), [("count", "count"), ("__count", "_Shop__count")])
-def test_renamed_attribute_is_logged_once_for_all_objects(shop, capsys, old, stored):
-    for name in "ab":
-        shop("", ("items = {}", f"items = {{}}; self.{old} = 1"), called=name).add("tea", 250)
-    assert [shop("", ("items = {}", "items = {}; self.total = 0"), called=name).total for name in "ab"] == [0, 0]
-    (line,) = capsys.readouterr().err.splitlines()
-    assert line.startswith(f"warning: Shop no longer sets the stored {stored}, and takes total from __init__")
+@pytest.mark.parametrize("old", ["count", "__count"])
+@pytest.mark.parametrize(
+    "renamed",
+    [("items = {}", "items = {}; self.total = 0"), method("total = 0\n    def bump(self): self.total += 1")],
+    ids=["in __init__", "with a default in the class"],
+)
+def test_renamed_attribute_is_refused_until_upgrade_copies_it(shop, old, renamed):
+    shop("", ("items = {}", f"items = {{}}; self.{old} = 1")).add("tea", 250)
+    with pytest.raises(ClassMismatch, match=rf"no longer sets the stored \w*{old}, and total.*version.*upgrade"):
+        shop("", renamed).price("tea")
+    assert shop("version=2", renamed, method(f"def upgrade(self, old): self.total = self.{old}")).total == 1
 
 
-def test_added_attribute_is_not_logged_beside_those_set_after_init(shop, capsys):
+def test_added_attribute_is_not_refused_beside_those_set_after_init(shop, capsys):
     opens = method("def open(self): self.is_open = True")
     old = shop("", opens)
     old.open()

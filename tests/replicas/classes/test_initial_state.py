@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -24,9 +23,8 @@ class It:
 """
 
 
-def used_and_left(more: str, folder: Path, *, machine_version: int = 4, again: bool = False) -> Replica:
+def used_and_left(more: str, folder: Path, *, again: bool = False) -> Replica:
     replica = Replica(module_of(TEXT.format(more), folder).It)
-    replica.machine.limits = replace(replica.machine.limits, machine_version=machine_version)
     replica.call("take")
     assert not replica.object("it").is_initial()
     if again:
@@ -53,7 +51,3 @@ def test_object_whose_init_may_differ_is_kept(more: str, tmp_path: Path) -> None
 def test_init_with_side_effect_is_not_repeated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     used_and_left("print('made')", tmp_path, again=True)
     assert capsys.readouterr().out == "made\n"
-
-
-def test_object_is_kept_below_machine_version_4(tmp_path: Path) -> None:
-    assert used_and_left("0", tmp_path, machine_version=3).machine.registry.objects

@@ -171,7 +171,7 @@ def test_enum_with_new_last_member_and_changed_alias_serves(shop, base, before, 
 def test_enum_member_that_old_program_lacks_is_explained(shop, outcome):
     tier = "@replicated", "import enum\nclass Tier(enum.Enum):\n    BASIC = 1\n@replicated"
     promote = method(f"def promote(self): self.add('tea', 1); {outcome}")
-    old = shop("version=1", tier, promote)
+    old = shop("version=1, on_error='undo'", tier, promote)
     old.add("tea", 250)
     new = shop("version=2, serves=1", tier, promote, ("BASIC = 1", "BASIC = 1; GOLD = 2"))
     assert new.price("tea") == 250

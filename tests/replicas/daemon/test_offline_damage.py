@@ -36,12 +36,13 @@ from replicas.storage import JournalMark, SnapshotHeader, Storage, disk
 from replicas.storage.disk import Directory
 from replicas.storage.end_mark import END_MARK_NAME, EndMark
 from replicas.storage.files import SECTOR
+from tests.replicas.machine.harness import settings_of
 from tests.replicas.machine.random_log import Chaos, check
 from tests.replicas.storage.harness import INCARNATION
 
 ITEMS = 10
 LOG = "log-0000000001"
-ALONE = Configuration("group", 1, (Member(1, "unix:/nowhere/1", INCARNATION),), Limits().to_settings())
+ALONE = Configuration("group", 1, (Member(1, "unix:/nowhere/1", INCARNATION),), settings_of())
 
 
 class Result(NamedTuple):
@@ -208,7 +209,7 @@ def test_deletion_is_recovered_and_not_reported_as_lost(
     deletion = call if is_call else log_commands.Delete("test", "jobs")
     for command in Open(b"o" * 16, 10_000, "test", "operator"), deletion:
         entries.append(entries[-1]._replace(slot=len(entries) + 1, value=log_commands.codec.encode(command)))
-    write(commands.old, entries, ALONE._replace(settings=Limits(machine_version=MACHINE_VERSION).to_settings()))
+    write(commands.old, entries)
     flip(commands.old / file, lost)
     report = commands.recover().output
     assert "is damaged" in report
@@ -411,7 +412,7 @@ def test_lone_replica_whose_log_is_cut_short_starts_without_its_mark(commands: C
 @pytest.mark.parametrize("sectors", [0, 5])
 @pytest.mark.parametrize("floor", [0, 2**52], ids=["new group", "clock is behind"])
 def test_fences_jump_once_after_warning_of_lost_end(commands: Commands, floor: int, sectors: int) -> None:
-    write(commands.old, queue_log(), ALONE._replace(settings=Limits(fence_floor=floor).to_settings()))
+    write(commands.old, queue_log(), ALONE._replace(settings=settings_of(fence_floor=floor)))
     (commands.old / "end").unlink()
     os.truncate(commands.old / LOG, sectors * SECTOR)
     options = parse(["--data-dir", str(commands.old)], {})

@@ -35,6 +35,7 @@ from replicas.storage.files import Fuse
 from tests.cluster import Cluster, Node
 from tests.raw_client import Raw
 from tests.replicas.daemon.harness import Client, Running
+from tests.replicas.machine.harness import settings_of
 
 
 def held(cluster: Cluster, node: Node, name: str) -> list[int]:
@@ -333,7 +334,7 @@ def test_client_welcomed_without_group_id_must_reconnect(forming: Running, joins
     early = Client(forming.loop, daemon, ConnectorRole.CLIENT)
     operator = forming.operator()
     member = Member(1, str(daemon.options.address), daemon.storage.identity.incarnation)
-    configuration = Configuration(cluster="0123456789abcdef", epoch=1, members=(member,), settings=b"")
+    configuration = Configuration(cluster="0123456789abcdef", epoch=1, members=(member,), settings=settings_of())
     if joins:
         forming.loop.call(daemon.on_admitted, Admission(1, configuration, seeds=()))
     else:

@@ -14,6 +14,7 @@ from botocore.exceptions import ClientError
 from moto.server import ThreadedMotoServer
 
 from replicas.dns import route53
+from replicas.dns.route53_changes import plan_changes
 from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import Zone, zone_of
 from tests.cluster import Cluster
@@ -132,7 +133,7 @@ def test_sync_preserves_foreign_records(client: Any, hosted: str) -> None:
     there = records(client, hosted)
     assert there["www.locks.example.org.", "A"] == {"198.51.100.1"}
     assert '"v=spf1 -all"' in there["locks.example.org.", "TXT"]
-    assert len(there["locks.example.org.", "TXT"]) == 5
+    assert len([text for text in there["locks.example.org.", "TXT"] if "wrote=" not in text]) == 5
 
 
 @pytest.mark.parametrize(
@@ -172,6 +173,72 @@ def test_sync_raises_conflict_if_new_member_name_is_taken(kind: str, value: str,
     with pytest.raises(route53.ZoneConflict, match=f"replica-4.locks.example.org. has {kind} records"):
         route53.sync(client, hosted, zone(FOURTH), FOURTH)
     assert records(client, hosted) == before
+
+
+def forget_written_sets(client: Any, hosted: str) -> None:
+    """Leaves the records as a leader of release 0.14.0 has written them."""
+    texts = [{"Value": text} for text in records(client, hosted)["locks.example.org.", "TXT"] if "wrote=" not in text]
+    entry = {"Name": "locks.example.org.", "Type": "TXT", "TTL": 30, "ResourceRecords": texts}
+    batch = {"Changes": [{"Action": "UPSERT", "ResourceRecordSet": entry}]}
+    client.change_resource_record_sets(HostedZoneId=hosted, ChangeBatch=batch)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+@pytest.mark.parametrize("label", ["", "replica-1.", "replica-2."])
+def test_sync_preserves_addresses_that_were_added_at_our_names(
+    label: str, is_upgraded: bool, client: Any, hosted: str
+) -> None:
+    route53.sync(client, hosted, zone(THREE), THREE)
+    if is_upgraded:
+        forget_written_sets(client, hosted)
+    write(client, hosted, f"{label}locks.example.org.", "AAAA", "2001:db8::1")
+    route53.sync(client, hosted, zone(FOURTH), FOURTH)
+    assert route53.sync(client, hosted, zone(FOURTH), FOURTH) == 0
+    there = records(client, hosted)
+    assert there[f"{label}locks.example.org.", "AAAA"] == {"2001:db8::1"}
+    assert there["locks.example.org.", "A"] == {"192.0.2.2", "192.0.2.3", "192.0.2.4"}
+    assert ("replica-1.locks.example.org.", "A") not in there
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_sync_deletes_our_addresses_of_a_kind_that_no_member_has_any_more(
+    is_upgraded: bool, client: Any, hosted: str
+) -> None:
+    route53.sync(client, hosted, zone_of(DOMAIN, THREE, lambda host: [host, f"2001:db8::{host[-1]}"]), THREE)
+    if is_upgraded:
+        forget_written_sets(client, hosted)
+    route53.sync(client, hosted, zone(THREE), THREE)
+    assert {kind for _, kind in records(client, hosted)} == {"A", "SRV", "TXT"}
+
+
+def test_sync_raises_conflict_if_it_needs_the_place_of_added_addresses(client: Any, hosted: str) -> None:
+    route53.sync(client, hosted, zone(THREE), THREE)
+    write(client, hosted, "locks.example.org.", "AAAA", "2001:db8::99")
+    with pytest.raises(route53.ZoneConflict, match="has AAAA records"):
+        route53.sync(client, hosted, zone_of(DOMAIN, THREE, lambda host: [host, "2001:db8::1"]), THREE)
+
+
+@pytest.mark.parametrize("label", ["", "_tcp.", "replica-1."])
+def test_sync_raises_conflict_if_our_name_is_delegated(label: str, client: Any, hosted: str) -> None:
+    """Resolvers would follow the delegation, and never see our records."""
+    entry = {"Name": f"{label}locks.example.org.", "Type": "NS", "TTL": 60, "ResourceRecords": [{"Value": "a.test."}]}
+    write(client, hosted, entry["Name"], "NS", "a.test.")
+    with pytest.raises(route53.ZoneConflict, match="has NS records"):
+        route53.sync(client, hosted, zone(THREE), THREE)
+    batch = {"Changes": [{"Action": "DELETE", "ResourceRecordSet": entry}]}
+    client.change_resource_record_sets(HostedZoneId=hosted, ChangeBatch=batch)
+
+
+def test_domain_may_be_the_apex_of_the_hosted_zone(client: Any, hosted: str) -> None:
+    apex = zone_of(dns.name.from_text("example.org"), THREE, lambda host: [host])
+    assert route53.sync(client, hosted, apex, THREE)
+    assert route53.sync(client, hosted, apex, THREE) == 0
+
+
+def test_names_are_sent_in_lower_case() -> None:
+    changes = plan_changes([], zone_of(dns.name.from_text("Locks.Example.org"), THREE, lambda host: [host]), THREE)
+    assert changes
+    assert "Locks" not in str(changes)
 
 
 def test_sync_raises_conflict_if_domain_is_in_use(client: Any, hosted: str) -> None:

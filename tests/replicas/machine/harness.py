@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 from dthreading.errors import from_wire
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Reply, Status
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects.base import Refused
@@ -27,6 +28,18 @@ PARKED = Parked()
 _PLAIN_FIELDS = {"replies", "news", "ran"}
 
 
+def new_machine(version: int = MACHINE_VERSION) -> Machine:
+    """An empty machine. `Machine()` has the first version, as a stored group without settings does."""
+    machine = Machine()
+    machine.set_limits(settings_of(machine_version=version))
+    return machine
+
+
+def settings_of(*, machine_version: int = MACHINE_VERSION, **limits: int) -> bytes:
+    """The settings of a configuration with these limits."""
+    return Limits(machine_version=machine_version, **limits).to_settings()
+
+
 class Bench:
     """One machine, its log, and the messages for each session. Without `machine`, it starts with an empty one."""
 
@@ -34,7 +47,7 @@ class Bench:
     """Collects the log of each instance, for `replay_plugin`."""
 
     def __init__(self, machine: Machine | None = None) -> None:
-        self.machine = machine or Machine()
+        self.machine = machine or new_machine()
         self.log: list[Entry] = []
         if self.recorded_logs is not None:
             self.recorded_logs.append(self.log)
@@ -175,14 +188,13 @@ class Pending:
         return self.client.withdraw(self.call, undo=undo)
 
 
-def bench_of(version: int) -> Bench:
+def bench_of(version: int = MACHINE_VERSION) -> Bench:
     """A machine of that version, with a leader."""
-    bench = Bench()
-    bench.machine.set_limits(Limits(machine_version=version).to_settings())
+    bench = Bench(new_machine(version))
     bench.leads()
     return bench
 
 
-def client_of(version: int = 3) -> Client:
+def client_of(version: int = MACHINE_VERSION) -> Client:
     """The only client of a new machine of that version."""
-    return Bench(Machine(Configuration("c", 0, (), Limits(machine_version=version).to_settings()))).open()
+    return Bench(Machine(Configuration("c", 0, (), settings_of(machine_version=version)))).open()

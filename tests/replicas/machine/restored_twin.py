@@ -41,6 +41,8 @@ _LOCAL: Final = {
     # The work of one replica.
     "Machine._writer", "Machine.effects", "Machine.elements", "Machine.garbage", "Machine.observers",
     "Machine.adopted", "Machine.discarded", "Roster.changes", "UserObject._wanted_class", "UserObject.followers",
+    # What only the replay of an old log needs, and finds again without a snapshot or waits for.
+    "Machine._renumbering", "Machine.state_parts",
     # What only metrics and warnings show.
     "Event.setter", "Machine.returned_permits", "Owners.discards", "Semaphore._grants", "Waiter.since",
     "WaitQueue.removals",

@@ -8,7 +8,6 @@ import pytest
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.handles import EDITS, left_out, next_handle
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
 
@@ -29,18 +28,18 @@ def test_object_without_data_is_dropped_with_its_last_handle(bench: Bench, ann: 
 
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_handle_that_leaves_out_an_argument_lets_it_change(is_restored: bool) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     maker = semaphore(bench, 2)
     semaphore(bench, 1, left_out(0))
     maker.detach()
     if is_restored:
         bench.machine = Machine.restore([bench.machine.dump()])
-    assert semaphore(bench, 3).value() == 3
+    assert semaphore(bench, 0).value() == 0
 
 
 def test_argument_stays_in_use_when_a_handle_that_left_it_out_ends() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     semaphore(bench, 2)
     semaphore(bench, 1, left_out(0)).detach()
     with pytest.raises(ObjectMismatch):
-        semaphore(bench, 3).value()
+        semaphore(bench, 0).value()

@@ -11,6 +11,7 @@ import pytest
 
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine import log_commands
 from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester, digests
 from replicas.machine.core import Machine
@@ -250,43 +251,32 @@ def test_digest_format_is_pinned() -> None:
     """If this fails, the digested data has changed shape: raise FORM, and record the new digests here. Otherwise,
     during a rolling upgrade, the first upgraded replica would differ from the majority and stop.
     """
-    bench = Bench()
-    bench.leads()
+    bench = bench_of(OLDEST_SERVED)
     corruptions(bench)
     found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
     assert FORM == 3
     assert found == {
-        0: "9d83e7e4bbc00632", -2: "95c2a8ef1214a97e", -3: "3c6c0458cfaa9b93",
-        1: "f22ed7b67dbdc2e4", 2: "69da54549b0bc9b8", 3: "c48e3505c68b7144",
+        0: "350dc462e794e630", -2: "95c2a8ef1214a97e", -3: "3c6c0458cfaa9b93",
+        1: "f22ed7b67dbdc2e4", 2: "3c32c6b750b88be3", 3: "c48e3505c68b7144",
     }  # fmt: skip
 
 
 @pytest.mark.parametrize(
-    ("kind", "version", "digest"),
-    [
-        ("Queue", 3, "8507d762dd9b99c9"),
-        ("Queue", 4, "3533714207e830c1"),
-        ("Queue", 5, "3533714207e830c1"),
-        ("LifoQueue", 3, "1146083c1ae29f8e"),
-        ("LifoQueue", 4, "754a953648661ca4"),
-        ("LifoQueue", 5, "754a953648661ca4"),
-        ("PriorityQueue", 3, "7a940fae6d9412a7"),
-        ("PriorityQueue", 4, "d9febbb84a8373ce"),
-        ("PriorityQueue", 5, "d9febbb84a8373ce"),
-    ],
+    ("kind", "digest"),
+    [("Queue", "3533714207e830c1"), ("LifoQueue", "754a953648661ca4"), ("PriorityQueue", "d9febbb84a8373ce")],
 )
-def test_digest_format_of_long_queue_is_pinned(kind: str, version: int, digest: str) -> None:
-    """See `test_digest_format_is_pinned`. A queue's rows depend on its kind and on the machine version."""
-    client = client_of(version)
+def test_digest_format_of_long_queue_is_pinned(kind: str, digest: str) -> None:
+    """See `test_digest_format_is_pinned`. A queue's rows depend on its kind."""
+    client = client_of(OLDEST_SERVED)
     queue = client.attach(kind, "queue", 0, False)
     for number in range(3000):
         queue.put(True, b"%d" % number, number * 7 % 100, call_slot=0)
     assert whole(client.bench.machine)[client.bench.object("queue").number].hex() == digest
 
 
-def test_digest_format_of_version_5_is_pinned() -> None:
-    """These are the digests that 0.4.0 computes, for a state with what that version has added."""
-    bench, thread, hour_us = bench_of(5), 1, 3600 * 10**6
+def test_digest_format_of_runs_failures_and_containers_is_pinned() -> None:
+    """These are the digests that the previous release computes."""
+    bench, thread, hour_us = bench_of(OLDEST_SERVED), 1, 3600 * 10**6
     corruptions(bench)
     gone = Process(bench, "gone")
     gone.temporary().put(False, b"item")
@@ -312,7 +302,7 @@ def test_digest_format_of_version_5_is_pinned() -> None:
     cache.key_turn(b"key", thread)
     found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
     assert found == {
-        0: "adc5084519a02bd2", -2: "b6792c10bae5e575", -3: "743fa8db1a479ee9", -29: "d6a1975cb2b2198c",
+        0: "66f98e59e24fed81", -2: "b6792c10bae5e575", -3: "743fa8db1a479ee9", -29: "d6a1975cb2b2198c",
         -36: "38c63f79b9946d6f", -45: "d0701221c3921eed", 1: "f22ed7b67dbdc2e4", 2: "3c32c6b750b88be3",
         3: "c48e3505c68b7144", 4: "2715b31ee230bccb", 5: "85cfcb192efc7b8d", 6: "34b991caedd69245",
         7: "be9c2e6323cd13c2", 8: "3e43c0d1e2bab786", 9: "1711421432656d25", 10: "2ec84288df18e64f",

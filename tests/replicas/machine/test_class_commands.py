@@ -9,11 +9,12 @@ from dthreading.errors import ClassMismatch
 from dthreading.wire.classes.options import ClassOptions
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Program
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.versions import FORMER_CLASSES_SINCE, MACHINE_VERSION
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import Change, pack
 from replicas.machine import former_classes
 from replicas.machine.former_classes import ClassChange
 from replicas.machine.log_commands import Define, Delete, Forget
+from replicas.migration.versions import FORMER_CLASSES_SINCE
 from replicas.objects.class_catalogue import Definition, former_namespace
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Handle, bench_of
@@ -164,7 +165,7 @@ def test_repeated_removal_changes_nothing() -> None:
 
 
 def test_removed_class_without_objects_is_not_kept() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     define(bench, 1)
     bench.do(Forget("n", CLASS))
     assert not bench.machine.classes.definitions
@@ -183,7 +184,7 @@ def test_objects_of_a_removed_class_cannot_be_upgraded_early() -> None:
     ids=["ready-made", "former"],
 )
 def test_ready_made_or_former_class_is_not_kept_when_it_is_replaced(namespace: str, code: bytes) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     for version in 1, 2:
         bench.do(Define(namespace, version, code, replaces=True))
     assert bench.machine.classes.dump() == [(namespace, 2, code)]
@@ -241,7 +242,7 @@ def test_last_text_of_a_version_is_served_even_if_the_group_has_had_it_before() 
 
 
 def test_served_class_without_objects_outlasts_a_change_of_another_class() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     define(bench, 1)
     bench.do(Define("n", 2, SERVING_1, replaces=False))
     bench.do(Define("n", 1, program("pass", "shop.Other"), replaces=False))
@@ -263,7 +264,7 @@ def test_object_is_upgraded_early_only_if_that_can_free_its_former_class(obstacl
 
 @pytest.mark.parametrize(("version", "is_served"), [(1, True), (2, False)])
 def test_refusal_of_an_earlier_version_says_whether_the_group_serves_it(version: int, is_served: bool) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     bench.do(Define("n", 3, SERVING_1, replaces=False))
     why = bench.machine.classes.why_refused(Definition("n", version, program("pass")), replaces=False)
     assert ("which it serves" in why) == is_served

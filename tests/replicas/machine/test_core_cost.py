@@ -10,6 +10,7 @@ import pytest
 
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
+from replicas.objects.kinds.queues.entries import ROW_BYTES_MAX
 from replicas.objects.owners import process_key
 from tests.replicas.machine.harness import Bench, Client
 from tests.tracing import step_ratio
@@ -65,7 +66,7 @@ def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
             handles = [client.attach("Queue", "l", 0, False) for client in clients]
             park, wake = ("get", True), ("put", True, b"x")
         else:
-            locks = [client.attach("Lock", "lock") for client in clients]
+            locks = [client.attach("Lock", "lock", lifetime=wire.Lifetime.AUTOMATIC) for client in clients]
             handles = [client.attach("Condition", "l", "n", "lock", "Lock") for client in clients]
             park = ("wait", locks[0].number, 1, None)
             wake = ("notify", locks[0].number, 1, 1, None)
@@ -113,19 +114,19 @@ def test_session_end_cost_is_independent_of_other_objects() -> None:
 
 
 def test_snapshot_step_respects_its_budget() -> None:
-    """A step stays near its budget: one large item may exceed it, but a million small ones are split."""
+    """A step stays near its budget: one row may exceed it, but a million small items are split."""
     bench = Bench()
     ann = bench.open()
     queue = ann.attach("Queue", "q", 0, False)
     for _ in range(5000):
-        queue.put(True, b"x" * 100)
+        queue.put(True, b"x" * 1000)
     writer = bench.machine.snapshot()
     sizes = []
     while chunk := writer.step(4096):
         sizes.append(len(chunk))
         queue.get(True, call_slot=0)
-    assert max(sizes) < 3 * 4096
-    assert len(sizes) > 100
+    assert max(sizes) < 4096 + 2 * ROW_BYTES_MAX
+    assert len(sizes) > 30
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
 
 

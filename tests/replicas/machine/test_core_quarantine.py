@@ -15,7 +15,6 @@ import pytest
 from dthreading.errors import InternalError
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply, Status
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
 from replicas.machine.quarantine import quarantine
@@ -295,7 +294,7 @@ def test_fault_at_the_end_of_a_session_answers_none_of_its_calls(bench: LoudBenc
 
 
 def test_call_that_waits_at_several_queues_gets_the_fault_of_a_broken_one() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     waiting = get_first(*queues_of(bench))
     quarantine(bench.machine, bench.object("y"), ZeroDivisionError())
     (reply,) = bench.machine.sessions.answers(waiting.client.id)

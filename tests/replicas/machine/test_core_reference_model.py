@@ -171,7 +171,7 @@ class Users(Chaos):
         objects = self.machine.registry.objects
         assert objects.keys() == reference.objects.keys(), case
         for key, model in reference.objects.items():
-            view = tuple([getattr(objects[key], read)(None) for read in model.reads])
+            view = model.shown_to(objects[key], session=0)
             assert view == model.view(), (case, key, view, model.view())
         assert self.machine.registry.owners.idle == self._idle(), case
         self.seen.update(reference.seen)

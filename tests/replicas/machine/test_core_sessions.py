@@ -18,7 +18,7 @@ from replicas.machine.core import Machine
 from replicas.objects.kinds.containers import batches
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_configuration
-from tests.replicas.machine.harness import PARKED, Bench, Client, client_of
+from tests.replicas.machine.harness import PARKED, Bench, Client, client_of, settings_of
 from tests.replicas.objects.kinds.containers.test_entries import pairs
 
 # --- open, resume, close, expire -------------------------------------------------------------------------------------
@@ -276,7 +276,7 @@ def test_call_on_a_kept_lock_waits_and_recalls_it() -> None:
 
 def test_call_waits_for_a_large_change_of_its_container(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(batches, "AT_ONCE", 2)
-    shared = client_of(MACHINE_VERSION).attach("Dict", "x")
+    shared = client_of().attach("Dict", "x")
     shared.update(pairs(1, 2, 3), False)
     assert shared.size() is PARKED
 
@@ -307,7 +307,7 @@ def test_read_does_not_change_state(bench: Bench, ann: Client) -> None:
 
 
 def configuration(epoch: int, **settings: int) -> Configuration:
-    return Configuration("c", epoch, (), Limits(**settings).to_settings())
+    return Configuration("c", epoch, (), settings_of(**settings))
 
 
 def test_limits_are_set_by_configuration_entries() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.errors import ObjectGone, ProtocolError
 from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion, DeletionOutcome
-from dthreading.wire.versions import DELETE_ONCE_SINCE, MACHINE_VERSION
+from replicas.migration.versions import DELETE_ONCE_SINCE
 from tests.replicas.machine.harness import Bench, bench_of
 from tests.replicas.machine.test_lifetimes import Process, died, took_a_task
 from tests.replicas.objects.kinds.queues.test_failed_items import fail_many
@@ -15,7 +15,7 @@ from tests.replicas.objects.kinds.queues.test_failed_items import fail_many
 
 @pytest.fixture
 def bench() -> Bench:
-    return bench_of(MACHINE_VERSION)
+    return bench_of()
 
 
 def delete(bench: Bench, name: str, *, only_unused: bool = False) -> DeletionOutcome:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which former classes a group keeps, at this machine version and at the one before."""
+"""Which former classes a group keeps."""
 
 from __future__ import annotations
 
@@ -8,29 +8,25 @@ import sys
 import pytest
 
 from dthreading.errors import ClassMismatch
-from dthreading.wire.versions import FORMER_CLASSES_SINCE
 from replicas.machine import former_classes
 from replicas.machine.log_commands import Define
-from replicas.objects.machine_limits import Limits
+from replicas.migration.versions import FORMER_CLASSES_SINCE
 from replicas.replica.members.class_requests import ClassRequests
 from tests.replicas.classes.deploys import BROKEN, REORDERED, deploy, method
 from tests.replicas.classes.harness import NOW_S, Led
+from tests.replicas.machine.harness import settings_of
 
 
 class Operated(Led):
-    """A group whose classes are changed by an operator's requests. One of its members is never upgraded."""
+    """A group whose classes are changed by an operator's requests."""
 
-    def __init__(self, version, folder):
+    def __init__(self, folder):
         super().__init__()
-        self.machine.limits = Limits(machine_version=version)
         self.name, self.folder = "shop.Shop", folder
-
-    def missing(self, *_):
-        return [2]
 
     def ask(self, verb, *arguments):
         for _ in range(5):
-            answer = ClassRequests(self.machine, self, self.do, self._workers._executor.load).answer(verb, arguments)
+            answer = ClassRequests(self.machine, self.do, self._workers._executor.load).answer(verb, arguments)
             if answer["done"] or answer.get("refused"):
                 return answer
             self.go_on()
@@ -54,9 +50,9 @@ class Operated(Led):
         return row.get("kept", [])
 
 
-@pytest.fixture(params=[FORMER_CLASSES_SINCE - 1, FORMER_CLASSES_SINCE], ids=["older", "recent"])
-def group(request, tmp_path):
-    group = Operated(request.param, tmp_path)
+@pytest.fixture
+def group(tmp_path):
+    group = Operated(tmp_path)
     group.add("")
     group.store("a")
     return group
@@ -95,11 +91,13 @@ def test_class_is_refused_at_the_limit_if_no_object_can_be_upgraded(group, monke
 
 
 def test_replaced_class_stands_in_for_writer_that_earlier_release_has_discarded(tmp_path, capsys):
-    group = Operated(FORMER_CLASSES_SINCE - 1, tmp_path)
-    group.add("")
+    group = Operated(tmp_path)
+    group.machine.set_limits(settings_of(machine_version=FORMER_CLASSES_SINCE - 1))
+    group.do(group.request(""))
     group.store("a")
     group.do(group.request("version=2", method("def other(self): pass")))
     assert not group.machine.classes.former
+    group.machine.set_limits(settings_of())
     group.add("version=3", REORDERED)
     assert group.price("a") == 250
     assert "the class that stored Item was not kept" in capsys.readouterr().err
@@ -113,7 +111,7 @@ def test_timer_and_left_method_outlast_failed_upgrade(tmp_path, options):
         ),
         method("@left\n    def _left(self, who): self.add('rum', 900)"),
     ]
-    group = Operated(FORMER_CLASSES_SINCE, tmp_path)
+    group = Operated(tmp_path)
     group.add("", *edits)
     handle = group.attach()
     group.say(handle, "add", "tea", 250)
@@ -128,9 +126,9 @@ def test_timer_and_left_method_outlast_failed_upgrade(tmp_path, options):
     assert group.say(group.attach(), "price", "rum") == 900
 
 
-def test_options_are_refused_while_a_member_is_older(tmp_path):
-    group = Operated(FORMER_CLASSES_SINCE - 1, tmp_path)
-    assert "needs dthreading 0.6.0" in group.add("version=2, serves=1")
+def test_class_with_options_is_ignored_in_older_logs(tmp_path):
+    group = Operated(tmp_path)
+    group.machine.set_limits(settings_of(machine_version=FORMER_CLASSES_SINCE - 1))
     group.do(group.request("version=2, serves=1"))
     assert not group.machine.classes.definitions
 
@@ -142,7 +140,7 @@ def test_options_are_refused_while_a_member_is_older(tmp_path):
 )
 def test_served_programs_go_on_while_group_has_class_whose_upgrade_fails(tmp_path, upgrade, reason):
     """These programs cannot add their class again, as those of an in-process group would."""
-    group = Operated(FORMER_CLASSES_SINCE, tmp_path)
+    group = Operated(tmp_path)
     group.add("")
     group.store("it")
     group.add("version=2, serves=1", upgrade)
@@ -156,7 +154,7 @@ def test_served_programs_go_on_while_group_has_class_whose_upgrade_fails(tmp_pat
 
 
 def test_writer_that_no_longer_loads_is_logged(tmp_path, monkeypatch, capsys):
-    group = Operated(FORMER_CLASSES_SINCE, tmp_path)
+    group = Operated(tmp_path)
     group.add(
         "", ("@dataclass", "import attrs\n@attrs.define\nclass Tag: pass\n@dataclass"), method("def tag(self): Tag()")
     )

@@ -29,11 +29,9 @@ def test_shards_are_dropped_one_by_one_and_stay_whole_for_a_snapshot() -> None:
 
 
 @pytest.mark.no_twins
-def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(
-    served_version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replicas.machine.garbage.FREED_AT_ONCE", 2)
-    bench = bench_of(served_version)
+    bench = bench_of()
     shared = bench.open().attach("List", "x")
     shared.update(pack_strings([b"a", b"b", b"c"]), False)
     snapshot = bench.machine.snapshot()
@@ -44,11 +42,9 @@ def test_entries_that_only_a_snapshot_keeps_are_freed_in_parts(
 
 
 @pytest.mark.no_twins
-def test_entries_of_a_dropped_container_are_freed_in_parts(
-    served_version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_entries_of_a_dropped_container_are_freed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replicas.machine.garbage.FREED_AT_ONCE", 2)
-    bench = bench_of(served_version)
+    bench = bench_of()
     bench.open().attach("List", "x").update(pack_strings([b"a", b"b", b"c"]), False)
     bench.object("x").dropped()
     assert [len(shard) for batch in bench.machine.garbage._batches for shard in batch] == [3]

@@ -12,7 +12,6 @@ import pytest
 
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.program import Part, Program
-from dthreading.wire.versions import EMBEDDED_VERSION
 from replicas.classes.worker_messages import CallOutcome
 from replicas.daemon.disk import salvaged_state
 from replicas.machine.core import Machine
@@ -30,7 +29,7 @@ class Log:
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self._folder, self._monkeypatch = folder, monkeypatch
         self._lost: set[int] = set()
-        self.bench = bench_of(EMBEDDED_VERSION)
+        self.bench = bench_of()
         self.bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
         self.client = self.bench.open()
 
@@ -266,3 +265,14 @@ def test_object_that_is_matched_is_not_guessed_for_another_number(log: Log) -> N
     assert objects.find(first) is timed
     objects.match(first.object, timed)
     assert objects.find(first._replace(object=first.object + 1)) is None
+
+
+def test_object_that_is_reset_after_a_missed_change_gets_its_later_changes(log):
+    cart = log.attach("cart")
+    log.call("cart", cart, b"a")
+    with log.lost():
+        log.run("cart", b"b")
+    log.call("cart", cart, b"c")
+    cart.reset()
+    log.call("cart", cart, b"new")
+    assert log.salvage() == {"cart": b"new"}

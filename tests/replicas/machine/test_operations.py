@@ -6,11 +6,10 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire.classes.program import Program
-from dthreading.wire.messages import Call, Status
-from dthreading.wire.versions import LISTINGS_SINCE, MACHINE_VERSION, VERSION_IN_ERRORS_SINCE
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import CallOutcome
 from replicas.machine.log_commands import Define
-from replicas.machine.reads import read
+from replicas.migration.versions import LISTINGS_SINCE, VERSION_IN_ERRORS_SINCE
 from tests.replicas.machine.harness import bench_of, client_of
 from tests.replicas.objects.kinds.test_user_object import CLASS, call, ran, step
 
@@ -26,17 +25,15 @@ def test_operation_of_another_kind_is_refused_with_the_version(version: int, det
 
 
 def test_parked_call_is_refused_with_the_version() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
     pending = call(bench.open().attach("Object", "cart", CLASS, b""))
     ran(bench, step(CallOutcome.REFUSED, pending, ("type", "no such method")))
     assert pending.client.heard[-1].value == ("type", "no such method", (MACHINE_VERSION,))
 
 
-def test_optional_read_needs_its_version_only_in_the_log() -> None:
+def test_operation_of_a_later_version_is_refused_in_older_logs() -> None:
     client = client_of(LISTINGS_SINCE - 1)
     queue = client.attach("Queue", "q", 0, False)
-    listing = Call(client.id, 0, 1, queue.number, "peek_all", (), False)
-    assert read(client.bench.machine, listing).status == Status.OK
     with pytest.raises(TypeError, match="no operation 'peek_all'"):
         queue.peek_all()

@@ -10,7 +10,6 @@ import pytest
 
 from dthreading.wire.handles import TEMPORARY, next_handle
 from dthreading.wire.messages import Attach, Lifetime, Withdraw
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.machine.permanent_data import PermanentData
 from tests.replicas.machine.harness import Bench, bench_of
@@ -18,7 +17,7 @@ from tests.replicas.machine.harness import Bench, bench_of
 
 @pytest.fixture
 def bench() -> Bench:
-    return bench_of(MACHINE_VERSION)
+    return bench_of()
 
 
 def is_permanent(bench: Bench, action: Callable[[], object]) -> bool:

@@ -12,11 +12,12 @@ import pytest
 from dthreading.errors import InternalError
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions
-from dthreading.wire.versions import BLAME_SINCE, EMBEDDED_VERSION
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.audit import AuditCursor, AuditDigester
 from replicas.machine.core import Machine
 from replicas.machine.faults import UnwritableObject
 from replicas.machine.log_commands import Delete
+from replicas.migration.versions import BLAME_SINCE
 from replicas.objects.kinds.condition import Condition
 from replicas.objects.kinds.lock import Lock
 from replicas.objects.kinds.queues.deliveries import Deliveries
@@ -26,12 +27,12 @@ from replicas.objects.kinds.queues.queue import Queue
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Handle, Pending
 from tests.replicas.machine.test_core_quarantine import LoudBench
-from tests.replicas.machine.test_orphans import open_as_temporary, upgrade
+from tests.replicas.migration.test_orphans import open_as_temporary, upgrade
 
 pytestmark = pytest.mark.no_twins
 
 
-def loud_bench(version: int = BLAME_SINCE) -> LoudBench:
+def loud_bench(version: int = MACHINE_VERSION) -> LoudBench:
     bench = LoudBench()
     bench.machine.set_limits(Limits(machine_version=version).to_settings())
     bench.leads()
@@ -53,10 +54,9 @@ def wait_at_condition(bench: LoudBench) -> tuple[Handle, Handle, Pending]:
     return lock, condition, condition.parked("wait", lock.number, 1, lock.acquire(True, 1))
 
 
-@pytest.mark.parametrize("version", [EMBEDDED_VERSION, BLAME_SINCE])
 @pytest.mark.parametrize("hook", ["is_initial", "holders", "dropped", "count_handle"])
-def test_bug_in_a_hook_of_the_registry_leaves_the_entry_applied(hook: str, version: int) -> None:
-    bench = loud_bench(version)
+def test_bug_in_a_hook_of_the_registry_leaves_the_entry_applied(hook: str) -> None:
+    bench = loud_bench()
     client = bench.open()
     client.attach("Queue", "fragile", 0, False)
     client.attach("Event", "other").set()

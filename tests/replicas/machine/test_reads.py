@@ -10,7 +10,6 @@ import pytest
 from dthreading.wire.classes.following import DIGEST_BYTES
 from dthreading.wire.classes.program import CLAIM
 from dthreading.wire.messages import Call, Ended, Reply, Status
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.reads import is_given_up, is_read, read
 from replicas.objects.kinds.containers import batches
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
@@ -19,7 +18,7 @@ from tests.replicas.objects.kinds.containers.test_entries import pairs
 
 @pytest.fixture
 def bench() -> Bench:
-    return bench_of(MACHINE_VERSION)
+    return bench_of()
 
 
 def call_of(handle: Handle, operation: str, *arguments: Any, number: int = 2) -> Call:

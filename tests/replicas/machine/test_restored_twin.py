@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.kinds.event import Event
 from tests.replicas.machine.harness import Handle, bench_of
@@ -24,7 +23,7 @@ PARTS = 6
 def unsaved_event(monkeypatch: pytest.MonkeyPatch) -> Handle:
     """An event whose flag is left out of snapshots."""
     monkeypatch.setattr(Event, "dump", lambda _: (False,))
-    return bench_of(MACHINE_VERSION).open().attach("Event", "e")
+    return bench_of().open().attach("Event", "e")
 
 
 def test_every_test_has_twins_that_notice_a_field_on_which_a_reply_depends(unsaved_event: Handle) -> None:
@@ -34,7 +33,7 @@ def test_every_test_has_twins_that_notice_a_field_on_which_a_reply_depends(unsav
 
 
 def test_every_test_has_twins_that_notice_a_missing_touch(monkeypatch: pytest.MonkeyPatch) -> None:
-    event = bench_of(MACHINE_VERSION).open().attach("Event", "e")
+    event = bench_of().open().attach("Event", "e")
     monkeypatch.setattr(Machine, "touch", lambda *_: None)
     with pytest.raises(AssertionError, match="a `touch` is missing"):
         event.set()

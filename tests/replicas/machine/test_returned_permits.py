@@ -8,7 +8,6 @@ import pytest
 from dthreading.wire.kinds.permits import if_still_taken
 from dthreading.wire.messages import Attach, Call
 from dthreading.wire.notes import Note
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import returned_permits
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Delete
@@ -109,7 +108,7 @@ def test_release_is_left_to_the_log_if_it_is_unconditional_or_has_no_session(ben
 
 def test_exit_of_a_keeper_causes_no_warning() -> None:
     """It has all permits, whether or not its threads have acquired any."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     keeper = bench.open()
     keeper.attach("Semaphore", "spaces", 2).keep(77)
     keeper.close()
@@ -117,7 +116,7 @@ def test_exit_of_a_keeper_causes_no_warning() -> None:
 
 
 def test_release_for_a_closed_session_counts_if_its_process_goes_on() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     former, client = bench.open(), bench.open()
     former.attach("Semaphore", "s", 0)
     bench.do(Note("process", is_outlived=True).about(former.id, "n"))

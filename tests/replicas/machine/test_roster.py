@@ -11,6 +11,7 @@ from replicas.machine.core import Machine
 from replicas.machine.log_commands import Admit
 from replicas.machine.roster import LEARNERS_MAX, Roster
 from replicas.paxos.values import Configuration, Member
+from tests.replicas.machine.harness import new_machine
 
 
 def test_roster_assigns_unique_ids_and_survives_snapshot() -> None:
@@ -84,7 +85,7 @@ def test_roster_never_reuses_id_under_random_changes(seed: int) -> None:
 
 def test_latest_addresses_of_former_replicas_survive_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replicas.machine.roster.GONE_MAX", 2)
-    machine = Machine()
+    machine = new_machine()
     for replica, address in enumerate("abc", 1):
         machine.roster.admit(Admit(address, address.encode(), 0, False))
         machine.roster.dismiss(replica)

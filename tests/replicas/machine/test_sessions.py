@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from dthreading.wire.kinds.permits import HOLD, SIGNAL
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.log_commands import Delete
 from replicas.machine.sessions import Session, Sessions
 from tests.replicas.machine.harness import Bench, Client, client_of
@@ -89,7 +88,7 @@ def test_parked_call_records_its_slot(bench: Bench, ann: Client) -> None:
 
 def test_only_a_grant_of_permits_can_be_a_signal() -> None:
     """The answer of another operation may have the same form."""
-    client = client_of(MACHINE_VERSION)
+    client = client_of()
     semaphore, queue = client.attach("Semaphore", "s", 2), client.attach("Queue", "q", 0, False)
     queue.put(False, b"item", call_slot=0)
     queue.get_many(False, 1, 1, 2, call_slot=1)
@@ -100,7 +99,7 @@ def test_only_a_grant_of_permits_can_be_a_signal() -> None:
 
 
 def test_signal_of_a_deleted_semaphore_is_not_taken_back() -> None:
-    client = client_of(MACHINE_VERSION)
+    client = client_of()
     client.attach("Semaphore", "s", 1).acquire_permits(True, 1, 1, SIGNAL)
     client.bench.do(Delete("n", "s"))
     touched: list[object] = []

@@ -9,12 +9,13 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Lifetime, Open
-from dthreading.wire.versions import CLASSES_SINCE
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Adopt, Inherit, Move, Tick
 from replicas.machine.snapshot import without_secrets
 from replicas.machine.snapshot_images import image_of_object
 from replicas.machine.snapshot_records import ObjectRecord, RecordType, split_records, weight
+from replicas.migration.versions import CLASSES_SINCE
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
 
@@ -103,7 +104,7 @@ def test_snapshot_in_progress_keeps_the_sessions_and_objects_that_an_adoption_re
     assert b"".join(iter(lambda: writer.step(1000), b"")) == before
 
 
-@pytest.mark.parametrize(("version", "entries_since"), [(CLASSES_SINCE, 1), (CLASSES_SINCE + 1, 0)])
+@pytest.mark.parametrize(("version", "entries_since"), [(CLASSES_SINCE, 1), (OLDEST_SERVED, 0)])
 def test_outdated_adoption_is_ignored(version: int, entries_since: int) -> None:
     bench = bench_of(version)
     bench.open().attach("Event", "e").set()

@@ -85,8 +85,8 @@ def test_snapshot_restores_unacknowledged_notifies_of_many_sessions(
         condition.wait(lock.number, 1, None, call_slot=1)
     locks[0].acquire(True, 1, call_slot=2)
     conditions[0].notify(locks[0].number, 1, -1, None, call_slot=2)
-    for _ in clients:
-        locks[0].release(None, call_slot=2)
+    for holder in [locks[0], *locks[:-1]]:
+        holder.release(None, call_slot=2)
     unacknowledged = bench.object("c").unacknowledged
     assert len(unacknowledged) == len(clients)
     restored = Machine.restore([bench.machine.dump()])

@@ -9,9 +9,9 @@ from dthreading.errors import ObjectMismatch
 from dthreading.wire import handles
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION, RESIZE_SINCE, STRICT_DELIVERIES_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Move
+from replicas.migration.versions import RESIZE_SINCE
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
 
 
@@ -21,17 +21,17 @@ def attach(client: Client, flags: int, kind: str, *arguments: object, lifetime: 
     return Handle(client, handle)
 
 
-@pytest.mark.parametrize("version", [EMBEDDED_VERSION, MACHINE_VERSION])
-def test_queue_is_restored_with_merged_options_that_no_attachment_could_give(version: int) -> None:
-    bench = bench_of(version)
+def test_queue_is_restored_with_merged_options_that_no_attachment_could_give() -> None:
+    bench = bench_of()
     client = bench.open()
     attach(client, handles.EDITS, "Queue", 0, False, True)
-    attach(client, handles.EDITS | handles.left_out(2), "Queue", 0, False, None, 0.5)
+    attach(client, handles.EDITS | handles.left_out(2), "Queue", 0, False, None, 0.5).parked("get", True)
     restored = Machine.restore([bench.machine.dump()])
     assert restored.find("n", "x").contents.options == (0, False, True, 0.5, None)
 
 
 def test_queue_is_restored_after_a_take_over_with_an_int_for_redeliver() -> None:
+    """Later versions take over only by a handle that asks for it."""
     bench = bench_of(RESIZE_SINCE)
     client = bench.open()
     client.attach("Queue", "x", 1, False, lifetime=Lifetime.AUTOMATIC)
@@ -39,14 +39,13 @@ def test_queue_is_restored_after_a_take_over_with_an_int_for_redeliver() -> None
     assert Machine.restore([bench.machine.dump()]).find("n", "x").contents.maxsize == 2
 
 
-@pytest.mark.parametrize("version", [EMBEDDED_VERSION, MACHINE_VERSION])
 def test_moved_object_that_is_opened_as_temporary_becomes_so_when_it_is_detached(
-    version: int, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # The log is not replayed in the previous release, which makes of it a state that it cannot load. No audit compares
     # the two, since only the embedded group logs `Move`, and that has one replica.
     monkeypatch.setattr(Bench, "recorded_logs", [])
-    bench = bench_of(version)
+    bench = bench_of()
     client = bench.open()
     attach(client, 0, "Event").set()
     bench.do(Move("n", "x", "other"))
@@ -56,7 +55,7 @@ def test_moved_object_that_is_opened_as_temporary_becomes_so_when_it_is_detached
 
 
 def test_large_item_of_a_block_keeps_its_parts_when_it_arrives_twice() -> None:
-    queue = bench_of(STRICT_DELIVERIES_SINCE).open().attach("Queue", "x", 0, False)
+    queue = bench_of().open().attach("Queue", "x", 0, False)
     item_ref = item_ref_of(bytes(16))
     queue.add_part(item_ref, 0, b"part")
     queue.put(True, item_ref)
@@ -69,7 +68,7 @@ def test_large_item_of_a_block_keeps_its_parts_when_it_arrives_twice() -> None:
 
 
 def test_unnamed_queue_keeps_redeliver_until_its_tasks_are_done() -> None:
-    bench = bench_of(STRICT_DELIVERIES_SINCE)
+    bench = bench_of()
     client = bench.open()
     queue = attach(client, handles.EDITS, "Queue", 0, False, lifetime=Lifetime.AUTOMATIC)
     queue.put(True, b"item")
@@ -85,7 +84,7 @@ def test_unnamed_queue_keeps_redeliver_until_its_tasks_are_done() -> None:
 
 @pytest.mark.parametrize("redeliver", [False, True])
 def test_queue_counts_bytes_of_item_delivered_by_a_change_of_maxsize_and_redeliver(redeliver: bool) -> None:
-    bench = bench_of(STRICT_DELIVERIES_SINCE)
+    bench = bench_of()
     client = bench.open()
     queue = attach(client, handles.EDITS, "Queue", 1, not redeliver, lifetime=Lifetime.AUTOMATIC)
     queue.put_later(False, b"delayed", None, 1, 10**9)
@@ -97,13 +96,14 @@ def test_queue_counts_bytes_of_item_delivered_by_a_change_of_maxsize_and_redeliv
 
 
 def test_failed_items_of_a_private_queue_end_with_it_although_it_has_lost_max_deliveries() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     client = bench.open()
     queue = attach(client, handles.EDITS, "Queue", 0, False, 1, lifetime=Lifetime.PRIVATE)
     queue.put(True, b"item")
     queue.get_many(True, 1, 1, 11)
     queue.end_block(11, 0, False)
-    attach(client, handles.EDITS, "Queue", 0, False, lifetime=Lifetime.PRIVATE)
+    attach(client, handles.EDITS, "Queue", 0, False, lifetime=Lifetime.PRIVATE).get(True)  # a take applies its options
+    assert bench.object("x").contents.options.max_deliveries is None
     assert bench.object("x.failed")
     client.close()
     assert not bench.machine.registry.objects

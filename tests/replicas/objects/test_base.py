@@ -7,10 +7,9 @@ from typing import Any
 
 import pytest
 
-from replicas.machine.core import Machine
 from replicas.objects.base import Caller, Refused, Replicated
 from replicas.objects.operations import operation
-from tests.replicas.machine.harness import client_of
+from tests.replicas.machine.harness import client_of, new_machine
 
 
 class Counter(Replicated):
@@ -21,7 +20,7 @@ class Counter(Replicated):
     @operation
     def add(self, call: Caller, n: int, note: str | None = None, extra: Any = None) -> None: ...
 
-    @operation(undo=True, takes=True, since=3)
+    @operation(undo=True, takes=True)
     def take(self, call: Caller) -> None: ...
 
     def helper(self) -> None: ...
@@ -55,8 +54,8 @@ def test_stores_implies_takes() -> None:
 
 def test_undo_implies_follow() -> None:
     add, take = Counter.operations["add"], Counter.operations["take"]
-    assert (add.undoable, add.followed, add.takes, add.since) == (False, False, False, 1)
-    assert (take.undoable, take.followed, take.takes, take.since) == (True, True, True, 3)
+    assert (add.undoable, add.followed, add.takes) == (False, False, False)
+    assert (take.undoable, take.followed, take.takes) == (True, True, True)
 
 
 @pytest.mark.parametrize(
@@ -79,12 +78,12 @@ def test_arguments_are_checked_by_count_and_exact_type(arguments: tuple[Any, ...
 @pytest.mark.parametrize("arguments", [(), (True,), (1, 2)])
 def test_constructor_refuses_wrong_arguments(arguments: tuple[Any, ...]) -> None:
     with pytest.raises(Refused) as raised:
-        Counter(Machine(), *arguments)
+        Counter(new_machine(), *arguments)
     assert raised.value.value == ("type", "Counter() takes an initial value", ())
 
 
 def test_admit_requires_arguments_of_first_attach() -> None:
-    counter = Counter(Machine(), 5)
+    counter = Counter(new_machine(), 5)
     assert counter.admit((5,))
     assert not counter.admit((6,))
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 
 import pytest
 
-from replicas.machine.core import Machine
 from replicas.objects.base import Waiter, WaitQueue
 from replicas.objects.kinds.event import Event
 from replicas.objects.usage import NamespaceUsage
+from tests.replicas.machine.harness import new_machine
 
 
 @pytest.fixture
 def queue() -> WaitQueue:
-    owner = Event(Machine())
+    owner = Event(new_machine())
     owner.usage = NamespaceUsage({})
     return owner.waiting
 

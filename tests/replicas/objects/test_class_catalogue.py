@@ -9,9 +9,9 @@ import pytest
 
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, RATE_LIMITER, Part, Program
 from dthreading.wire.classes.syntax_trees import encode_tree
-from dthreading.wire.versions import FORMER_CLASSES_SINCE
 from replicas.machine.class_commands import change_classes
 from replicas.machine.log_commands import Define
+from replicas.migration.versions import FORMER_CLASSES_SINCE
 from replicas.objects import class_catalogue
 from replicas.objects.class_catalogue import Catalogue, Definition, other_constants
 from replicas.objects.machine_limits import Limits

@@ -7,7 +7,8 @@ import pytest
 
 from dthreading.wire.classes.options import ClassOptions
 from dthreading.wire.classes.program import Program
-from dthreading.wire.versions import MACHINE_VERSION, REVISED_SINCE
+from dthreading.wire.versions import MACHINE_VERSION
+from replicas.migration.versions import REVISED_SINCE
 from replicas.objects.base import Refused
 from replicas.objects.class_catalogue import Catalogue, Definition, former_namespace
 from replicas.objects.class_versions import check_caller, check_class, refusal_after

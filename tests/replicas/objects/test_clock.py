@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.clock import GroupClock, HostClocks, Time
 from tests.replicas.machine.harness import bench_of
 
@@ -24,7 +23,7 @@ def test_clock_never_goes_back() -> None:
 
 def test_first_reading_of_a_new_leader_discards_the_offsets_of_other_clocks() -> None:
     """The new leader may have lost time, which a later one must not make up, or delays would be cut short."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     bench.do(Time(100, 1, 0, 2, 0, 1, 1, is_leaders=True))
     bench.leads(2, 2)
     bench.do(Time(100, 3, 0, 4, 0, 2, 2, is_leaders=True))

@@ -11,9 +11,10 @@ import pytest
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
-from dthreading.wire.versions import MACHINE_VERSION, REVISED_SINCE
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
-from replicas.objects.rate_limits import ACCEPTED_MAX, rate_in_answer, rate_in_arguments
+from replicas.objects.given_arguments import SEEN_MAX
+from replicas.objects.rate_limits import rate_in_answer, rate_in_arguments
 from tests.replicas.classes.harness import Led
 from tests.replicas.machine.harness import Handle, bench_of
 
@@ -27,8 +28,9 @@ def admitted(led: Led, handle: Handle) -> int:
     return sum(handle.call("take", led.data.dumps([]), False) is not False for _ in range(20))
 
 
-def test_new_rate_waits_for_old_users_and_survives_failover() -> None:
+def test_new_rate_waits_for_old_users_and_survives_failover_at_version_11() -> None:
     led = Led()
+    led.machine.limits = replace(led.machine.limits, machine_version=OLDEST_SERVED)
     old = attached(led, 2)
     assert admitted(led, old) == 2
     with pytest.raises(ObjectMismatch):
@@ -52,9 +54,9 @@ def test_resize_serves_waiters_and_survives_failover() -> None:
 def test_accepted_rates_are_bounded() -> None:
     led = Led()
     handle = attached(led, 0)
-    for calls in range(2 * ACCEPTED_MAX):
+    for calls in range(2 * SEEN_MAX):
         led.say(handle, "resize", calls, None)
-    assert len(led.object("api").rates) == ACCEPTED_MAX
+    assert len(led.object("api").rates) == SEEN_MAX
 
 
 def test_rate_is_fixed_below_machine_version_4() -> None:
@@ -98,10 +100,9 @@ def test_new_rate_is_in_force_at_once_in_a_worker_that_has_loaded_the_limiter() 
     assert admitted(led, attached(led, 5)) == 3
 
 
-@pytest.mark.parametrize("version", [REVISED_SINCE, MACHINE_VERSION])
 @pytest.mark.parametrize("is_restored", [False, True])
-def test_old_rate_is_refused_after_a_new_one_has_taken_over(version: int, is_restored: bool) -> None:
-    bench, data = bench_of(version), DataCodec({})
+def test_old_rate_is_refused_after_a_new_one_has_taken_over_at_version_11(is_restored: bool) -> None:
+    bench, data = bench_of(OLDEST_SERVED), DataCodec({})
     old, new = (data.dumps([[calls, 600], {}]) for calls in (2, 5))
     for arguments in old, new:
         bench.open().attach("Object", "api", RATE_LIMITER, arguments, 1, TAKES_OVER)

@@ -12,12 +12,10 @@ from dthreading.wire import messages as wire
 from dthreading.wire.handles import TEMPORARY, next_handle
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, prechecks
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import Limits
 from replicas.objects.owners import process_key, run_key
-from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
+from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of, settings_of
 from tests.replicas.machine.random_log import check
 from tests.replicas.machine.test_lifetimes import Process
 
@@ -25,11 +23,11 @@ from tests.replicas.machine.test_lifetimes import Process
 def test_mismatch_error_names_both_kinds(bench: Bench, ann: Client, bob: Client) -> None:
     """Every call on that handle raises it, and the existing object is unaffected."""
     ann.attach("Semaphore", "s", 3)
-    for kind, arguments in (("Semaphore", (5,)), ("Lock", ())):
+    for kind, arguments in (("Semaphore", (0,)), ("Lock", ())):
         wrong = bob.attach(kind, "s", *arguments)
         for _ in range(2):
             with pytest.raises(
-                ObjectMismatch, match=r"Semaphore\(3?\), not a (Semaphore\(5\)|Lock\(\))|value=3, not 5"
+                ObjectMismatch, match=r"Semaphore\(3?\), not a (Semaphore\(0\)|Lock\(\))|value=3, not 0"
             ):
                 bob.call(wrong.number, "acquire", True)
     assert bench.object("s").attached == 1
@@ -356,7 +354,7 @@ def test_attach_arriving_after_its_detach_is_ignored(bench: Bench, ann: Client) 
 
 def test_duplicate_of_refused_attach_is_ignored(bench: Bench, ann: Client) -> None:
     """There may be room for the duplicate, but its Detach has passed, so it would last until the session ends."""
-    bench.machine.set_limits(Limits(attachments_per_session_max=1).to_settings())
+    bench.machine.set_limits(settings_of(attachments_per_session_max=1))
     first, second = ann.attach("Lock", "l"), ann.attach("Lock", "m")
     second.detach()
     first.detach()
@@ -381,7 +379,7 @@ def test_name_and_label_limits_count_bytes() -> None:
 
 def test_namespaces_per_session_are_limited(bench: Bench) -> None:
     """A session never leaves a namespace, so without a limit it could fill the memory of all replicas."""
-    bench.machine.set_limits(Limits(attachments_per_session_max=3).to_settings())
+    bench.machine.set_limits(settings_of(attachments_per_session_max=3))
     client = bench.open(namespace="own")
     for number in range(10):
         client.attach("Lock", "l", namespace=f"n{number}").detach()
@@ -430,7 +428,7 @@ def test_object_moves_only_to_an_unused_name(bench: Bench, ann: Client) -> None:
 
 def test_unused_object_in_quarantine_is_kept_although_it_looks_initial() -> None:
     """Its state cannot be trusted, and an operator has to learn of it."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     event = bench.open().attach("Event", "e")
     bench.mark_broken("e")
     event.detach()
@@ -438,7 +436,7 @@ def test_unused_object_in_quarantine_is_kept_although_it_looks_initial() -> None
 
 
 def test_queue_with_items_becomes_temporary_unless_it_is_permanent() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     bench.open().attach("Queue", "q", 0, False, lifetime=Lifetime.AUTOMATIC).put(True, b"item")
     handle = next_handle(0, TEMPORARY)
     bench.do(wire.Attach(bench.open().id, handle, "n", "q", "Queue", (0, False), int(Lifetime.AUTOMATIC), True))
@@ -446,7 +444,7 @@ def test_queue_with_items_becomes_temporary_unless_it_is_permanent() -> None:
 
 
 def test_deleted_object_leaves_the_absent_process_that_kept_it() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     process = Process(bench, "token")
     process.private(create=True).put(True, b"item")
     bench.expire(process.client)
@@ -457,7 +455,7 @@ def test_deleted_object_leaves_the_absent_process_that_kept_it() -> None:
 
 def test_unnamed_object_stays_with_its_namespace_while_its_module_has_no_run() -> None:
     """Without an owner, it would never be dropped."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     event = bench.open().attach("Event", "app.ready", lifetime=Lifetime.AUTOMATIC)
     event.set()
     event.detach()
@@ -466,7 +464,7 @@ def test_unnamed_object_stays_with_its_namespace_while_its_module_has_no_run() -
 
 
 def test_condition_with_another_lock_is_a_mismatch() -> None:
-    client = bench_of(MACHINE_VERSION).open()
+    client = bench_of().open()
     client.attach("RLock", "first")
     client.attach("Condition", "c", "n", "first", "RLock")
     client.attach("RLock", "second")
@@ -502,7 +500,7 @@ def test_restored_object_is_still_listed_as_broken(bench: Bench, ann: Client) ->
 
 
 def test_exit_of_a_process_that_owns_nothing_changes_nothing() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     parent = Process(bench, "parent")
     queue = parent.private(create=True)
     queue.put(True, b"item")
@@ -519,7 +517,7 @@ def test_object_that_is_used_again_before_the_sweep_is_kept(bench: Bench, ann: C
 
 
 def test_deleted_queue_leaves_no_bytes_and_no_alarm() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     ann = bench.open()
     ann.attach("Event", "stays")
     ann.attach("Queue", "q", 0, False).put_later(False, b"item", None, 1, 10)
@@ -529,7 +527,7 @@ def test_deleted_queue_leaves_no_bytes_and_no_alarm() -> None:
 
 def test_unnamed_object_stays_with_its_namespace_while_it_has_waiters() -> None:
     """Their sessions have not joined the run, which could therefore end under them."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     event = bench.open().attach("Event", "app.ready", lifetime=Lifetime.AUTOMATIC)
     event.parked("wait")
     event.detach()
@@ -545,7 +543,7 @@ def test_unnamed_object_stays_with_its_namespace_while_it_has_waiters() -> None:
 def test_end_of_a_process_is_recorded_as_a_loss_only_with_a_reason_and_never_for_a_named_object(
     lifetime: Lifetime, reason: str, is_recorded: bool
 ) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     registry, process = bench.machine.registry, process_key("token")
     bench.open().attach("Event", "e", lifetime=lifetime).set()
     registry.owners.join(process, bench.machine.applied)

@@ -10,18 +10,13 @@ import pytest
 from dthreading._system.modules.module_names import of_run
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.versions import MACHINE_VERSION
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine.core import Machine
-from replicas.objects.rate_limits import ACCEPTED_MAX
+from replicas.objects.given_arguments import SEEN_MAX
 from replicas.objects.resizable import is_unnamed
-from tests.replicas.machine.harness import Bench, Client, Handle
+from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
 
 SEMAPHORES = pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
-
-
-@pytest.fixture(autouse=True)
-def _version_4(bench: Bench) -> None:
-    bench.machine.limits = replace(bench.machine.limits, machine_version=4)
 
 
 def restart(bench: Bench) -> None:
@@ -35,7 +30,9 @@ def acquire_all(handle: Handle) -> int:
 
 
 @SEMAPHORES
-def test_refused_handle_takes_over_when_old_users_are_gone(bench: Bench, ann: Client, bob: Client, kind: str) -> None:
+def test_refused_handle_takes_over_when_old_users_are_gone_at_version_11(kind: str) -> None:
+    bench = bench_of(OLDEST_SERVED)
+    ann, bob = bench.open(), bench.open()
     old, new = ann.attach(kind, "s", 2), bob.attach(kind, "s", 4)
     assert old.acquire(False)
     with pytest.raises(ObjectMismatch, match="when no process uses the old one"):
@@ -59,7 +56,9 @@ def test_refused_handle_of_other_kind_tries_again(ann: Client, bob: Client) -> N
 
 
 @SEMAPHORES
-def test_unnamed_semaphore_changes_at_once(ann: Client, bob: Client, kind: str) -> None:
+def test_unnamed_semaphore_changes_at_once_at_version_11(kind: str) -> None:
+    bench = bench_of(OLDEST_SERVED)
+    ann, bob = bench.open(), bench.open()
     old = ann.attach(kind, "s", 1, lifetime=Lifetime.AUTOMATIC)
     assert old.acquire(True)
     waiting = old.parked("acquire", True)
@@ -107,8 +106,7 @@ def test_resized_limit_outlasts_its_users_and_both_values_are_accepted(bench: Be
     ann.close()
     restart(bench)
     assert [bob.attach("Semaphore", "s", value).value() for value in (2, 5, 2)] == [5, 5, 5]
-    with pytest.raises(ObjectMismatch):
-        bob.attach("Semaphore", "s", 3).value()
+    assert bob.attach("Semaphore", "s", 3).value() == 3
 
 
 def test_resized_semaphore_is_not_kept(ann: Client) -> None:
@@ -129,9 +127,9 @@ def test_negative_value_changes_nothing(bench: Bench, ann: Client, value: int) -
 
 def test_accepted_limits_are_bounded(bench: Bench, ann: Client) -> None:
     semaphore = ann.attach("Semaphore", "s", 1)
-    for value in range(2 * ACCEPTED_MAX):
+    for value in range(2 * SEEN_MAX):
         semaphore.resize(value)
-    assert len(bench.object("s").resized) == ACCEPTED_MAX
+    assert len(bench.object("s").resized) == SEEN_MAX
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
@@ -181,9 +179,7 @@ def test_empty_queue_is_dropped_after_a_program_has_given_it_a_new_maxsize(
     assert bench.object("q") is None
 
 
-@pytest.mark.parametrize("version", [4, MACHINE_VERSION])
-def test_operator_attaches_without_arguments_to_a_semaphore_in_use(bench: Bench, ann: Client, version: int) -> None:
-    bench.machine.limits = replace(bench.machine.limits, machine_version=version)
+def test_operator_attaches_without_arguments_to_a_semaphore_in_use(bench: Bench, ann: Client) -> None:
     semaphore = ann.attach("Semaphore", "s", 2)
     bench.open().attach("Semaphore", "s").resize(3)
     assert acquire_all(semaphore) == 3
@@ -201,7 +197,9 @@ def test_unused_semaphore_is_a_counter_by_its_new_value(bench: Bench, first: int
     assert old.value() == returned
 
 
-def test_limit_that_was_taken_over_replaces_those_of_earlier_resizes(bench: Bench, ann: Client, bob: Client) -> None:
+def test_limit_that_was_taken_over_replaces_those_of_earlier_resizes_at_version_11() -> None:
+    bench = bench_of(OLDEST_SERVED)
+    ann, bob = bench.open(), bench.open()
     ann.attach("Semaphore", "s", 2).resize(5)
     ann.close()
     new = bob.attach("Semaphore", "s", 3)
@@ -211,15 +209,14 @@ def test_limit_that_was_taken_over_replaces_those_of_earlier_resizes(bench: Benc
         bob.attach("Semaphore", "s", 5).value()
 
 
-def test_limit_of_another_type_is_a_mismatch(ann: Client) -> None:
-    ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
-    with pytest.raises(ObjectMismatch):
+def test_limit_of_another_type_is_refused(ann: Client) -> None:
+    semaphore = ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
+    with pytest.raises(TypeError, match="initial value"):
         ann.attach("Semaphore", "s", "3", lifetime=Lifetime.AUTOMATIC).value()
+    assert semaphore.value() == 2
 
 
-@pytest.mark.parametrize("version", [4, MACHINE_VERSION])
-def test_object_in_quarantine_keeps_its_limit(bench: Bench, ann: Client, bob: Client, version: int) -> None:
-    bench.machine.limits = replace(bench.machine.limits, machine_version=version)
+def test_object_in_quarantine_keeps_its_limit(bench: Bench, ann: Client, bob: Client) -> None:
     ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
     bench.mark_broken("s")
     bob.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)

@@ -12,8 +12,9 @@ from replicas.paxos.core import Paxos
 from replicas.paxos.messages import Accepted, PreVote, PreVoteGranted, Promise
 from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKind, Member, encode_ballot
 from replicas.replica.core import Replica
+from tests.replicas.machine.harness import settings_of
 
-CONFIGURATION = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), b"")
+CONFIGURATION = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), settings_of())
 BALLOT_IN_FORCE = Ballot(12, 2)
 STALE = Entry(6, Ballot(11, 1), EntryKind.COMMAND, b"never chosen, and it follows on what is lost")
 

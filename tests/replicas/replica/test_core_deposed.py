@@ -6,13 +6,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import MACHINE_VERSION
 from tests.replicas.replica.harness import Group
 from tests.replicas.replica.test_executor import Boxes
 
 
 def test_read_that_the_old_leader_could_not_confirm_is_answered_through_the_new_one() -> None:
-    group = Group(version=MACHINE_VERSION)
+    group = Group()
     old = group.leader()
     session = group.open(old, 1)
     group.attach(old, 1, session, "Event")

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import MACHINE_VERSION, WORKERS_SINCE
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.replica.leader_view import LEADERLESS_MS
 from replicas.replica.peer_messages import Forward, MemberQuery
 from tests.replicas.replica.harness import Group, other_than
@@ -26,7 +26,7 @@ def test_client_is_sent_on_once_for_each_long_wait_for_a_leader() -> None:
 
 
 def test_client_that_resumes_an_ended_session_is_told_so() -> None:
-    group = Group(1, version=MACHINE_VERSION)
+    group = Group(1)
     session = group.open(group.leader(), 7)
     group.send(1, 7, wire.Close(session))
     group.send(1, 8, wire.Resume(session, b"nonce 7"))
@@ -41,7 +41,7 @@ def test_client_is_not_sent_on_while_there_is_a_leader() -> None:
 
 
 def test_replica_without_a_leader_keeps_its_commands_and_reports() -> None:
-    group = Group(version=WORKERS_SINCE)
+    group = Group(version=OLDEST_SERVED)
     replica = group.replicas[1]
     replica.submit_own(wire.Close(999))
     replica.tick(group.now_ms + 20)

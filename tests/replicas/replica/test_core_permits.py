@@ -4,7 +4,6 @@
 import pytest
 
 from dthreading.wire.kinds.permits import if_still_taken
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.log_commands import Expire
 from replicas.machine.returned_permits import ReturnedPermits
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
@@ -17,7 +16,7 @@ from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
     ids=["stayed taken", "returned", "unknown"],
 )
 def test_paused_waiters_release_never_adds_a_permit(events, free, is_attached):
-    two = Two(MACHINE_VERSION)
+    two = Two()
     machine, paused = two.core.machine, two.sessions[BOB]
     for connection in (ANN, BOB):
         two.attach(connection, 1, "new", "Semaphore", 1)

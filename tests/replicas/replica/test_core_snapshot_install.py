@@ -18,6 +18,7 @@ from replicas.replica.members.admission import Admission
 from replicas.replica.members.known_peers import LATER, REMOVED
 from replicas.replica.members.reconfiguration import PARTNER_MS, SILENT_MS
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, SnapshotPart
+from tests.replicas.machine.harness import settings_of
 from tests.replicas.replica.harness import TTL_MS, Group
 
 
@@ -73,7 +74,7 @@ def test_install_delivers_skipped_replies_and_session_ends() -> None:
 
 def test_postponed_entries_are_applied_after_install() -> None:
     """Consensus delivers each entry once, so postponed entries beyond the snapshot must be kept."""
-    members = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), b"")
+    members = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), settings_of())
     ballot, noop, chain = Ballot(12, 2), int(EntryKind.NOOP), 0
     entries = tuple(Entry(slot, ballot, noop, b"") for slot in range(1, 5))
     for entry in entries:

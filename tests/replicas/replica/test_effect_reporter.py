@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from dthreading.wire.messages import Call, Close, Query, QueryAnswer, Reply
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.log_commands import Requested
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
@@ -16,7 +15,7 @@ from tests.replicas.replica.harness import Group
 
 
 def test_warning_about_permits_precedes_the_reply() -> None:
-    group = Group(1, version=MACHINE_VERSION)
+    group = Group(1)
     leader = group.leader()
     first, second = group.open(leader, 1), group.open(leader, 2)
     for connection, session in (1, first), (2, second):
@@ -51,7 +50,7 @@ def test_use_of_force_counts_as_a_loss() -> None:
 
 
 def test_request_is_logged_only_by_the_members_that_were_not_asked() -> None:
-    group = Group(version=MACHINE_VERSION)
+    group = Group()
     group.replicas[group.leader()].submit_own(Requested("a request", replica=2))
     group.pass_ms(200)
     assert [number for number, outputs in group.outputs.items() for one in outputs if one.notices] == [1, 3]

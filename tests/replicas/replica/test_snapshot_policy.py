@@ -158,7 +158,7 @@ def _check_snapshot_every_third_call(
 ) -> None:
     """Each call changes 100 elements."""
     monkeypatch.setattr(snapshot_policy, "ELEMENTS", 300)
-    group = Group(version=MACHINE_VERSION)
+    group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
     group.attach(leader, 7, session, *attachment)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import MACHINE_VERSION, READING_AGES_SINCE
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Time, codec
 from replicas.objects import KINDS, OPERATION_NAMES
@@ -18,7 +18,7 @@ from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
 from replicas.objects.operations import operation
 from replicas.paxos.messages import Accepted, TakeOver
 from replicas.replica.timekeeper import DRIFT_MAX, RENEW_US, Timekeeper
-from tests.replicas.machine.harness import Bench, bench_of
+from tests.replicas.machine.harness import Bench, bench_of, new_machine
 from tests.replicas.replica.harness import Group, other_than
 
 SECOND = 1_000_000
@@ -108,7 +108,7 @@ def test_idle_group_logs_the_time_every_five_seconds_while_an_alarm_is_pending()
 
 
 def test_group_without_alarms_never_logs_the_time() -> None:
-    group = Group(version=MACHINE_VERSION)
+    group = Group()
     group.isolate(group.leader())
     group.pass_ms(3000)
     assert [replica.machine.clock.slot for replica in group.replicas.values()] == [0, 0, 0]
@@ -171,8 +171,8 @@ def test_followers_log_their_clocks_once_for_each_leader() -> None:
 class Drifting(Group):
     """A group whose followers' clocks gain on the leader's, which has logged the time once."""
 
-    def __init__(self, version: int, drift: float) -> None:
-        super().__init__(version=version)
+    def __init__(self, drift: float) -> None:
+        super().__init__()
         self.at = self.leader()
         self.drift = drift
         self.jumped_us = 0
@@ -180,7 +180,6 @@ class Drifting(Group):
         self.skipped_us = 0
         """Time that has passed for the hosts' clocks, but without ticks, which would take too long."""
         for number, replica in self.replicas.items():
-            replica.upgrading.tick = lambda *_: None  # type: ignore[method-assign]
             replica._time._read_clocks = partial(self.clocks_of, number)
         self.session = self.open(self.at, 1)
         self.attach(self.at, 1, self.session, Delay.kind)
@@ -210,16 +209,12 @@ class Drifting(Group):
         return keeper.now_us - machine.clock.now_us
 
 
-BOTH_VERSIONS = pytest.mark.parametrize(
-    "version", [READING_AGES_SINCE - 1, MACHINE_VERSION], ids=["of 0.11.0", "current"]
-)
 REBOOTS = pytest.mark.parametrize("reboots", [False, True])
 
 
-@BOTH_VERSIONS
 @pytest.mark.parametrize("heartbeats", [0, 5])
-def test_delay_is_on_time_after_the_failover_of_a_leader_of_thirty_days(version: int, heartbeats: int) -> None:
-    group = Drifting(version, drift=50e-6)
+def test_delay_is_on_time_after_the_failover_of_a_leader_of_thirty_days(heartbeats: int) -> None:
+    group = Drifting(drift=50e-6)
     group.skipped_us += 30 * DAY
     group.begin_delay(6 * SECOND)
     due_ms = group.now_ms + 6000
@@ -233,12 +228,11 @@ def test_delay_is_on_time_after_the_failover_of_a_leader_of_thirty_days(version:
     assert delay.left == 0
 
 
-@BOTH_VERSIONS
 @REBOOTS
 @pytest.mark.parametrize("led_us", [50 * SECOND, 30 * DAY])
-def test_restarted_follower_does_not_add_the_drift_since_its_reading(version: int, reboots: bool, led_us: int) -> None:
+def test_restarted_follower_does_not_add_the_drift_since_its_reading(reboots: bool, led_us: int) -> None:
     """The group stops before the follower can log another reading."""
-    group = Drifting(version, drift=0.009)
+    group = Drifting(drift=0.009)
     group.skipped_us += led_us
     follower = group.replicas[other_than(group.at)]
     follower._time.follow = lambda *_: []  # type: ignore[method-assign]
@@ -249,7 +243,7 @@ def test_restarted_follower_does_not_add_the_drift_since_its_reading(version: in
 
 @REBOOTS
 def test_restarted_follower_of_a_leader_of_thirty_days_counts_the_outage(reboots: bool) -> None:
-    group = Drifting(READING_AGES_SINCE, drift=50e-6)
+    group = Drifting(drift=50e-6)
     for led_us in 30 * DAY, RENEW_US // 2:
         group.skipped_us += led_us
         group.begin_delay(DAY)
@@ -258,18 +252,16 @@ def test_restarted_follower_of_a_leader_of_thirty_days_counts_the_outage(reboots
     assert HOUR - RENEW_US * DRIFT_MAX < passed_us < HOUR + SECOND
 
 
-@BOTH_VERSIONS
 @REBOOTS
-def test_restarted_leader_of_thirty_days_counts_the_outage(version: int, reboots: bool) -> None:
-    group = Drifting(version, drift=50e-6)
+def test_restarted_leader_of_thirty_days_counts_the_outage(reboots: bool) -> None:
+    group = Drifting(drift=50e-6)
     group.skipped_us += 30 * DAY
     group.begin_delay(DAY)
     assert group.passed_after_restart(group.at, HOUR, reboots=reboots) == HOUR
 
 
-@BOTH_VERSIONS
-def test_successor_does_not_add_an_earlier_jump_of_its_clock(version: int) -> None:
-    group = Drifting(version, drift=0)
+def test_successor_does_not_add_an_earlier_jump_of_its_clock() -> None:
+    group = Drifting(drift=0)
     group.jumped_us = HOUR
     group.begin_delay(60 * SECOND)
     group.pass_ms(100)
@@ -277,12 +269,6 @@ def test_successor_does_not_add_an_earlier_jump_of_its_clock(version: int) -> No
     group.pass_ms(3000)
     assert group.leader() != group.at
     assert group.replicas[group.leader()].machine.registry.find("test", "x").left == 1
-
-
-def test_snapshot_of_an_older_version_has_no_ages() -> None:
-    """Replicas of 0.11.0 must be able to load it."""
-    group = Drifting(READING_AGES_SINCE - 1, drift=0)
-    assert len(group.replicas[group.at].machine.clock.dump()) == 5
 
 
 def at(bench: Bench, now_us: int, *, round: int = 1) -> None:
@@ -303,10 +289,8 @@ def delayed(bench: Bench, name: str, delay_us: int, items: int) -> Any:
         pytest.param(HostClocks(2, 9 * HOUR, -2, 9 * HOUR), 1, id="another host"),
     ],
 )
-def test_restarted_leader_adds_only_time_that_is_known_to_have_passed(
-    served_version: int, host: HostClocks, passed_us: int
-) -> None:
-    bench = bench_of(served_version)
+def test_restarted_leader_adds_only_time_that_is_known_to_have_passed(host: HostClocks, passed_us: int) -> None:
+    bench = bench_of()
     delayed(bench, "x", HOUR, 1)
     at(bench, 0)
     restarted = Bench(Machine.restore([bench.machine.dump()]))
@@ -316,8 +300,8 @@ def test_restarted_leader_adds_only_time_that_is_known_to_have_passed(
     assert set(restarted.machine.clock.offsets) == {host.boot, host.host}, "time that was lost is never made up"
 
 
-def test_items_due_together_are_handled_in_parts_and_in_turn(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_items_due_together_are_handled_in_parts_and_in_turn() -> None:
+    bench = bench_of()
     large, small = delayed(bench, "large", 10, 3 * WORK_AT_ONCE), delayed(bench, "small", 20, 1)
     at(bench, 0)
     at(bench, 10)
@@ -334,8 +318,8 @@ def test_time_is_ignored_from_a_former_leader_and_below_version_5(version: int, 
     assert bench.machine.clock.now_us == 0
 
 
-def test_followers_reading_rings_no_alarm(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_followers_reading_rings_no_alarm() -> None:
+    bench = bench_of()
     waiting = delayed(bench, "x", 0, 1)
     bench.apply(codec.encode(Time(SECOND, 2, 0, -2, 0, 1, 1, is_leaders=False)))
     assert (waiting.left, bench.machine.clock.now_us) == (1, 0)
@@ -379,7 +363,7 @@ def test_leader_wakes_up_for_an_alarm_before_its_next_heartbeat() -> None:
 
 
 def test_leader_that_leads_again_does_not_wait_for_a_time_that_it_has_proposed_in_vain() -> None:
-    machine, proposed = Machine(), []
+    machine, proposed = new_machine(), []
     timekeeper = Timekeeper(lambda: HostClocks(1, SECOND, -1, HOUR), proposed.append)
     timekeeper.propose()
     timekeeper.stop_leading()
@@ -398,7 +382,7 @@ def test_leader_does_not_wake_up_for_an_alarm_while_its_time_is_in_flight() -> N
 
 
 def test_follower_offers_its_reading_once_to_each_leader() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     keeper, offers = Timekeeper(lambda: HostClocks(2, SECOND, -2, HOUR), lambda _: None), []
     for round in 2, 3:
         bench.leads(round)
@@ -409,7 +393,7 @@ def test_follower_offers_its_reading_once_to_each_leader() -> None:
 
 def test_first_time_of_a_new_leader_is_later_than_the_applied_one() -> None:
     """Otherwise it would not count as being in flight."""
-    bench, proposed = bench_of(MACHINE_VERSION), []
+    bench, proposed = bench_of(), []
     delayed(bench, "x", HOUR, 1)
     at(bench, SECOND)
     Timekeeper(lambda: HostClocks(2, SECOND, -2, HOUR), proposed.append).start_leading(bench.machine)

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from dthreading.wire.messages import ConnectorRole
-from tests.raw_client import Raw, Refused
 from tests.system.damage.host import Host, Result, Server, new_host
 from tests.system.damage.planted_bugs import (
     BUGS,
@@ -114,10 +112,6 @@ def test_backup_with_a_fault_fails_and_keeps_the_good_one(host: Host, bug: str) 
     if bug == "load":
         restore = "-m", "replicas.cli", "--restore", "nightly.partial", "--data-dir", host.directory(2), "--allow-loss"
         assert host.run(host.python, *restore).code == 0
-    with Raw(host.address(1), None, ConnectorRole.ADMIN) as of_earlier_release:  # it does not ask for the proof
-        of_earlier_release.ask("backup.begin")
-        with pytest.raises(Refused, match="faulty"):
-            until(lambda: of_earlier_release.ask("backup.next"))
     operator.follow(operator.wait_for_alarm())
     assert operator.command("backup", "nightly").code == 0
     assert replica.process.poll() is None

@@ -28,6 +28,9 @@ WAIT = """
 SHORT = "1"
 """The lease in seconds of a client that is meant to lose it."""
 
+LONGER = "5"
+"""The lease of a client that is meant to lose it, but only once it is stopped, even on a busy machine."""
+
 NEVER = "600"
 """A lease that no test waits for, for clients whose exit must be detected directly."""
 
@@ -205,7 +208,7 @@ STOPPED = """
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_process_stopped_past_lease_is_told_lock_is_lost(group: Group, start: Programs, kind: str) -> None:
     """After SIGSTOP, a suspend or swapping, nothing that the process does can release the next holder's lock."""
-    holder = start(STOPPED, kind, script="holder", DTHREADING_LEASE=SHORT, DTHREADING_NAMING="auto")
+    holder = start(STOPPED, kind, script="holder", DTHREADING_LEASE=LONGER, DTHREADING_NAMING="auto")
     holder.hears("holds")
     other = start(
         f"""

@@ -209,6 +209,7 @@ MINORITY = """
     told()
     calls = {
         "acquire(False)": lambda: lock.acquire(False),
+        "acquire(timeout)": lambda: lock.acquire(timeout=0.05),
         "locked": lock.locked,
         "is_set": event.is_set,
         "qsize": items.qsize,
@@ -234,7 +235,6 @@ MINORITY = """
     def wait():
         say("got", kept.get())
         say("locked", lock.acquire())
-    assert lock.acquire(timeout=0.05) is False
     assert event.wait(timeout=0.05) is False
     thread = threading.Thread(target=wait)
     thread.start()
@@ -252,7 +252,7 @@ def test_without_majority_nonblocking_calls_fail_and_others_wait(group: Group, s
     for node in group.followers():
         node.kill()
     program.tell()
-    for name in ("acquire(False)", "locked", "is_set", "qsize", "get_nowait"):
+    for name in ("acquire(False)", "acquire(timeout)", "locked", "is_set", "qsize", "get_nowait"):
         program.hears(f"{name} GroupUnreachable")
     program.hears("set OutcomeUnknown", "put_nowait OutcomeUnknown")
     # A leader that has not yet missed its followers answers early. Either way the lock ends with the session.
@@ -380,7 +380,7 @@ def test_timed_condition_wait_expires_while_group_is_unreachable(group: Group, s
             changed.notify()
             say("holds")
             told()
-            assert not threading.Lock(name="another").acquire(timeout=0.01)  # by now it knows that nobody is there
+            assert not threading.Event(name="another").wait(0.01)  # by now it knows that nobody is there
             say(changed.wait(0.1))
             assert changed.fence == fence
             told()

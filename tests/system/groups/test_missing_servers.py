@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs without servers: the setting `embedded`, and the warning for credentials that are not used."""
+"""Programs without servers: the setting `embedded`, and the signs that servers were meant."""
 
 from __future__ import annotations
 
@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.system.programs import Group, Program, Programs, end_embedded
+from tests.system.project_layouts import Layout
+
+CONNECTION = ("DTHREADING_SERVERS", "DTHREADING_SECRET_FILE")
 
 Start = Callable[..., Program]
 
@@ -108,25 +111,88 @@ use()
     start_alone(USE + text, DTHREADING_EMBEDDED="0").ends(says=("works", "works", "works", "refused"))
 
 
-def test_credentials_without_servers_cause_one_warning_unless_embedded_is_true(start_alone: Start) -> None:
-    program = start_alone(f"{USE}use(); use()", options=("-W", "error"))
-    program.ends(says=("works", "works"), complains="has a secret but no servers")
-    assert len(program.complaints().splitlines()) == 1
-    program = start_alone(f"{USE}use()", DTHREADING_SECRET_FILE=None, DTHREADING_TLS_CERT="/app.pem")
-    program.ends(says=("works",), complains="has a certificate but no servers")
-    start_alone(f"{USE}use()", DTHREADING_EMBEDDED="true").ends(says=("works",))
-    start_alone(f"{USE}use()", DTHREADING_SECRET_FILE=None).ends(says=("works",))
-
-
-@pytest.mark.parametrize(("options", "embedded", "line_count"), [(["--local"], "0", 0), ([], None, 1)])
-def test_lock_command_warns_at_most_once(
-    start: Programs, tmp_path: Path, options: list[str], embedded: str | None, line_count: int
+@pytest.mark.parametrize(
+    ("variables", "sign"),
+    [
+        ({}, "was given a secret"),
+        ({"DTHREADING_SECRET_FILE": None, "DTHREADING_TLS_CERT": "/app.pem"}, "was given a certificate"),
+        ({"DTHREADING_SECRET_FILE": None, "DTHREADING_SERVER": "127.0.0.1:1"}, "variable DTHREADING_SERVER is set"),
+    ],
+)
+def test_sign_of_servers_refuses_each_use_until_the_embedded_group_is_chosen(
+    start_alone: Start, variables: dict[str, str | None], sign: str
 ) -> None:
-    variables = {"DTHREADING_SERVERS": None, "DTHREADING_NAMESPACE": None, "DTHREADING_EMBEDDED": embedded}
+    text = f"""
+        import dthreading.asyncio as asyncio
+        jobs = queue.Queue()
+        uses = [
+            lambda: jobs.put(1),
+            lambda: threading.Lock(name="a").acquire(blocking=False),
+            lambda: asyncio.run(asyncio.Lock(name="b").acquire()),
+            lambda: threading.Group(namespace="other").Event(name="c").set(),
+            lambda: threading.delete("d"),
+        ]
+        results = threading.Manager().list([1])  # a private object needs no servers, and does not hide the sign
+        assert list(results) == [1]
+        for use in uses:
+            try:
+                say(uses.index(use), "returned", use())
+            except threading.WrongGroup as error:
+                assert {sign!r} in str(error) and "DTHREADING_EMBEDDED=true" in str(error), error
+        threading.configure(embedded=True)
+        for use in uses:
+            use()
+        jobs.get()
+    """
+    start_alone(text, **variables).ends(complains=None)
+
+
+def test_servers_can_be_configured_after_a_sign_of_them(start_alone: Start, group: Group) -> None:
+    servers = group.environment()["DTHREADING_SERVERS"]
+    start_alone(f"{USE}use(); threading.configure(servers={servers!r}); use()").ends(says=("refused", "works"))
+
+
+def test_project_that_has_used_servers_is_refused_until_that_is_undone(group: Group) -> None:
+    with Layout("3.11") as here:
+        here.write({"shop/setup.py": "", "shop/web.py": f"{USE}use()", "shop/cron/job.py": f"{USE}use()"})
+        here.write({"blog/job.py": f"{USE}use()"})
+        alone = here.environment
+        here.environment = alone | {name: group.environment()[name] for name in CONNECTION}
+        here.run("shop/web.py").ends(says=("works",))
+        here.environment = alone
+        here.run("shop/cron/job.py").ends(says=("refused",))
+        locker = here.run("-m", "dthreading", "lock", "export", "--", "true", within="shop")
+        locker.ends(2, complains="`dthreading use --undo` forgets that")
+        here.run("blog/job.py").ends(says=("works",))
+        here.run("-m", "dthreading", "use", "--undo").process.communicate()
+        here.run("shop/cron/job.py").ends(says=("works",))
+
+
+def test_namespace_in_quotes_is_refused_unless_it_is_from_a_file(start: Programs, tmp_path: Path) -> None:
+    start(f"{USE}use()", DTHREADING_NAMESPACE='"shop"').hears(
+        """DTHREADING_NAMESPACE is '"shop"', which is another namespace than 'shop': remove the quotes or spaces. If"""
+        " your data is in that very namespace, unset the variable, and give it as `namespace` in client.toml"
+    )
+    (tmp_path / "client.toml").write_text("""namespace = '"shop"'\n""")
+    start(f"{USE}use()", DTHREADING_NAMESPACE=None, DTHREADING_CONFIG=tmp_path / "client.toml").ends(says=("works",))
+
+
+@pytest.mark.parametrize(
+    ("options", "variables", "status", "line_count"),
+    [
+        (["--local"], {"DTHREADING_EMBEDDED": "0"}, 0, 0),
+        ([], {"DTHREADING_SECRET_FILE": None}, 0, 1),
+        ([], {}, 2, 1),
+    ],
+)
+def test_lock_command_prints_at_most_one_line(
+    start: Programs, tmp_path: Path, options: list[str], variables: dict[str, str | None], status: int, line_count: int
+) -> None:
+    variables = {"DTHREADING_SERVERS": None, "DTHREADING_NAMESPACE": None, **variables}
     words = ["-m", "dthreading", "lock", *options, "report", "--", "true"]
     try:
         program = start.run(words, XDG_STATE_HOME=tmp_path / "state", **variables)
-        program.ends(complains=None)
+        program.ends(status, complains=None)
     finally:
         end_embedded(tmp_path)
     assert len(program.complaints().splitlines()) == line_count

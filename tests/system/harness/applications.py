@@ -1,16 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Eight small applications, each with a usual bug and its correction.
+"""Small applications, each with a usual bug and its correction.
 
 Workers repeat `step`, which calls `work` where the application would spend its time. `check` looks for the bug's harm.
 """
 
+import asyncio
 import contextlib
+import random
 import sqlite3
+import threading
 import time
 
 import dthreading
+import dthreading.asyncio
 from dthreading.coordination import Election, named
 from dthreading.queue import Queue
+
+WORK_S = 0.05
 
 BACKLOG = 200
 """Enough jobs to keep the workers busy during one strike."""
@@ -26,6 +32,22 @@ invoices = dthreading.List(name="invoices")
 resized = dthreading.Set(name="resized")
 orders = dthreading.Lock(name="orders")
 stock = dthreading.Lock(name="stock")
+
+
+def work_briefly():
+    time.sleep(WORK_S)
+
+
+def step(application, worker, work):
+    with contextlib.suppress(dthreading.LockLost, dthreading.GroupUnreachable, dthreading.OutcomeUnknown):
+        application.step(worker, work)
+    print("step has ended")
+
+
+def serve(application, worker, work=work_briefly):
+    print("ready")
+    while True:
+        step(application, worker, work)
 
 
 class Application:
@@ -221,6 +243,89 @@ class DeposedLeader(MissingFence):
                 self.sql("INSERT INTO rows SELECT ? FROM fences WHERE fence = ?", number, fence)
                 invoices.append(number)  # raises once the leadership is lost
 
+
+class CheckThenClaim(Application):
+    """Threads claim the coupons that are due. Most of their calls are harmless, and some are under a lock."""
+
+    harm = "a coupon was given twice"
+    fault = "races"
+
+    def step(self, worker, work):
+        clerks = [threading.Thread(target=self.serve, args=(f"{worker} {number}",)) for number in range(2)]
+        for clerk in clerks:
+            clerk.start()
+        for clerk in clerks:
+            clerk.join()
+
+    def serve(self, clerk):
+        owners, counts = dthreading.Dict(name="owners"), dthreading.Dict(name="counts")
+        for visit in range(1 << 30):
+            time.sleep(random.uniform(0.1, 0.5))
+            counts.change(f"visits of {clerk}", lambda count: count + 1, 0)
+            with stock:
+                counts["all visits"] = counts.get("all visits", 0) + 1
+            coupon = f"{int(time.time()) // 2}-{random.randrange(4)}"
+            if self.is_correct:
+                is_mine = owners.setdefault(coupon, (clerk, visit)) == (clerk, visit)
+            elif is_mine := coupon not in owners:
+                owners[coupon] = clerk, visit
+            if is_mine:
+                invoices.append(coupon)
+
+    def check(self):
+        check_unique(invoices[:], self.harm)
+
+
+class LostUpdateInTask(Application):
+    """Tasks take payments from a queue, and add every fifth to a total, as its fee."""
+
+    harm = "a fee was lost"
+    fault = "races"
+
+    def step(self, worker, work):
+        asyncio.run(self.serve())
+
+    async def serve(self):
+        payments = dthreading.asyncio.Queue(name="payments")
+        await asyncio.gather(self.receive(payments), self.book(payments), self.book(payments))
+
+    async def receive(self, payments):
+        for number in range(1 << 30):
+            await asyncio.sleep(random.uniform(0.1, 0.4))
+            await payments.put(number)
+
+    async def book(self, payments):
+        fees, charged = dthreading.asyncio.Value("i", 0, name="fees"), dthreading.asyncio.List(name="charged")
+        while True:
+            async with payments.task() as payment:
+                if payment % 5:
+                    continue
+                if self.is_correct:
+                    await fees.increment()
+                else:
+                    await fees.set(await fees.get() + 1)
+                await charged.append(payment)
+
+    def check(self):
+        count = len(dthreading.List(name="charged"))  # first, since the workers go on
+        assert count, "nothing was written"
+        assert dthreading.Value("i", 0, name="fees").value >= count, self.harm
+
+
+class UnfencedLedger(MissingFence):
+    """A service's usual loop, which rests after an error. Its lock is mostly free, and its block is short."""
+
+    fault = "quick-pauses"
+
+    def step(self, worker, work):
+        time.sleep(random.uniform(0, 0.1))
+        try:
+            super().step(worker, lambda: time.sleep(0.02))
+        except dthreading.LockLost:
+            time.sleep(0.5)
+
+
+OF_THREE_STYLES = CheckThenClaim, LostUpdateInTask, UnfencedLedger
 
 APPLICATIONS = MissingFence, GetInPlaceOfTask, ReadOutsideLock, UnsafeToRepeat, OppositeOrders
 

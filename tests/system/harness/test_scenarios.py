@@ -25,7 +25,7 @@ def run_pytest(*arguments, passed):
 
 
 def test_bugs_fail_and_corrections_pass():
-    run_pytest("tests/system/harness/scenarios.py", "-k", "not test_search", passed=15)
+    run_pytest("tests/system/harness/scenarios.py", "-k", "not test_search", passed=17)
 
 
 def test_shop_example_passes(tmp_path, monkeypatch):

@@ -122,6 +122,29 @@ def test_lock_of_killed_holder_passes_on_before_its_lease_ends(laptop):
     waiter.wait_for("taken")
 
 
+def test_stopped_holder_keeps_its_lock_after_its_lease(laptop, tmp_path):
+    go = tmp_path / "go"
+    source = """
+        with dthreading.Lock(name="orders"):
+            print(f"{os.getpid()} is holding")
+            while not os.path.exists(sys.argv[1]):
+                time.sleep(0.05)
+        print("has left")
+    """
+    laptop.hold("keeps the group running")
+    holder = laptop.start(laptop.write(source), str(go), DTHREADING_LEASE="1")
+    holder.wait_for("holding")
+    process = psutil.Process(int(holder.output.split()[0]))  # on Windows, a launcher may have started it
+    process.suspend()
+    waiter = laptop.start(laptop.write("with dthreading.Lock(name='orders'):\n    print('taken')"))
+    waiter.wait_for("which is stopped")
+    assert laptop.run("print(dthreading.Lock(name='orders').acquire(False))") == "False"
+    process.resume()
+    go.touch()
+    assert holder.finish().endswith("has left")
+    assert waiter.finish().endswith("taken")
+
+
 def test_restarted_replica_frees_only_locks_of_dead_holders(laptop):
     living, dead = laptop.hold("kept"), laptop.hold("freed")
     kill(laptop.replica())
@@ -337,11 +360,28 @@ def test_advised_namespace_leads_to_the_data_of_an_earlier_release(laptop, folde
         source = "sys.stderr.reconfigure(encoding='utf-8')\njobs = dthreading.queue.Queue(name='jobs')\njobs.put(1)"
         programs.append(laptop.write(f"{source}\nprint('size', jobs.qsize())", f"{folder}/{release}/app.py"))
     laptop.start(programs[0]).finish()
-    (setting,) = re.findall(r"program, set (.*) for all releases", laptop.start(programs[1]).finish())
+    refusal = laptop.start(programs[1]).finish(code=1)
+    (setting,) = re.findall(r"AmbiguousName: .* program, set (.*) for all releases", refusal)
     start = f"set {setting}&& " if sys.platform == "win32" else f"{setting} "
     line = start + shell_line(sys.executable, programs[1])
     shown = subprocess.run(line, shell=True, env=laptop.environment, timeout=TIMEOUT_S, check=True, capture_output=True)
     assert shown.stdout.strip() == b"size 2"
+
+
+def test_program_without_servers_is_refused_only_while_those_of_its_project_may_run(laptop, tmp_path):
+    laptop.environment["XDG_CONFIG_HOME"] = str(tmp_path)  # on Windows, a test run ignores the records in any home
+    trying = """
+        import contextlib
+        with contextlib.suppress(dthreading.DThreadingError), dthreading.deadline(0.1):
+            dthreading.Lock(name="orders").locked()
+    """
+    asking = laptop.write("print(dthreading.Lock(name='orders').locked())")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        laptop.run(trying, DTHREADING_SERVERS=f"127.0.0.1:{server.getsockname()[1]}")
+        assert "WrongGroup: no servers are set" in laptop.start(asking).finish(code=1)
+    assert laptop.start(asking).finish() == "False"
+    laptop.run(trying, DTHREADING_SERVERS=f"unix:{laptop.project / 'missing'}")
+    assert laptop.start(asking).finish() == "False"
 
 
 def test_advised_deletion_reaches_the_embedded_group_from_a_shell_that_names_servers(laptop):

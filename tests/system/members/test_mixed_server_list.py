@@ -68,7 +68,7 @@ def test_status_lists_members_then_non_members(group: Group, stray: Node) -> Non
     shown = json.loads(run(group, "dthreading.commands", "status", "--json").stdout)["replicas"]
     assert [replica["member"] for replica in shown] == [True] * 3
     done = run(group, "dthreading.commands", "status", DTHREADING_SERVERS=f"{first.address},127.0.0.1:1")
-    assert done.returncode == 1
+    assert done.returncode == 0
     assert f"127.0.0.1:1 is no member of the group {group_of(first)}, and did not answer" in done.stderr
 
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterator
 
 import pytest
@@ -26,12 +27,70 @@ def here(machine: Layout) -> Iterator[Layout]:
     machine.stop()
 
 
-def test_name_in_two_projects_is_reported_to_both(here: Layout) -> None:
-    here.write({"one/job.py": NAMED + HOLD, "two/job.py": NAMED + HOLD})
+def test_name_that_is_in_use_in_another_folder_is_refused_until_that_program_ends(here: Layout) -> None:
+    text = """
+        import dthreading.asyncio as asyncio
+        def in_transaction():
+            with threading.Transaction() as transaction:
+                transaction.put(queue.Queue(name="own"), 1)
+                transaction.put(jobs, 1)
+        jobs = queue.Queue(name="jobs")
+        uses = [
+            lock.acquire,
+            lambda: asyncio.run(asyncio.Queue(name="jobs").put(1)),
+            in_transaction,
+            lambda: queue.task_from(queue.Queue(name="own"), jobs).__enter__(),
+        ]
+        for use in uses:
+            try:
+                say("returned", use())
+            except threading.AmbiguousName as error:
+                assert f"set DTHREADING_NAMESPACE={sys.argv[1]} for both" in str(error), error
+        say("refused")
+        told()
+        say(lock.acquire(), queue.Queue(name="own").qsize())
+    """
+    holder = "jobs = queue.Queue(name='jobs')\njobs.qsize()\n" + HOLD
+    here.write({"one/job.py": NAMED + holder, "two/job.py": NAMED + textwrap.dedent(text)})
     first = here.run("one/job.py")
     first.hears("True")
-    second = here.run("two/job.py")
-    until(lambda: all("'orders' is in use in two projects" in one.complaints() for one in (first, second)))
+    second = here.run("two/job.py", str(here.folder / "one"))
+    second.hears("refused")
+    first.tell()
+    first.ends()
+    until(lambda: "one" not in here.ask("locks").replace(str(here.folder), ""))
+    second.tell()
+    second.ends(says=("True 0",))
+
+
+def test_new_release_is_refused_and_each_cure_works(here: Layout) -> None:
+    text = """
+        threading.configure(namespace=sys.argv[1] or None)
+        mails = queue.Queue(name="mails")
+        mails.put("Ada")
+        say(mails.qsize())
+    """
+    for release in "123":
+        here.write({f"releases/{release}/job.py": text, f"releases/{release}/pyproject.toml": ""})
+    old, new = (str(here.folder / "releases" / release) for release in "12")
+    here.run("releases/1/job.py", "").ends(says=("1",))
+    here.run("releases/2/job.py", "").ends(1, complains=f"`dthreading delete mails --namespace {old}`")
+    here.run("releases/2/job.py", old).ends(says=("2",))
+    here.run("releases/2/job.py", new).ends(says=("1",))
+    for folder in old, new:
+        here.ask("delete", "mails", "--namespace", folder)
+    here.run("releases/3/job.py", "").ends(says=("1",))
+
+
+def test_two_marked_projects_use_one_name_without_a_word(here: Layout) -> None:
+    for project in "shop", "blog":
+        here.write({f"{project}/job.py": NAMED + HOLD, f"{project}/pyproject.toml": ""})
+    programs = [here.run(f"{project}/job.py") for project in ("shop", "blog")]
+    for program in programs:
+        program.hears("True")
+    for program in programs:
+        program.tell()
+        program.ends()
 
 
 def test_objects_of_a_former_project_stay_reachable(here: Layout) -> None:
@@ -81,24 +140,24 @@ def test_locks_made_on_one_line_are_shared(here: Layout) -> None:
 
 
 @pytest.mark.parametrize("version", ["3.11", "3.13"])
-def test_locks_in_a_modules_collection_are_reported(version: str) -> None:
+def test_locks_in_a_modules_list_or_dict_are_shared(version: str) -> None:
     text = """
         pair = (threading.Lock(), 1)
         by_name = {'a': threading.Lock(), 'b': None}
+        by_key = {key: threading.Semaphore() for key in {'a', 'b', 'c'}}
         stripes = [threading.Lock() for _ in range(8)]
         first, second = (threading.Lock() for _ in range(2))
-        meant = [threading.Lock(private=True), threading.Condition(threading.Lock(), name='c')]
-        thread = threading.Thread(args=(threading.Lock(),))
-        say('made')
+        meant = [threading.Lock(private=True)]
+        locks = pair[0], by_name['a'], by_key['b'], stripes[3], first, meant[0]
+        say(*(lock.acquire(blocking=False) for lock in locks))
         told()
     """
     with Layout(version) as here:
         here.write({"job.py": text})
-        here.run("job.py").hears("made")
+        here.run("job.py").hears("True True True True True True")
         second = here.run("job.py")
-        second.hears("made")
-        found = [line.split("two processes have ")[1].split(",")[0] for line in second.complaints().splitlines()]
-        assert found == ["job.pair", "job.by_name", "job.stripes", "job.first"]
+        second.hears("False False False False True True")
+        assert not second.complaints()
 
 
 def test_event_set_by_an_exited_process_is_reported_to_a_new_one(here: Layout) -> None:

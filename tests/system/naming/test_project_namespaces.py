@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.system.programs import until
 from tests.system.project_layouts import HOLD, Layout, one_lock
 
 UNNAMED = "lock = threading.Lock()\n"
@@ -66,7 +67,7 @@ def test_two_projects_under_one_launcher_share_nothing(here: Layout) -> None:
     """As under a web server or a supervisor, the launcher and all names are the same."""
     here.write({"launcher.py": "sys.path.insert(0, '')\nimport app"})
     for text in (UNNAMED, NAMED):
-        here.write({"one/app.py": text + HOLD, "two/app.py": text + HOLD})
+        here.write({"one/app.py": text + HOLD, "two/app.py": text + HOLD, "one/setup.py": "", "two/setup.py": ""})
         assert not one_lock(*(here.run("../launcher.py", within=project) for project in ("one", "two")))
 
 
@@ -117,8 +118,11 @@ def test_project_root_defaults_to_folder_above_packages(here: Layout) -> None:
     })  # fmt: skip
     here.folder.chmod(0o1777)
     assert one_lock(here.run("plain/shop/till/count.py"), here.run("plain/start.py"))
-    here.run("apart/start.py").hears("True")
-    assert not one_lock(here.run("../home/one/start.py"), here.run("../home/two/start.py"))
+    here.run("apart/start.py").ends(1, complains=f"in use in the folder {here.folder / 'plain'},")
+    here.stop()
+    until(lambda: "orders" not in here.ask("locks"))
+    here.run("../home/one/start.py").hears("True")
+    here.run("../home/two/start.py").ends(1, complains=f"in use in the folder {here.home / 'one'},")
 
 
 def test_interactive_session_uses_project_of_working_directory(here: Layout) -> None:
@@ -129,6 +133,7 @@ def test_interactive_session_uses_project_of_working_directory(here: Layout) -> 
         here.run("-i", "-q", typed=lines, within="shop"),
         here.run("shop/start.py"),
     )
+    here.write({"elsewhere/pyproject.toml": ""})
     here.run("-i", "-q", typed=lines, within="elsewhere").hears("True")
 
 
@@ -155,6 +160,8 @@ def test_library_objects_belong_to_importing_project(here: Layout, site: str) ->
         "two/start.py": "from library import lock\n" + HOLD,
         "two/named.py": "from library import same as lock\n" + HOLD,
         "one/named.py": "from library import same as lock\n" + HOLD,
+        "one/setup.py": "",
+        "two/setup.py": "",
     })  # fmt: skip
     assert one_lock(here.run("one/start.py", environment="venv"), here.run("one/again.py", environment="venv"))
     here.run("two/start.py", environment="venv").hears("True")

@@ -198,7 +198,7 @@ def test_same_name_for_two_kinds_raises_object_mismatch(group: Group, start: Pro
         from dthreading.errors import ObjectMismatch
         kept = threading.Semaphore(3, name="x")
         kept.acquire()
-        for make in (lambda: threading.Semaphore(5, name="x").acquire, lambda: threading.Lock(name="x").acquire,
+        for make in (lambda: threading.Semaphore(0, name="x").acquire, lambda: threading.Lock(name="x").acquire,
                      lambda: queue.Queue(name="x").get_nowait):
             try:
                 make()()
@@ -208,7 +208,7 @@ def test_same_name_for_two_kinds_raises_object_mismatch(group: Group, start: Pro
     """)
     said = program.hears()
     assert "Semaphore 'x'" in said
-    assert "has value=3, not 5" in said, said
+    assert "has value=3, not 0" in said, said
     for theirs in ("Lock()", "Queue()"):
         said = program.hears()
         assert "'x'" in said
@@ -232,3 +232,16 @@ def test_delete_wakes_waiters_and_frees_name(group: Group, start: Programs) -> N
     start("say(threading.delete('stuck'), threading.delete('stuck'))", script="deleter").ends(says=("True False",))
     assert "'stuck'" in waiter.hears()
     waiter.ends()
+
+
+def test_private_lock_that_is_made_after_the_first_call_is_warned_of(group, start):
+    source = """
+        with threading.Lock(name="first"):
+            pass
+        class Worker:
+            def __init__(self):
+                self.lock = threading.Lock()
+        with Worker().lock:
+            pass
+    """
+    start(source, script="workers").ends(complains="PrivateNameWarning")

@@ -76,17 +76,18 @@ def test_overridden_limit_is_logged_once_and_a_left_out_one_never(here: Layout) 
     assert using.complaints() == "the Semaphore 'api' was resized to 0, which overrides this program's value=2\n"
 
 
-def test_temporary_opener_leaves_permanent_items_and_is_warned_of_a_container(here: Layout) -> None:
+def test_temporary_opener_is_refused_and_leaves_permanent_data(here: Layout) -> None:
     here.write({
         "fill.py": "queue.Queue(name='night').put(1)\nthreading.List(name='log').append(1)",
-        "look.py": "say(queue.Queue(name='night', temporary=True).qsize())\n"
-                   "say(len(threading.List(name='log', temporary=True)))",
+        "look.py": "for size in queue.Queue(name='night', temporary=True).qsize, "
+                   "threading.List(name='log', temporary=True).__len__:\n"
+                   "    try: size()\n"
+                   "    except threading.ObjectMismatch as error: say('is permanent' in str(error))",
+        "count.py": "say(queue.Queue(name='night').qsize(), len(threading.List(name='log')))",
     })  # fmt: skip
     here.run("fill.py").ends()
-    first = here.run("look.py")
-    first.ends(says=("1", "1"), complains=None)
-    assert first.complaints().startswith("the permanent List 'log' has data")
-    here.run("look.py").ends(says=("1", "0"))
+    here.run("look.py").ends(says=("True", "True"))
+    here.run("count.py").ends(says=("1 1",))
 
 
 def test_only_a_process_of_the_former_run_is_warned_of_a_reset(here: Layout) -> None:

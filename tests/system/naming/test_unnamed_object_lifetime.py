@@ -147,6 +147,8 @@ def test_paused_process_keeps_its_run_and_its_private_data_until_it_is_killed(he
     paused = here.run("pause.py", DTHREADING_LEASE="1")
     paused.hears(NEW, "{'a': 1}")
     paused.stop()
+    (row,) = [row for row in here.ask("sessions").splitlines() if "pause.py" in row]
+    here.run("-m", "dthreading", "release", "--session", row.split()[0], "--force").process.wait()
     until(lambda: "pause.py" not in here.ask("sessions"))
     here.run("job.py").ends(says=(USED,), complains=None)
     paused.go_on()
@@ -154,3 +156,34 @@ def test_paused_process_keeps_its_run_and_its_private_data_until_it_is_killed(he
     paused.hears("{'a': 1}")
     paused.kill()
     until(lambda: "~" not in here.ask("locks"))
+
+
+PREDECESSOR = """
+    from job import todo
+
+    if sys.argv[1] == "itself":
+        todo.put("left over")
+    elif os.fork() == 0:
+        todo.put("left over")
+        os._exit(0)
+    else:
+        os.wait()
+    say("has put")
+    told()
+"""
+
+
+@pytest.mark.parametrize("putter", ["itself", "its child"])
+def test_process_that_starts_just_before_the_end_of_a_run_continues_it(here: Layout, putter: str) -> None:
+    """The replica looks at its users only once a second, so it has to note when one ends."""
+    successor = "from job import *\nsay('has started')\ntold()\nsay(todo.qsize())\ntodo.clear()"
+    here.write({"job.py": "todo = queue.Queue()", "old.py": PREDECESSOR, "new.py": successor})
+    for _ in range(3):
+        old = here.run("old.py", putter)
+        old.hears("has put")
+        new = here.run("new.py")
+        new.hears("has started")
+        old.kill()
+        here.run("-c", "import dthreading; dthreading.Lock(name='other').locked()").ends()  # lets its session end
+        new.tell()
+        new.ends(says=("1",), complains=None)

@@ -67,11 +67,11 @@ HANGING = """
             time.sleep(0.01)
         say("up")
         try:
-            say(eval(told()))
-        except (threading.GroupUnreachable, threading.OutcomeUnknown):
-            say("failed", Storage().check())
-        except TimeoutError:
-            say("timed out")
+            call = told()
+            with threading.deadline(0.1 if "limiter" in call else None):
+                say(eval(call))
+        except (threading.GroupUnreachable, threading.OutcomeUnknown) as error:
+            say(*([type(error).__name__] if "limiter" in call else ["failed", Storage().check()]))
 """
 
 
@@ -83,8 +83,8 @@ def test_timeouts_hold_while_the_server_hangs(tmp_path: Path) -> None:
         "cache.get('a')": "failed False",
         "cache.set_many({'a': 1, 'b': 2})": "failed False",
         "storage.incr('a', 60)": "failed False",
-        "within(0.1, limiter.spend, 1)": "timed out",
-        "asyncio.run(within(0.1, awaited(limiter).spend, 1))": "timed out",
+        "within(0.1, limiter.spend, 1)": "GroupUnreachable",
+        "asyncio.run(within(0.1, awaited(limiter).spend, 1))": "GroupUnreachable",
     }
     with Cluster(1, memory=True) as cluster, Programs(cluster.client_environment(), tmp_path) as start:
         site = start(HANGING, DTHREADING_LEASE=600, DTHREADING_PATIENCE=0.1)

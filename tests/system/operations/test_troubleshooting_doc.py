@@ -171,6 +171,7 @@ MADE: dict[str, Callable[[Desk], str]] = {
     "--cluster is not the same everywhere": of_lists,
     "runs without its data directory": of_a_lost_directory,
     "has lost its disk": of_a_lost_disk,
+    "is no member of the group": lambda desk: desk.status(f"{desk.node.address},127.0.0.1:1", code=0),
     "belongs to another group": of_two_groups,
     "has passed already (it is UTC)": of_a_past_date,
     "has ended": of_an_ended_grant,

@@ -250,7 +250,7 @@ NONE = {
             pickle.dumps(private)
             with private:
                 pass
-        privates = [threading.Lock(), threading.Semaphore(1)]
+        privates = (lambda: [threading.Lock(), threading.Semaphore(1)])()
         beside(work), there.wait()
         for private in privates:
             beside(lambda private=private: share(private))

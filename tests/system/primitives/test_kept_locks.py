@@ -490,7 +490,7 @@ def test_release_without_acquire_on_kept_semaphore_goes_to_group(start: Programs
         bounded.release()
         hold_kept(counter)
         counter.release()
-        counter.release()
+        threading.Semaphore(2, name="counter", owned=False).release()
         for _ in range(200):
             with counter:
                 assert not is_kept(counter)
@@ -518,7 +518,7 @@ def test_long_held_permit_does_not_block_other_permits(start: Programs) -> None:
 
 
 @pytest.mark.parametrize(
-    ("first", "second"), [("Lock(", "RLock("), ("Semaphore(2,", "Semaphore(3,"), ("Semaphore(", "BoundedSemaphore(")]
+    ("first", "second"), [("Lock(", "RLock("), ("Semaphore(2,", "Semaphore(0,"), ("Semaphore(", "BoundedSemaphore(")]
 )
 def test_acquire_as_other_kind_with_same_name_is_refused(start: Programs, first: str, second: str) -> None:
     program = start(
@@ -700,7 +700,7 @@ def test_deleting_own_kept_lock_gives_new_lock(start: Programs) -> None:
     program.ends(says=("False", "True"), complains=None)
 
 
-@pytest.mark.parametrize(("first", "second"), [("RLock(", "Lock("), ("Semaphore(2,", "Semaphore(3,")])
+@pytest.mark.parametrize(("first", "second"), [("RLock(", "Lock("), ("Semaphore(2,", "Semaphore(0,")])
 def test_release_as_other_kind_with_same_name_releases_nothing(start: Programs, first: str, second: str) -> None:
     program = start(
         keeping(f"""

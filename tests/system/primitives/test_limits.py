@@ -87,7 +87,7 @@ def test_failed_put_or_get_leaves_no_partial_large_item(group: Group, start: Pro
     """The cases are a put that finds no room, and a get that is interrupted after the last part."""
     program = """
     import contextlib
-    from dthreading._client.primitives import queue_gets
+    from dthreading._client.queues import gets as queue_gets
     line = queue.Queue(1, name="images")
     line.put(image)
     try:
@@ -128,7 +128,6 @@ def test_asyncio_large_item_transfer_can_be_cancelled(start: Programs) -> None:
 
 
 def test_embedded_group_accepts_large_item(tmp_path: Path) -> None:
-    """The group moves to the required machine version when the first part arrives."""
     with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         program = "    line = queue.Queue(name='images')\n    line.put(image)\n    say(line.get() == image)\n"
         start(LARGE + program).ends(says=("True",))

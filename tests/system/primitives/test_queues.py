@@ -13,8 +13,9 @@ from tests.system.programs import Group, Programs, state_of, until
 
 TAKER = """
     items = {make}
-    say("took", items.get(), items.get())
+    first = items.get()
     items.task_done()
+    say("took", first, items.get())
     say("did one")
     told()
 """

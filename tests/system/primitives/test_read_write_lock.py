@@ -86,7 +86,6 @@ def test_forked_child_shares_lock_but_holds_nothing(start: Programs, name: str |
 
 
 def test_embedded_group_supports_read_write_lock_on_first_call(tmp_path: Path) -> None:
-    """The embedded group raises its machine version only when a client needs it."""
     with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         program = start(HOLDER, "x", "writer")
         program.hears("inside")

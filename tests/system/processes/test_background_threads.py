@@ -179,7 +179,8 @@ def test_faulthandler_dumps_all_threads_at_a_signal_and_at_a_fault_in_ours(start
         os.kill(os.getpid(), signal.SIGUSR1)
         say("dumped")
         told()
-        [ours] = [thread for thread in threading.enumerate() if thread.name == "dthreading-client"]
+        import threading as standard
+        [ours] = [thread for thread in standard.enumerate() if thread.name == "dthreading-client"]
         signal.pthread_kill(ours.ident, signal.SIGSEGV)
         told()
     """)
@@ -192,28 +193,26 @@ def test_faulthandler_dumps_all_threads_at_a_signal_and_at_a_fault_in_ours(start
 def test_joining_all_threads_ends_with_the_programs_own(start: Programs) -> None:
     lines = """
         threading.Timer(0.1, say, ["worked"]).start()
-        for thread in threading.enumerate():
+        import threading as standard
+        for thread in standard.enumerate():
             if thread is not threading.current_thread():
                 thread.join()
-        say(*sorted(thread.name for thread in threading.enumerate()))
+        say(*sorted(thread.name for thread in standard.enumerate()))
     """
     program = start(main(USES["fork"], lines))
     program.ends(says=("worked", "MainThread dthreading-client dthreading-forks"))
 
 
-def test_active_count_warns_once_when_only_our_threads_are_left(start: Programs) -> None:
+def test_active_count_leaves_out_our_threads_by_identity(start: Programs) -> None:
     program = start("""
-        import logging
-        handler = logging.Handler()
-        handler.emit = lambda record: say(record.getMessage().partition(",")[0])
-        logging.getLogger().addHandler(handler)
         say(threading.active_count())
         threading.Lock(name="books").acquire()
         worker = threading.Timer(1000, int)
+        worker.name = "dthreading-client"
         worker.start()
         say(threading.active_count())
         worker.cancel()
         worker.join()
-        say(threading.active_count(), threading.active_count())
+        say(threading.active_count(), threading.enumerate() == [threading.main_thread()])
     """)
-    program.ends(says=("1", "3", "active_count() includes the threads of dthreading (dthreading-client)", "2 2"))
+    program.ends(says=("1", "2", "1 True"))

@@ -10,7 +10,7 @@ import pytest
 
 from tests.cluster import Cluster
 from tests.replicas.daemon.certificate_authority import Authority
-from tests.system.programs import Programs
+from tests.system.programs import Programs, temporary_home, unconfigured_environment
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change its user")
 
@@ -60,3 +60,18 @@ def test_daemon_that_gave_up_root_reconnects_after_a_restart(tmp_path: Path, cre
         one.mend()
         daemon.tell()
         daemon.ends(says=("2", "the child is refused"), complains=None)
+
+
+@pytest.mark.parametrize("gives_up", ["os.chroot('empty')", "os.seteuid(65534)"])
+def test_program_that_gives_up_its_rights_before_its_first_lock_ends(tmp_path: Path, gives_up: str) -> None:
+    (tmp_path / "empty").mkdir()
+    lines = f"""
+        lock = threading.Lock(name="log")
+        {gives_up}
+        try:
+            lock.acquire()
+        except threading.GroupUnreachable as error:
+            say("DTHREADING_SERVERS" in str(error))
+    """
+    with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
+        start(lines).ends(says=("True",), complains=None)

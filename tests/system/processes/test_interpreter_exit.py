@@ -77,7 +77,7 @@ def test_program_exits_when_group_was_never_reachable(start: Programs, nobody: s
             lock.locked()
         except threading.GroupUnreachable as error:
             say(error)
-        assert lock.acquire(timeout=0.01) is False
+        assert threading.Event(name="e").wait(0.01) is False
         threading.Thread(target=lock.acquire, daemon=True).start()
         try:
             say("waits")
@@ -152,7 +152,8 @@ def test_two_hundred_threads_share_barrier_lock_and_queue(group: Group, start: P
         for thread in threads: thread.join()
         items.join()
         assert sorted(indexes) == list(range(count))
-        say(total, items.qsize(), sum(thread.name.startswith("dthreading") for thread in threading.enumerate()))
+        import threading as standard
+        say(total, items.qsize(), sum(thread.name.startswith("dthreading") for thread in standard.enumerate()))
     """)
     program.ends(says=("200 0 1",))
 

@@ -129,8 +129,8 @@ def test_call_with_timeout_raises_if_client_keeps_fake_os_of_ended_patch(start: 
 @pytest.mark.parametrize(
     "call",
     [
-        "lock.acquire(timeout=2)",
-        "loop.run_until_complete(dthreading.asyncio.Lock(name='report').acquire(timeout=2))",
+        "threading.Event(name='done').wait(2)",
+        "loop.run_until_complete(dthreading.asyncio.Queue(name='jobs').put_many([1], timeout=2))",
         "loop.run_until_complete(asyncio.wait_for(dthreading.asyncio.Queue(name='jobs').get(), 2))",
     ],
     ids=["thread", "coroutine", "wait_for"],
@@ -140,7 +140,7 @@ def test_main_threads_timed_wait_times_out_under_ban_on_sockets(start: Programs,
     with ban:
         try:
             say({call})
-        except TimeoutError:
+        except (TimeoutError, asyncio.QueueFull):
             say(False)
     """)
     program.ends(says=("False",))

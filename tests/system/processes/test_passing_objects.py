@@ -267,6 +267,7 @@ def test_copies_refer_to_same_object(group: Group, start: Programs) -> None:
             assert lock.locked()
             assert lock.fence
         items = queue.Queue(3)
+        pickle.dumps(items)
         copy.deepcopy({"in": items})["in"].put(1)
         assert items.get() == 1 and copy.copy(items).maxsize == 3
         items.maxsize = 5

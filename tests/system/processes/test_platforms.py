@@ -17,10 +17,10 @@ NOTHING = {
     "DTHREADING_SERVERS": None,
     "DTHREADING_SECRET_FILE": None,
     "DTHREADING_NAMESPACE": None,
-    "WITHOUT_PSUTIL": "1",
+    "DTHREADING_EMBEDDED": "0",
 }
 """No servers, and no embedded group either."""
-ADVICE = "set DTHREADING_SERVERS"
+ADVICE = "no servers are set"
 
 
 @pytest.fixture(params=["macOS", "Windows"])
@@ -37,7 +37,7 @@ def system(request: pytest.FixtureRequest, start: Programs, tmp_path: Path) -> s
 on_a_mac = pytest.mark.parametrize("system", ["macOS"], indirect=True)
 
 
-def test_private_objects_work_and_shared_ones_raise_without_psutil(system: str, start: Programs) -> None:
+def test_private_objects_work_and_shared_ones_raise_without_group(system: str, start: Programs) -> None:
     program = start(
         """
         import pickle
@@ -49,7 +49,7 @@ def test_private_objects_work_and_shared_ones_raise_without_psutil(system: str, 
             for needs_a_group in (shared.acquire, queue.Queue(name="jobs").qsize, lambda: pickle.dumps(line)):
                 try:
                     needs_a_group()
-                except threading.GroupUnreachable as error:
+                except threading.WrongGroup as error:
                     say(error)
             with lock:
                 line.put("still here")
@@ -65,7 +65,7 @@ def test_private_objects_work_and_shared_ones_raise_without_psutil(system: str, 
 
 
 @on_a_mac
-def test_fork_without_psutil_gives_each_process_own_locks(system: str, start: Programs) -> None:
+def test_fork_without_group_gives_each_process_own_locks(system: str, start: Programs) -> None:
     program = start(
         """
         def main():
@@ -135,7 +135,7 @@ def test_commands_work_on_other_platforms(system: str, start: Programs, tmp_path
     for words in (["locks"], ["secret", str(tmp_path / "new" / "secret")], ["backup", str(tmp_path / "b")]):
         command = start.run(["-m", "dthreading.commands", *words])
         assert command.process.wait() == 0, command.complaints()
-    start.run(["-m", "dthreading.commands", "locks"], **NOTHING).ends(1, complains=ADVICE)
+    start.run(["-m", "dthreading.commands", "locks"], **NOTHING).ends(2, complains=ADVICE)
 
 
 @pytest.mark.parametrize("system", ["Windows"], indirect=True)

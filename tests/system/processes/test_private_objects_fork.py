@@ -46,7 +46,7 @@ def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -
                     os.write(told[1], b"x")
                     os.read(end[0], 1)
                 os._exit(0)
-            say(threading.active_count(), runtime._clients)
+            say(sys.modules["threading"].active_count(), runtime._clients)
             os.read(told[0], 1)
             say(free.acquire(False), used.acquire(timeout=0.1), free.locked())
             os.close(end[1])
@@ -409,3 +409,21 @@ def test_fork_under_queue_mutex_gives_child_its_own_and_refused_pop_moves_nothin
         say(pool.queue.pop() is connection)
     """)
     program.ends(says=("[1]", "True"))
+
+
+def test_held_lock_is_shared_while_the_fork_hook_of_logging_holds_its_lock(start: Programs) -> None:
+    """That hook runs before ours if `logging` is imported later, and the service thread logs as it connects."""
+    text = """
+        assert "logging" not in sys.modules
+        import logging
+        logging.basicConfig(level=logging.DEBUG)
+        lock = threading.Lock(private=True)
+        lock.acquire()
+        if not os.fork():
+            say(lock.locked())
+            os._exit(0)
+        os.wait()
+    """
+    program = start(text, DTHREADING_PATIENCE=30)
+    program.ends(says=("True",), complains=None)
+    assert "could not be shared" not in program.complaints()

@@ -186,7 +186,11 @@ def test_calls_with_new_settings_stay_behind_an_interrupted_deletion(cluster, st
             threading.delete(named(LONG_NAME))
         except KeyboardInterrupt:
             threading.configure(lease=500, patience=0.1)
-        say(threading.Lock(name=named("export")).acquire(timeout=0.3))
+        try:
+            with threading.deadline(0.3):
+                threading.Lock(name=named("export")).acquire()
+        except threading.GroupUnreachable:
+            say("unanswered")
         jobs = queue.Queue(name=named(LONG_NAME))
         jobs.put("next")
         say(client().settings.lease)
@@ -196,7 +200,7 @@ def test_calls_with_new_settings_stay_behind_an_interrupted_deletion(cluster, st
     program = start(source, IN_GROUP=in_group)
     proxy.hold(program)
     program.signal(signal.SIGINT)
-    program.hears("False")
+    program.hears("unanswered")
     proxy.is_released.set()
     program.hears("500.0")
     wait_for_sessions(cluster, 1)
@@ -308,9 +312,29 @@ def test_late_configure_warns_once_of_each_setting_that_the_session_keeps(start,
         threading.Event(name=named("begun")).set()
         threading.configure(lease=600, on_deadlock="raise")
         for lease in 60, 70:
-            threading.configure(lease=lease, patience=2, on_lost="exit")
+            threading.configure(lease=lease, patience=2)
     """
     program = start(source, IN_GROUP=in_group, PYTHONWARNINGS="error")
-    late = "lease=..." if in_group else "lease=..., on_lost=..."  # the session of a Group follows a new on_lost
-    program.ends(complains=f"configure({late}) came after the first use")
+    program.ends(complains="configure(lease=...) came after the first use")
     assert len(program.complaints().splitlines()) == 1
+
+
+@in_each_group
+def test_late_on_lost_is_refused_whole_unless_it_applies(start, in_group):
+    source = """
+        from dthreading._client.settings import config
+        threading.configure(on_lost="interrupt")
+        threading.Event(name=named("begun")).set()
+        threading.configure(on_lost="interrupt")
+        if not os.fork():  # a child has no session yet
+            threading.configure(on_lost="exit")
+            os._exit(0)
+        assert os.wait()[1] == 0
+        try:
+            threading.configure(on_lost="exit", on_deadlock="raise")
+        except RuntimeError as error:
+            assert "before any lock or queue is used" in str(error)
+        say(config.current().on_deadlock)
+    """
+    program = start(source, IN_GROUP=in_group, PYTHONWARNINGS="ignore::DeprecationWarning")
+    program.ends(says=("raise" if in_group else "warn",))  # the session of a Group follows a new on_lost

@@ -45,7 +45,7 @@ class Edit(NamedTuple):
     expected: object
     """None if the edit is refused."""
     says: str = ""
-    """A part of the refusal, or of the line that is logged."""
+    """A part of the refusal."""
     made: str = "Item(sku='tea', price=250)"
 
 
@@ -77,10 +77,10 @@ def renaming(kind: str, fields: str) -> Edit:
     edit = record_edit(kind, fields)
     is_positional = kind in {"frozen slots", "named tuple"}
     if is_positional and fields == "sku cost":
-        return edit._replace(expected=["tea", 250], says="the stored price is read as cost")
+        return edit._replace(expected=None, says="the stored price would be read as cost")
     if is_positional or kind == "slots":
         return edit._replace(expected=None, says="Item.price may have been removed, or renamed to cost")
-    return edit._replace(says="the stored price is read as removed, and cost as new")
+    return edit._replace(expected=None, says="the stored price would be read as removed, and cost as new")
 
 
 def conversion(kind: str, new_kind: str) -> Edit:
@@ -131,14 +131,14 @@ EDITS = {
     "enum: reordered": enum_edit("B C A", "B"),
     "enum: other member removed": enum_edit("B C", "B"),
     "enum: stored member removed": enum_edit("A C", None, "Item.B is stored, but is gone"),
-    "enum: renamed": enum_edit("A X C", "X", "the stored B is read as X"),
+    "enum: renamed": enum_edit("A X C", None, "the stored B would be read as X"),
     "enum: renamed and moved": enum_edit("D A X C", None, "Item.B is stored, but is gone"),
     "enum: renamed with alias": enum_edit("D A X C B=X", "X"),
     "enum: to written values": enum_edit("A='a' B='b' C='c'", "B"),
     "enum: to auto": enum_edit("A B", "B", old="A=2 B=1"),
     "enum: written values reordered": enum_edit("B=2 A=1", "B", old="A=1 B=2"),
-    "enum: written values swapped": enum_edit("A=2 B=1", "A", "read by their values", old="A=1 B=2"),
-    "enum: written value changed": enum_edit("A=1 B=3", "B", "read by name", old="A=1 B=2"),
+    "enum: written values swapped": enum_edit("A=2 B=1", None, "read by value", old="A=1 B=2"),
+    "enum: written value changed": enum_edit("A=1 B=3", "B", old="A=1 B=2"),
     "IntEnum": enum_edit("D A B C", "B", base="IntEnum"),
     "StrEnum": enum_edit("D C A B", "B", base="StrEnum"),
     "Flag": enum_edit("D A B C", "A|C", base="Flag")._replace(made="Item.A | Item.C"),

@@ -31,27 +31,21 @@ def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
     return folder
 
 
-@pytest.fixture(scope="session", params=revisions.RELEASES)
-def released(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
-    """Each release in turn."""
-    return unpacked(revisions.RELEASES[request.param])
-
-
-@pytest.fixture(scope="session", params=revisions.WITH_WORKERS)
-def release_with_workers(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
-    """Each release from 0.2.0 on, which stores the objects of users' classes in today's way."""
-    return unpacked(revisions.RELEASES[request.param])
+@pytest.fixture
+def released(release: str, unpacked: Callable[[str], Path]) -> Path:
+    """The code of the test's parameter `release`; see `groups.releases_since`."""
+    return unpacked(revisions.RELEASES[release])
 
 
 @pytest.fixture(scope="session")
 def first_release(unpacked: Callable[[str], Path]) -> Path:
-    """The first release, for behaviour that only it has."""
+    """The first release, for data that only it has stored."""
     return unpacked(revisions.FIRST)
 
 
 @pytest.fixture(scope="session")
 def previous_release(unpacked: Callable[[str], Path]) -> Path:
-    """The latest release, from which groups are upgraded."""
+    """The latest release, which alone runs beside today's code."""
     return unpacked(revisions.PREVIOUS)
 
 

@@ -9,9 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import pickle
-import subprocess
-import sys
 import tempfile
 from collections.abc import Generator
 from functools import cached_property
@@ -20,10 +17,11 @@ from typing import Final
 
 import pytest
 
-from dthreading.wire.versions import EMBEDDED_VERSION
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Entry, EntryKind, decode_configuration
 from tests.replicas.machine.harness import Bench
+from tests.replicas.migration import replayer
 from tests.system.released import revisions
 
 # Larger logs come from tests of limits and costs. They take long, and repeat the same few operations.
@@ -43,7 +41,7 @@ class Replay:
         self.logs: list[list[Entry]] = []
 
     @cached_property
-    def replayers(self) -> list[subprocess.Popen[bytes]]:
+    def replayers(self) -> list[replayer.Replay]:
         """The processes of both versions; none in a copy without the history, where `test_replay` is skipped."""
         folder = Path(self.resources.enter_context(tempfile.TemporaryDirectory()))
         try:
@@ -66,14 +64,8 @@ class Replay:
         self.resources.close()
 
 
-@contextlib.contextmanager
-def start_replayer(tree: Path, version: int = EMBEDDED_VERSION) -> Generator[subprocess.Popen[bytes]]:
-    command, pipe = [sys.executable, Path(__file__).with_name("replayer.py"), str(version)], subprocess.PIPE
-    with subprocess.Popen(command, env=revisions.environment(tree), stdin=pipe, stdout=pipe) as process:
-        try:
-            yield process
-        finally:
-            process.kill()  # a child that a test has forked may still hold its pipe
+def start_replayer(tree: Path) -> contextlib.AbstractContextManager[replayer.Replay]:
+    return replayer.replaying_in(revisions.environment(tree))
 
 
 def until_upgrade(log: list[Entry]) -> list[Entry]:
@@ -84,7 +76,7 @@ def until_upgrade(log: list[Entry]) -> list[Entry]:
 def is_upgrade(entry: Entry) -> bool:
     if entry.kind != EntryKind.CONFIGURATION:
         return False
-    return Limits.from_settings(decode_configuration(entry.value).settings).machine_version > EMBEDDED_VERSION
+    return Limits.from_settings(decode_configuration(entry.value).settings).machine_version > OLDEST_SERVED
 
 
 def is_replayable(log: list[Entry]) -> bool:
@@ -94,11 +86,11 @@ def is_replayable(log: list[Entry]) -> bool:
     return sum(len(entry.value) for entry in log) <= LOG_BYTES_MAX
 
 
-def compare(log: list[Entry], released: subprocess.Popen[bytes], current: subprocess.Popen[bytes]) -> None:
+def compare(log: list[Entry], released: replayer.Replay, current: replayer.Replay) -> None:
     """Fail at the first result that differs."""
-    for process in released, current:
-        pickle.dump(log, process.stdin)
-        process.stdin.flush()
+    entries = [(int(entry.kind), entry.value) for entry in log]
+    results_before, state_before = released(OLDEST_SERVED, entries)
+    results, state = current(OLDEST_SERVED, entries)
     steps = [*log, "the final state"]
-    for step, before, now in zip(steps, pickle.load(released.stdout), pickle.load(current.stdout), strict=False):
+    for step, before, now in zip(steps, [*results_before, state_before], [*results, state], strict=False):
         assert now == before, f"{step} differs from the previous release: put the change behind a new machine version"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""After an upgrade of the package, the first new program replaces the embedded replica of an earlier release."""
+"""After an upgrade of the package, the first new program replaces the embedded replica of the previous release."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A rollback to the previous release, and the upgrade after it, start whatever end mark the directory has."""
+"""An upgrade starts the embedded group, whatever end mark the previous release has left."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ APPEND = """
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_embedded_group_starts_after_rollback_and_upgrade(tmp_path: Path, previous_release: Path, number: int) -> None:
+def test_embedded_group_starts_after_upgrade(tmp_path: Path, previous_release: Path, number: int) -> None:
     with (
         temporary_home() as home,
         Programs(unconfigured_environment(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs,
     ):
-        for size, tree in enumerate((revisions.ROOT, previous_release, revisions.ROOT), 1):
+        for size, tree in enumerate((previous_release, revisions.ROOT, revisions.ROOT), 1):
             programs(APPEND, **revisions.environment(tree)).ends(says=(str(size),))
             end_embedded(home, number)
         (log,) = home.glob(".local/state/dthreading/*/log")

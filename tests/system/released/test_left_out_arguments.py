@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients that flag their handles beside clients and replicas of the previous release, which know no flags."""
+"""Temporary objects, and those opened without arguments, beside clients and replicas of the previous release."""
 
 from __future__ import annotations
 

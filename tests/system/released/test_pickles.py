@@ -1,20 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each version reads the other's serialized data: pickled locks and queues, errors, items and histories.
+"""Today's code reads every release's pickled locks and queues, errors, items and histories.
 
-The same writer and reader programs run on both versions.
+The previous release also reads today's.
 """
 
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+import dthreading
+from dthreading.wire import pickles
 from tests.cluster import Cluster, UnixCluster
-from tests.system.programs import Programs
-from tests.system.released import revisions
+from tests.system.programs import Program, Programs
+from tests.system.released import pickled_names, revisions
+from tests.system.released.groups import group, releases_since, upgraded
 from tests.system.released.revisions import ROOT
 
 WRITER = """
@@ -99,20 +104,57 @@ def cluster() -> Iterator[Cluster]:
         yield one
 
 
-@pytest.mark.parametrize("writes", ["released", "today"])
-def test_pickles_are_readable_across_versions(writes: str, released: Path, cluster: Cluster, tmp_path: Path) -> None:
-    """A pickled lock, named or private, is the same lock in the other process, and likewise for the other types."""
-    writer, reader = (released, ROOT) if writes == "released" else (ROOT, released)
+SETTINGS = {"DTHREADING_NAMESPACE": "pickles", "DTHREADING_LEASE": "120", "DTHREADING_NAMING": "auto"}
+"""With that naming, the writer's unnamed objects are private."""
+
+
+def start_writer(programs: Programs, tree: Path, released: Path) -> Program:
     errors = re.findall(r'^    "(\w+)",$', (released / "dthreading" / "errors.py").read_text(), re.MULTILINE)
-    settings = {"DTHREADING_NAMESPACE": writes, "DTHREADING_NAMING": "auto"}  # so that unnamed objects are private
-    settings["BOTH_KNOW"] = " ".join(errors)
-    with Programs(cluster.client_environment(**settings), tmp_path) as programs:
-        first = programs(WRITER, script="writer", **revisions.environment(writer))
-        raised = first.hears()
-        second = programs(READER, script="reader", **revisions.environment(reader))
-        second.ends(says=(raised, "all is there"))
-        first.tell()
-        first.ends()
+    return programs(WRITER, script="writer", BOTH_KNOW=" ".join(errors), **revisions.environment(tree))
+
+
+@releases_since()
+def test_stored_pickles_are_readable(released: Path, tmp_path: Path) -> None:
+    """A pickled lock, named or private, is the same lock after the upgrade, and likewise for the other types."""
+    with (
+        group(released, kind=UnixCluster) as cluster,
+        Programs(cluster.client_environment(**SETTINGS), tmp_path) as programs,
+    ):
+        writer = start_writer(programs, released, released)
+        raised = writer.hears()
+        writer.stop()  # so that its session lasts
+        upgraded(cluster, cluster.nodes[0])
+        programs(READER, script="reader", **revisions.environment(ROOT)).ends(says=(raised, "all is there"))
+
+
+def test_previous_release_reads_todays_pickles(previous_release: Path, cluster: Cluster, tmp_path: Path) -> None:
+    with Programs(cluster.client_environment(**SETTINGS), tmp_path) as programs:
+        writer = start_writer(programs, ROOT, previous_release)
+        raised = writer.hears()
+        programs(READER, script="reader", **revisions.environment(previous_release)).ends(says=(raised, "all is there"))
+        writer.tell()
+        writer.ends()
+
+
+FIND = """
+import pickle, sys
+module, *names = sys.argv[1:]
+for name in names:
+    assert callable(pickle.loads(f"\\x80\\x04c{module}\\n{name}\\n.".encode("latin-1"))), name
+"""
+
+
+@pytest.mark.parametrize("module", pickled_names.BY_MODULE)
+def test_names_in_stored_pickles_are_found(module: str) -> None:
+    """The process is new, since loading a pickle may be its first use of dthreading."""
+    command = [sys.executable, "-c", FIND, module, *pickled_names.BY_MODULE[module].split()]
+    subprocess.run(command, env=revisions.environment(ROOT), check=True)
+
+
+@pytest.mark.parametrize("place", sorted(pickled_names.FORMER_NAMES))
+def test_stored_item_finds_a_name_whose_module_is_gone(place: str) -> None:
+    module, name = place.split(":")
+    assert pickles.load(f"c{module}\n{name}\n.".encode()) is getattr(dthreading, name)
 
 
 MANAGER_WRITER = """

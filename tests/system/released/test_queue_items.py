@@ -44,7 +44,6 @@ RELEASED = f"""{COMMON}
 
 
 def test_new_queue_items_are_ordered_and_read_by_old_version(previous_release: Path, tmp_path: Path) -> None:
-    """Old replicas are sent nothing that they do not know."""
     (tmp_path / "signals.py").write_text(
         "STOP = object()\n"
         "class Refused(Exception):\n"
@@ -74,10 +73,16 @@ def test_new_max_deliveries_is_in_force_beside_a_released_worker(previous_releas
                 raise KeyError
         say(deliveries)
     """
-    producer = "import dthreading.queue; dthreading.queue.Queue(name='jobs', max_deliveries=5).put('bad')"
+    new_worker = """
+        import contextlib, dthreading.queue
+        jobs = dthreading.queue.Queue(name="jobs", max_deliveries=5)
+        with contextlib.suppress(dthreading.queue.Empty):
+            jobs.get_nowait()
+        jobs.put("bad")
+    """
     cluster = Cluster(1, memory=True)
     with cluster, Programs(cluster.client_environment(DTHREADING_NAMESPACE="deploy"), tmp_path) as programs:
         old = programs(worker, script="worker", **revisions.environment(previous_release))
         old.hears("0")
-        programs(producer, script="producer", **revisions.environment(ROOT)).ends()
+        programs(new_worker, script="new_worker", **revisions.environment(ROOT)).ends()
         old.ends(says=("5",))

@@ -29,7 +29,7 @@ from typing import Any
 from dthreading._client.calls.life_cycle import BaseClient
 from dthreading._client.proxies import process_records
 from tests.system.situations.table import Subject, Use
-from tests.system.situations.trials import Trial, check_plain, for_each_use
+from tests.system.situations.trials import Trial, check_plain, for_each_use, forget_holds
 from tests.tracing import traced
 
 CALLS = {code for name, code in dis.opmap.items() if name in {"CALL", "CALL_KW", "CALL_FUNCTION_EX"}}
@@ -182,7 +182,7 @@ def check_interrupted(
         failures = []
         for step in range(1, STEPS_MAX):
             for kind in (KeyboardInterrupt, TimeLimit):
-                process_records.forget_all()  # what earlier objects have left held would make each call longer
+                forget_holds()  # what earlier objects have left held would make each call longer
                 process_records._recent.clear()
                 trial = await Trial(subject.row, use, subject.make()).prepare()
                 interrupt = Interrupt(kind, step, explored)

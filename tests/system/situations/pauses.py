@@ -11,14 +11,13 @@ import time
 from collections.abc import Callable
 
 from dthreading._client.calls import client, runtime
-from dthreading._client.proxies import process_records
 from dthreading._client.session.calls import CHANGE, Target
 from dthreading._client.settings import config
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import Close, Lifetime
 from tests.system.situations.table import Subject, Use
-from tests.system.situations.trials import Trial
+from tests.system.situations.trials import Trial, forget_holds
 
 HEAD_START_S = 0.003
 """How long the use runs before the service thread. The result must be the same if that is not enough."""
@@ -68,7 +67,7 @@ class Pauses:
     async def check(self, subject: Subject, use: Use) -> None:
         """A use that begins without a hold has its usual result."""
         if use.holding is None:
-            process_records.forget_all()  # the holds that earlier uses have left
+            forget_holds()  # the holds that earlier uses have left
             trial = await Trial(subject.row, use, subject.make()).prepare()
             threading.Timer(HEAD_START_S, self._pause()).start()
             await trial.complete()

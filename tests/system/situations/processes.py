@@ -60,8 +60,14 @@ def in_child(situation: str, subjects: list[Subject]) -> dict[str, list[str]]:
         return _reports(child, subjects)
 
 
+def beside_server(situation: str, subjects: list[Subject]) -> dict[str, list[str]]:
+    """As `in_child`, with a server. A pause needs one: the embedded group keeps a living process's session."""
+    with _servers(1) as (_, start), _child(start, situation, subjects) as child:
+        return _reports(child, subjects)
+
+
 def pause(subjects: list[Subject]) -> dict[str, list[str]]:
-    with _embedded_group() as start, _child(start, "pause", subjects, SHORT_LEASE_S) as child:
+    with _servers(1) as (_, start), _child(start, "pause", subjects, SHORT_LEASE_S) as child:
         child.hears("ready")
         child.stop()
         start("threading.Lock(name='pause').acquire()").ends()  # which it gets when the child's session has expired
@@ -82,11 +88,6 @@ def _servers(count: int) -> Iterator[tuple[Cluster, Programs]]:
             adding.hears()
             adding.ends()
         yield cluster, start
-
-
-def after_deletion(subjects: list[Subject]) -> dict[str, list[str]]:
-    with _servers(1) as (_, start), _child(start, "after_deletion", subjects) as child:
-        return _reports(child, subjects)
 
 
 def failover(subjects: list[Subject]) -> dict[str, list[str]]:

@@ -4,7 +4,7 @@
 from dthreading.objects import reads, replicated, when
 
 
-@replicated
+@replicated(on_error="undo")
 class Shelf:
     def __init__(self) -> None:
         self.things: list[str] = []

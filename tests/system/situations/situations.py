@@ -75,6 +75,10 @@ def in_child(name: str, exempt: Callable[[Subject], str] = lambda _: "") -> Situ
     return Situation(name, functools.partial(processes.in_child, name), exempt, is_batch=True)
 
 
+def beside_server(name: str, exempt: Callable[[Subject], str]) -> Situation:
+    return Situation(name, functools.partial(processes.beside_server, name), exempt, is_batch=True)
+
+
 def shared_only(subject: Subject) -> str:
     return "a private object has no name" if subject.is_private else ""
 
@@ -150,13 +154,13 @@ SITUATIONS = [
     *map(in_child, ["gevent", "eventlet", "fork", "spawn", "parent_exited", "main_thread_ended"]),
     in_child("other_group", why_not_in_other_group),
     in_child("kept", keepable_only),
-    in_child("paused_waiting", second_process.why_no_wait),
-    in_child("pause_before_call", pauses.why_no_pause),
+    beside_server("paused_waiting", second_process.why_no_wait),
+    beside_server("pause_before_call", pauses.why_no_pause),
     in_child("exit_after_call", second_process.why_no_exit),
     in_child("exit_behind_uploads", second_process.why_no_early_return),
     Situation("pause", processes.pause, is_batch=True),
     Situation("failover", processes.failover, is_batch=True),
-    Situation("after_deletion", processes.after_deletion, why_not_in_flight, is_batch=True),
+    beside_server("after_deletion", why_not_in_flight),
     Situation("many_large_answers", pressure.many_large_answers, pressure.why_no_transfer, is_batch=True),
     Situation(
         "slow_link", pressure.slow_link, pressure.why_no_transfer, is_batch=True, why_skipped=pressure.why_no_slow_link

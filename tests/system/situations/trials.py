@@ -16,6 +16,8 @@ import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any
 
+from dthreading._client.proxies import process_records
+from dthreading.objects import terms
 from tests.system.situations.table import UNCHANGED, Row, Stopped, Subject, Use
 
 HEAD_START_S = 0.001
@@ -149,3 +151,13 @@ def for_each_use(subject: Subject, check: Callable[[Subject, Use], Awaitable[Non
 
 async def check_plain(subject: Subject, use: Use) -> None:
     await try_use(subject.row, use, subject.make())
+
+
+def forget_holds() -> None:
+    """Forget the locks, permits, tasks and leaderships that earlier uses have left."""
+    process_records.forget_all()
+    for elections in terms._present.values():
+        for by_session in elections.values():
+            for term in by_session.values():
+                term.held = None
+    terms._present.clear()

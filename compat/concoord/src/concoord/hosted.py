@@ -16,7 +16,7 @@ CLASS_VARIABLE: Final = "CONCOORD_CLASS"
 TOKEN_VARIABLE: Final = "CONCOORD_TOKEN_DIGEST"  # noqa: S105 - the name of a variable
 
 
-@replicated
+@replicated(on_error="undo")
 class Hosted:
     """A `Rendezvous` behind a token."""
 

@@ -100,7 +100,7 @@ class Rendezvous:
             else:
                 named = {**named, COMMAND: command}
         try:
-            return 0, method(*arguments, **named)
+            result = method(*arguments, **named)
         except UnblockingReturn as unblocking:
             for waiter, answer in unblocking.unblocked.items():
                 waiter.answer(answer)
@@ -109,6 +109,8 @@ class Rendezvous:
             self._tickets += 1
             self._waiting[self._tickets] = command
             return self._tickets, None
+        # dthreading refuses a generator that changes the object, so it is run here.
+        return 0, iter([*result]) if hasattr(result, "__next__") else result
 
     def batch(self, session: str, calls: list[Call]) -> list[Any]:
         """Runs all calls and returns their results. If one fails or has to wait, raises and none takes effect."""

@@ -18,7 +18,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.containers.nested_values.parts import Survey, is_equal, survey
 from dthreading._client.proxies.proxy import Proxy
 
-__all__ = ["check", "forget", "is_dropped", "remember", "remember_all", "warn", "watched"]
+__all__ = ["check", "forget", "is_changed", "is_dropped", "remember", "remember_all", "warn", "watched"]
 
 WATCHED_MAX: Final = 100
 """The most copies that are remembered. Each call of a container looks at the reference counts of all of them."""
@@ -116,13 +116,22 @@ def check(*, exiting: bool = False) -> None:
             _warn_if_changed(copy)
 
 
+def is_changed(value: object) -> bool:
+    """Whether it is a watched copy that differs from the object that was read."""
+    copy = watched.get(id(value))
+    return copy is not None and _differs(copy)
+
+
+def _differs(copy: _Copy) -> bool:
+    try:
+        return not is_equal(copy.original(), copy.value)
+    except Exception:  # noqa: BLE001 - a missing warning must not fail an unrelated call
+        return False
+
+
 def _warn_if_changed(copy: _Copy) -> None:
     """Warns if the copy differs from the object that was read."""
-    try:
-        is_changed = not is_equal(copy.original(), copy.value)
-    except Exception:  # noqa: BLE001 - a missing warning must not fail an unrelated call
-        return
-    if is_changed:
+    if _differs(copy):
         warn(
             f"the {type(copy.value).__qualname__} that was read from {copy.container} was changed and never stored. It"
             f" is a copy: assign it back, or {copy.alternative}"

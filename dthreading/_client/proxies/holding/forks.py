@@ -7,10 +7,10 @@ A child does not inherit its parent's holds, but may run the code that releases 
 
 import os
 import sys
-import threading
 from types import CodeType, FrameType
 from typing import Final
 
+from dthreading._system import unpatched
 from dthreading._system.os_calls import getpid
 
 __all__ = ["generation", "is_in_fork", "is_inherited"]
@@ -32,7 +32,7 @@ def is_inherited(object_generation: int) -> bool:
     return object_generation != generation() or getpid() != _forks[-1]
 
 
-_forking: Final = threading.local()
+_forking: Final = unpatched.local()
 """Its attribute `call` is the `_place` at which this thread last called `fork`."""
 
 

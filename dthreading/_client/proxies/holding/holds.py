@@ -38,6 +38,8 @@ class KeptWaiter(NamedTuple):
     """The lock that the thread sleeps on."""
     outer: int
     """How many outer levels of an RLock the thread holds."""
+    cell: int = 0
+    """Which of the lock's cells shows the embedded group that this thread is in the line."""
 
 
 class KeptHandover(NamedTuple):

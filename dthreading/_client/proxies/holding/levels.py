@@ -5,12 +5,15 @@ A *level* is one acquire of a side that its thread has not released yet. All lev
 its outermost one. Threads are identified by their tokens, and an asyncio task counts as a thread.
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import Record, outliving
 
-__all__ = ["Level", "Levels", "has_side", "refuse_upgrade", "without_last"]
+__all__ = ["OWN_TOKEN", "Level", "Levels", "has_side", "refuse_upgrade", "without_last"]
+
+OWN_TOKEN: Final = 0
+"""In the place of a token: the group knows the hold by its holder's own."""
 
 
 class Level(NamedTuple):
@@ -23,6 +26,8 @@ class Level(NamedTuple):
     """True for the writer, and False for the reader."""
     fence: int = 0
     session: int = 0
+    token: int = OWN_TOKEN
+    """The token by which the group knows the hold: see asyncio's `Side`."""
 
 
 def has_side(levels: tuple[Level, ...], *, writes: bool) -> bool:

@@ -13,11 +13,12 @@ Only the last part of a wait determines its answer. The earlier parts answer `ca
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, has_timeout, ranked
-from dthreading.testing.history.recorded import Call, Error, Outcome
+from dthreading.testing.history.recorded import NAMED, Call, Error, Outcome
 
 __all__ = ["Lock", "RLock", "acquire_may_fail"]
 
@@ -29,7 +30,7 @@ class Hold(NamedTuple):
     """The owner of the lock, the recursion depth, and the fence of the grant if that is known."""
 
     session: str
-    """For a Lock, ANYONE unless the session ends in this history."""
+    """For a Lock, ANYONE unless the session is in `Model.ending`."""
     thread: str
     """For a Lock, always ANYONE."""
     depth: int
@@ -81,10 +82,14 @@ class LockState(NamedTuple):
 
 
 class Lock(Model):
-    """`threading.Lock`: any thread may release it."""
+    """`threading.Lock`: any thread may release it, but if it is NAMED only one of the holding process."""
 
     _unanswered: frozenset[int]
     """The numbers of the waits whose callers received no answer. Set by `prepare`."""
+
+    def __init__(self, *arguments: object) -> None:
+        super().__init__()
+        self._is_named = NAMED in arguments
 
     def initial(self) -> LockState:
         return LockState(hold=None, fence=0, waiters=(), reacquiring=frozenset(), woken=frozenset())
@@ -92,6 +97,8 @@ class Lock(Model):
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
         self._unanswered = frozenset(call.number for call in calls if call.operation == "wait" and not call.is_settled)
+        if self._is_named and _may_have_call_without_hold(calls):
+            self.record_all_holders()
 
     def estimates(self, calls: Calls) -> Estimates:
         """Fences tell the order of the grants."""
@@ -99,8 +106,11 @@ class Lock(Model):
         return ranked(sorted(fenced, key=lambda call: (call.fence or 0, call.called)))
 
     def _callers_hold(self, state: LockState, call: Call) -> Hold | None:
-        """The hold, if the caller counts as its owner. A condition takes any caller for the owner of a held Lock."""
-        return state.hold
+        """The hold, if the caller counts as its owner. Without a name, any caller counts for a held Lock."""
+        hold = state.hold
+        if self._is_named and hold is not None and self._process_of.get(hold.session, call.process) != call.process:
+            return None
+        return hold
 
     # --- the lock
 
@@ -111,7 +121,7 @@ class Lock(Model):
             yield False, state
 
     def do_release(self, state: LockState, call: Call) -> Answers:
-        hold = state.hold
+        hold = self._callers_hold(state, call)
         if hold is None:
             yield Error("RuntimeError"), state
             return
@@ -240,6 +250,19 @@ class RLock(Lock):
         if key is None:
             return None
         return key, call.session, call.thread
+
+
+def _may_have_call_without_hold(calls: Calls) -> bool:
+    """Whether a call was refused, or a process has released more often than it may have acquired."""
+    balances: Counter[str] = Counter()
+    for call in calls:
+        if call.outcome is Outcome.RAISED:
+            return True
+        if call.operation == "acquire" and call.value is not False:
+            balances[call.process] += 1
+        elif call.operation == "release" and call.is_settled:
+            balances[call.process] -= 1
+    return any(balance < 0 for balance in balances.values())
 
 
 def _fences_agree(one: int | None, other: int | None) -> bool:

@@ -62,6 +62,10 @@ class Model:
         self.ending = frozenset(call.session for call in calls if call.operation == SESSION_ENDED)
         self._process_of = {call.session: call.process for call in calls}
 
+    def record_all_holders(self) -> None:
+        """Makes states record what every session holds. That enlarges the search, so `prepare` does it only at need."""
+        self.ending = frozenset(self._process_of)
+
     def releasable_sessions(self, call: Call, sessions: Iterable[str]) -> Iterator[str]:
         """Yields the sessions whose permits or tasks this call may release.
 

@@ -7,7 +7,7 @@ from bisect import insort
 from typing import ClassVar, NamedTuple
 
 from dthreading.testing.history.models.priority_order import priority
-from dthreading.testing.history.models.queue_state import QueueState
+from dthreading.testing.history.models.queue_state import Labelled, QueueState, with_label
 from dthreading.testing.history.recorded import freeze
 
 __all__ = ["ByPriority", "Fifo", "Lifo", "Order"]
@@ -38,6 +38,10 @@ class Order:
     def item_of(self, entry: object) -> object:
         return entry
 
+    def label_of(self, entry: object) -> Labelled:
+        """The entry's item as a getter receives it, with its id and lane."""
+        return with_label(self.item_of(entry))
+
     def with_item(self, entry: object, item: object) -> object:
         """Returns the entry with another item in it."""
         return item
@@ -45,6 +49,10 @@ class Order:
     def push(self, state: QueueState, entry: object) -> QueueState:
         """Adds the entry of a put."""
         return state._replace(items=(*state.items, entry))
+
+    def swap(self, state: QueueState, former: object, entry: object) -> QueueState | None:
+        """Adds an entry in the place of one of `state.items`. Returns None if a history does not show that place."""
+        return state._replace(items=tuple(entry if other is former else other for other in state.items))
 
     def pop(self, state: QueueState) -> tuple[object, QueueState]:
         """Returns the next entry of `state.items`, and the state without it."""
@@ -103,6 +111,12 @@ class ByPriority(Order):
         else:
             insort(items, _as_priority_entry(entry))
         return state._replace(items=tuple(items))
+
+    def swap(self, state: QueueState, former: object, entry: object) -> QueueState | None:
+        """The entry has its own priority, but the former one's age, which is not compared with that of its equals."""
+        if _as_priority_entry(entry).sequence > 1:
+            return None
+        return self.push(state._replace(items=tuple(other for other in state.items if other is not former)), entry)
 
     def push_front(self, state: QueueState, entries: list[object]) -> QueueState:
         for entry in reversed(entries):

@@ -14,6 +14,8 @@ is waiting, a later one may.
 
 An item that has come back three times goes to the tail, and one that has used up `max_deliveries` leaves the queue. The
 failure of a block certainly counts as a return. The end of a session may, if the group knew of the receipt.
+
+A running item never comes back or fails if a newer one with its id is waiting or delayed.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ from dthreading.testing.history.models.queue_state import (
     QueueState,
     Returned,
     TakenItem,
+    Turn,
     with_return_count,
     without,
 )
@@ -131,7 +134,7 @@ class ReturnRules:
             return _Chance.CERTAIN
         if taken.arrived:
             return _Chance.NONE
-        if self.order.item_of(taken.entry) in gets.received_again:
+        if self.order.label_of(taken.entry).item in gets.received_again:
             return _Chance.LIKELY
         return _Chance.UNLIKELY
 
@@ -155,9 +158,7 @@ class ReturnRules:
 
     def give_back(self, state: QueueState, entries: list[object], end: Call | None = None) -> Iterator[QueueState]:
         """Yields each possible state after the entries have come back. `end` is the call that ended their block."""
-        if state.discards:
-            yield state.with_finished(len(entries))
-            return
+        state, entries = self._without_dropped(state, entries)
         for places in product(*map(self._places, entries)):
             by_place: dict[_Place, list[object]] = {place: [] for place in _Place}
             for entry, place in zip(entries, places, strict=True):
@@ -166,7 +167,39 @@ class ReturnRules:
             following = self.order.push_last(following, by_place[_Place.TAIL])
             retries = [Delayed.since(end, self.retry_delay, entry) for entry in by_place[_Place.DELAYED]]
             following = following._replace(delayed=(*state.delayed, *retries))
-            yield following.with_finished(len(by_place[_Place.FAILED]))
+            yield self._with_failed(following, by_place[_Place.FAILED])
+
+    def postpone(self, state: QueueState, entries: list[object], end: Call, seconds: float) -> QueueState:
+        """Returns the state after the block of these entries has raised `Postpone`."""
+        state, entries = self._without_dropped(state, entries)
+        return state._replace(delayed=(*state.delayed, *[Delayed.since(end, seconds, entry) for entry in entries]))
+
+    def reject(self, state: QueueState, entries: list[object]) -> QueueState:
+        """Returns the state after the block of these entries has raised `Fail`."""
+        return self._with_failed(*self._without_dropped(state, entries))
+
+    def _without_dropped(self, state: QueueState, entries: list[object]) -> tuple[QueueState, list[object]]:
+        """Finishes the returning entries that the queue discards or has replaced, and returns the others."""
+        if state.discards:
+            return state.with_finished(len(entries)), []
+        if not self._ids_of(entries):
+            return state, entries
+        pending = self._ids_of(state.pending)
+        running = self._ids_of(taken.entry for taken in state.taken if self.redelivers or taken.block)
+        others = []
+        for entry in entries:
+            label = self.order.label_of(entry)
+            if label.turn is not Turn.STARTED and label.id in pending | running:  # a plain get has freed its id
+                others.append(self.order.with_item(entry, label.item))
+            elif label.id not in pending:
+                others.append(entry)
+        return state.with_finished(len(entries) - len(others)), others
+
+    def _with_failed(self, state: QueueState, entries: list[object]) -> QueueState:
+        return state._replace(failed_ids=state.failed_ids | self._ids_of(entries)).with_finished(len(entries))
+
+    def _ids_of(self, entries: Iterable[object]) -> set[str]:
+        return {self.order.label_of(entry).id for entry in entries} - {""}
 
     def _places(self, entry: object) -> Iterable[_Place]:
         """Returns where an entry may go, for each count of returns within its bounds, the highest first."""

@@ -2,18 +2,32 @@
 """The state of a queue's model, and the records in it.
 
 An *entry* is an item as a state stores it: hashable, wrapped in `Returned` once it has come back, and with its sort key
-in a PriorityQueue. A *block* is a `with tasks()` statement, whose items come back if it fails.
+in a PriorityQueue. An item with an id or a lane is first wrapped in `Labelled`.
+
+A *block* is a `with tasks()` statement, whose items come back if it fails.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading.testing.history.recorded import Call
 
-__all__ = ["BlockId", "Delayed", "QueueState", "Returned", "TakenItem", "with_return_count", "without"]
+__all__ = [
+    "BlockId",
+    "Delayed",
+    "Labelled",
+    "QueueState",
+    "Returned",
+    "TakenItem",
+    "Turn",
+    "with_label",
+    "with_return_count",
+    "without",
+]
 
 CLOCK_RATE: Final = 0.98
 """The fraction of a delay that must have passed on a client's clock, which may run slower than the group's."""
@@ -39,6 +53,33 @@ def with_return_count(item: object) -> Returned:
     if type(item) is Returned:
         return item
     return Returned(item)
+
+
+class Turn(Enum):
+    """What a history shows of a labelled item's place among the others."""
+
+    IN_ORDER = auto()
+    UNKNOWN = auto()
+    """It has got its place at a moment that no call shows, such as the end of a delay."""
+    STARTED = auto()
+    """It has been delivered, and is under way in its lane even if it has come back."""
+
+
+@dataclass(frozen=True, slots=True)
+class Labelled:
+    """An item with its id and its lane, of which an empty one means none."""
+
+    item: object
+    id: str = ""
+    lane: str = ""
+    limit: int | None = None
+    turn: Turn = Turn.IN_ORDER
+
+
+def with_label(item: object) -> Labelled:
+    """The item of an entry without its count of returns, and with its label, which is empty for a plain item."""
+    inner = with_return_count(item).item
+    return inner if type(inner) is Labelled else Labelled(inner)
 
 
 class TakenItem(NamedTuple):
@@ -103,6 +144,12 @@ class QueueState(NamedTuple):
     has_lost: bool = False
     """Whether tasks were lost that a later join may report."""
     delayed: tuple[Delayed, ...] = ()
+    failed_ids: frozenset[str] = frozenset()
+
+    @property
+    def pending(self) -> tuple[object, ...]:
+        """The entries that are waiting or delayed."""
+        return (*self.items, *self.tail, *[delayed.entry for delayed in self.delayed])
 
     @property
     def size(self) -> int:

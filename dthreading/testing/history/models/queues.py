@@ -8,15 +8,20 @@ put_many(items, block, timeout) is a series of puts, and answers (how many were 
 get_many(max_items, block, timeout) answers a list. A `with tasks()` block is tasks(max_items, block, timeout, number)
 and end_tasks(number, is_done), where the number identifies it in its process.
 
-The last argument of put and put_many may be a delay. A delayed item, or a retry, counts for `maxsize` and as a task,
+A block that raises Postpone or Fail ends with postpone_tasks(number, delay) or reject_tasks(number) instead. The other
+calls are cancel(id), state(id) and attempt().
+
+The arguments of put and put_many may go on with a delay, and then with (id, replace, lane, lane_limit).
+
+A delayed item, or a retry, counts for `maxsize` and as a task,
 and any get may receive it. Clocks of different processes are not compared, so a get is rejected as too early only if
 its own process has started the delay.
 
 States hold frozen items, which need not equal the originals. So a get that has returned is compared with its frozen
 result, and then answers `call.value`, which always matches.
 
-`queue_state` has the states, `queue_order` the order in which items leave, and `queue_returns` the rules for items that
-come back.
+`queue_state` has the states, `queue_order` the order in which items leave, `queue_returns` the rules for items that
+come back, and `queue_labels` those of ids and lanes.
 """
 
 from __future__ import annotations
@@ -28,11 +33,13 @@ from typing import ClassVar, Final, NamedTuple
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, Part, may_fail, ranked
 from dthreading.testing.history.models.ordering import order_of_items
 from dthreading.testing.history.models.priority_order import priority
+from dthreading.testing.history.models.queue_labels import LabelRules, PutLabel, label_of_put, name_of
 from dthreading.testing.history.models.queue_order import ByPriority, Fifo, Lifo, Order
 from dthreading.testing.history.models.queue_returns import Gets, ReturnRules
 from dthreading.testing.history.models.queue_state import (
     BlockId,
     Delayed,
+    Labelled,
     QueueState,
     TakenItem,
     with_return_count,
@@ -58,8 +65,9 @@ class SimpleQueue(Model):
     counts_tasks: ClassVar[bool] = False
     order: ClassVar[Order] = Fifo()
 
+    # Set by `prepare`.
     _gets: Gets
-    """Set by `prepare`."""
+    _has_labels: bool
 
     def __init__(
         self,
@@ -75,6 +83,7 @@ class SimpleQueue(Model):
         if retry_delay_max is not None:
             shortest_delay = min(shortest_delay, retry_delay_max)
         self._returns = ReturnRules(self.order, bool(redeliver), max_deliveries or 0, shortest_delay)
+        self._labels = LabelRules(self.order, bool(redeliver))
 
     def initial(self) -> QueueState:
         return QueueState(
@@ -91,6 +100,7 @@ class SimpleQueue(Model):
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
         self._gets = Gets(calls)
+        self._has_labels = any(map(label_of_put, calls))
 
     def parts(self, call: Call) -> tuple[Part, ...]:
         """Splits a `put_many` into one part for each item that it has tried to put."""
@@ -120,6 +130,8 @@ class SimpleQueue(Model):
     def _put(self, state: QueueState, call: Call, item: object) -> Answers:
         if state.is_shutdown:
             yield Error("ShutDown"), state
+        elif label := label_of_put(call):
+            yield from self._put_labelled(state, call, item, label)
         elif not state.is_full:
             entry = self.order.make_entry(state, item)
             if self.counts_tasks:
@@ -128,6 +140,16 @@ class SimpleQueue(Model):
                 yield None, state._replace(delayed=(*state.delayed, Delayed.since(call, delay, entry)))
             else:
                 yield None, self.order.push(state, entry)
+        elif may_fail(call, position=1):
+            yield Error("Full"), state
+
+    def _put_labelled(self, state: QueueState, call: Call, item: object, label: PutLabel) -> Answers:
+        """Neither a duplicate nor the replacement of a waiting or delayed item needs room."""
+        is_pending = self._labels.find(state, label.id) is not None
+        if not label.replaces and (is_pending or self._labels.is_running(state, label.id)):
+            yield False, state
+        elif is_pending or not state.is_full:
+            yield True, self._labels.put(state, item, label, call, delay_of(call))
         elif may_fail(call, position=1):
             yield Error("Full"), state
 
@@ -140,7 +162,7 @@ class SimpleQueue(Model):
                 expected = Error(str(error))
         items, *_ = call.arguments
         for answer, following in self._put(state, call, items[index]):
-            if answer == expected:
+            if (answer if type(answer) is Error else None) == expected:
                 yield call.value, following
 
     def do_put_nothing(self, state: QueueState, call: Call) -> Answers:
@@ -148,7 +170,7 @@ class SimpleQueue(Model):
         yield call.value, state
 
     def do_get(self, state: QueueState, call: Call) -> Answers:
-        if not state.size:
+        if self._may_be_empty(state):
             yield from self._errors_when_empty(state, may_give_up=may_fail(call))
         has_returned = call.number in self._gets.items
         for item, following in self._possible_takes(state, call):
@@ -159,7 +181,7 @@ class SimpleQueue(Model):
 
     def do_get_many(self, state: QueueState, call: Call) -> Answers:
         """Takes between one and `max_items` items."""
-        if not state.size:
+        if self._may_be_empty(state):
             yield from self._errors_when_empty(state, may_give_up=may_fail(call, position=1))
         received = self._gets.batches.get(call.number)  # None unless the call has returned
         for items, following in self._possible_batches(state, call, received):
@@ -185,9 +207,12 @@ class SimpleQueue(Model):
                 if received is None or received[: len(longer)] == longer:
                     stack.append((longer, following))
 
+    def _may_be_empty(self, state: QueueState) -> bool:
+        return self._labels.may_be_empty(state) if self._has_labels else not state.size
+
     def _errors_when_empty(self, state: QueueState, *, may_give_up: bool) -> Answers:
         """Yields the errors that a get may raise when no item is available."""
-        has_ended = state.is_shutdown and not state.delayed
+        has_ended = state.is_shutdown and not state.occupied
         if has_ended:  # even while blocks are open, since the caller may be inside one of them
             yield Error("ShutDown"), state
         may_come_back = state.in_blocks > 0 and not state.discards
@@ -196,6 +221,9 @@ class SimpleQueue(Model):
 
     def _possible_takes(self, state: QueueState, call: Call) -> Iterator[tuple[object, QueueState]]:
         """Each item that the call may get next, and the state without it."""
+        if self._has_labels:
+            yield from (self._take(entry, rest, call) for entry, rest in self._labels.takes(state, call))
+            return
         if state.items:
             entry, rest = self.order.pop(state)
             yield self._take(entry, rest, call)
@@ -212,8 +240,12 @@ class SimpleQueue(Model):
         item = with_return_count(self.order.item_of(entry)).item
         if block_id is None and not self._returns.redelivers:
             entry = self.order.with_item(entry, item)  # drops the count of its returns
+        elif type(item) is Labelled:
+            entry = self._labels.started(entry)
+        if type(item) is Labelled:
+            item = item.item
         may_come_back = block_id is not None or call.session in self.ending or call.number in self._gets.abandoned
-        if may_come_back:
+        if may_come_back or (self._has_labels and self._returns.redelivers):  # `task_done` frees its id and lane
             taken = TakenItem(call.session, call.thread, call.number, entry, block=block_id)
             state = state._replace(taken=(*state.taken, taken))
         return item, state
@@ -267,8 +299,8 @@ class Queue(SimpleQueue):
 
     def do_end_tasks(self, state: QueueState, call: Call) -> Answers:
         """Ends a block. Its tasks are finished if it succeeded, and otherwise its items come back."""
-        number, is_done = call.arguments
-        own, rest = state.split_taken(lambda taken: taken.block == (call.process, number))
+        _number, is_done = call.arguments
+        own, rest = _split_block(state, call)
         if is_done:
             yield None, rest.with_finished(len(own))
             return
@@ -277,6 +309,37 @@ class Queue(SimpleQueue):
             yield None, following
         if any(taken.session != call.session for taken in own):
             yield None, state  # a failed block does not report that its session was lost
+
+    def do_postpone_tasks(self, state: QueueState, call: Call) -> Answers:
+        own, rest = _split_block(state, call)
+        _number, delay = call.arguments
+        yield None, self._returns.postpone(rest, [taken.entry for taken in own], call, _seconds(delay))
+
+    def do_reject_tasks(self, state: QueueState, call: Call) -> Answers:
+        own, rest = _split_block(state, call)
+        yield None, self._returns.reject(rest, [taken.entry for taken in own])
+
+    def do_attempt(self, state: QueueState, call: Call) -> Answers:
+        """Answers for the thread's innermost block, which has the highest number."""
+        own = [taken for taken in state.taken if taken.thread == call.thread]
+        blocks = [taken.block for taken in own if taken.block and taken.block[0] == call.process]
+        if not blocks:
+            yield Error("RuntimeError"), state
+            return
+        counts = [with_return_count(self.order.item_of(taken.entry)) for taken in own if taken.block == max(blocks)]
+        for returns in range(max(count.least for count in counts), max(count.most for count in counts) + 1):
+            yield returns + 1, state
+
+    def do_cancel(self, state: QueueState, call: Call) -> Answers:
+        item_id = name_of(*call.arguments)
+        entry = self._labels.find(state, item_id)
+        if entry is None:
+            yield item_id in state.failed_ids, state._replace(failed_ids=state.failed_ids - {item_id})
+        else:
+            yield True, self._labels.remove(state, entry).with_finished(1)
+
+    def do_state(self, state: QueueState, call: Call) -> Answers:
+        return ((answer, state) for answer in self._labels.states_of(state, name_of(*call.arguments), call))
 
     def parts(self, call: Call) -> tuple[Part, ...]:
         """Splits a join that raised TasksLost in two, since the loss may happen while it waits."""
@@ -354,6 +417,12 @@ def _block_opened_by(get: Call) -> BlockId | None:
     return get.process, number
 
 
+def _split_block(state: QueueState, end: Call) -> tuple[list[TakenItem], QueueState]:
+    """Returns the items of the block that this call ends, and the state without them."""
+    number, *_ = end.arguments
+    return state.split_taken(lambda taken: taken.block == (end.process, number))
+
+
 def _without_done(items: tuple[TakenItem, ...], session: str, thread: str, n: int) -> tuple[TakenItem, ...]:
     """Returns the items that remain taken after that thread of the session has called `task_done(n)`."""
     # The call shows that the thread has received the items of its earlier gets.
@@ -373,6 +442,8 @@ def _mark_arrived(taken: TakenItem, session: str, thread: str) -> TakenItem:
 def delay_of(put: Call) -> float | None:
     """The delay of a put or put_many in seconds, if it has one."""
     delay: float | timedelta | None = put.argument(_DELAY_POSITION, default=None)
-    if isinstance(delay, timedelta):
-        return delay.total_seconds()
-    return delay
+    return None if delay is None else _seconds(delay)
+
+
+def _seconds(delay: float | timedelta) -> float:
+    return delay.total_seconds() if isinstance(delay, timedelta) else delay

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from dthreading.testing.history.models.barrier import Barrier
-from dthreading.testing.history.models.model import Answers, Model, has_timeout, may_fail
-from dthreading.testing.history.recorded import Call, Error
+from dthreading.testing.history.models.model import Answers, Calls, Model, has_timeout, may_fail
+from dthreading.testing.history.recorded import NAMED, PRIVATE, Call, Error, Outcome
 
 __all__ = ["Barrier", "BoundedSemaphore", "Event", "Semaphore"]
 
@@ -35,14 +35,25 @@ class Permits(NamedTuple):
 
 
 class Semaphore(Model):
-    """`threading.Semaphore(value)`. A session's permits return at its end, unless it is used as a counter."""
+    """`threading.Semaphore(value)`. A session's permits return at its end, unless it is used as a counter.
+
+    A history shows neither whose child a process is, nor whether it has exited normally, nor whether an unwatched
+    program has made the semaphore a counter. So the rules for NAMED and PRIVATE semaphores allow either outcome.
+    """
 
     _has_rare_steps = False
     """Whether the group may forget the semaphore between any two calls, and not only at the end of a session."""
 
-    def __init__(self, value: int = 1, *_: object) -> None:
+    def __init__(self, value: int = 1, *others: object) -> None:
         super().__init__()
         self.value = value
+        self._is_named = NAMED in others
+        self._is_private = PRIVATE in others
+
+    def prepare(self, calls: Calls) -> None:
+        super().prepare(calls)
+        if self._is_named and any(call.operation == "release" and call.outcome is Outcome.RAISED for call in calls):
+            self.record_all_holders()
 
     def with_rare_steps(self) -> Semaphore | None:
         if self._has_rare_steps or not self.ending:  # if no session ends, it makes no difference
@@ -74,6 +85,11 @@ class Semaphore(Model):
         holders = [session for session, permits in state.taken if permits >= n]
         for session in self.releasable_sessions(call, holders):
             yield None, self._count_taken(state._replace(free=state.free + n), session, -n)
+        if self._is_named and dict(state.taken).get(call.session, 0) < n:
+            if not state.is_counter or self._has_rare_steps:
+                yield Error("ValueError"), state
+            for parent in holders:
+                yield None, self._count_taken(state._replace(free=state.free + n), parent, -n)
 
     def do_value(self, state: Permits, call: Call) -> Answers:
         yield max(0, state.free), state
@@ -119,6 +135,8 @@ class Semaphore(Model):
         taken = dict(state.taken)
         returning = taken.pop(session, 0)
         yield state._replace(free=state.free + returning, taken=tuple(sorted(taken.items())))
+        if self._is_private and returning:
+            yield state._replace(taken=tuple(sorted(taken.items())))
         yield from self._forgotten(state)
 
     def undone(self, state: Permits, call: Call) -> Iterable[Permits]:

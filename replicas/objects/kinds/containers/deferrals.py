@@ -17,7 +17,7 @@ from typing import Final
 from dthreading.wire.kinds.containers import CUT_EXTENDED
 from dthreading.wire.kinds.transactions import TRANSACT
 from dthreading.wire.messages import WITHDRAWN
-from dthreading.wire.versions import FAIR_TRANSACTIONS_SINCE
+from replicas.migration.versions import FAIR_TRANSACTIONS_SINCE
 from replicas.objects.base import PARKED, Caller, Parked, Refused, Replicated, Services, Waiter, WaitQueue
 from replicas.objects.clock import SOON
 from replicas.objects.kinds.containers.batches import ENTRY_WEIGHT, ContainerBatches

@@ -11,10 +11,11 @@ from __future__ import annotations
 from typing import Any, Self
 
 from dthreading.wire.handles import EDITS, flags_of
-from dthreading.wire.kinds.queue_options import REDELIVER, RETRY_OPTIONS, QueueOptions, has_retry_options
+from dthreading.wire.kinds.queue_options import REDELIVER, RETRY_OPTIONS, QueueOptions
+from dthreading.wire.limits import DELAY_US_MAX
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import RETRY_OPTIONS_SINCE, STRICT_DELIVERIES_SINCE
-from replicas.objects.base import Caller, Services
+from replicas.migration.versions import BATCHES_SINCE, CLOCK_SINCE, RETRY_OPTIONS_SINCE, STRICT_DELIVERIES_SINCE
+from replicas.objects.base import Caller, Difference, Services, Waiter, WaitQueue
 from replicas.objects.clock import SOON
 from replicas.objects.kinds.queues.deliveries import COUNT, KEEP
 from replicas.objects.kinds.queues.retry_options import FormerOptions
@@ -36,7 +37,7 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         # The base class checks the types of the required arguments, and refuses any others. So retry options are
         # withheld from it if they are valid.
         base_arguments = arguments
-        if has_retry_options(arguments, machine.limits.machine_version):
+        if _has_retry_options(arguments, machine.limits.machine_version):
             base_arguments = arguments[: len(self.parameters)]
         super().__init__(machine, *base_arguments)
         self.arguments = arguments  # including the retry options
@@ -56,12 +57,52 @@ class ConfigurableQueue(SimpleQueue, Resizable):
     def set_maxsize(self, call: Caller, n: int) -> None:  # noqa: ARG002 - operations have fixed signatures
         """Assigns `maxsize` of a queue in use."""
         self.contents.maxsize = n
+        self.has_own_limits = False
         self.putters.admit()
+
+    def apply_retry_options(self, session: int, *, takes: bool) -> None:
+        """Puts the session's retry options in force, as far as `retry_options.py` allows."""
+        if not self.has_other_retry_options or self.given is None:
+            return
+        changes: Changes = {}
+        for position in RETRY_OPTIONS:
+            present = self.contents.options[position]
+            own = self.given.of_session(session, position, present)
+            if own == present or (not takes and self.given.has(position, present)):
+                continue
+            if not self.former_options.is_outdated(position, own, session, self.machine):
+                changes[position] = Difference(present, own)
+        if changes:
+            self._replace_retry_options(changes, session)
+
+    def _compare_retry_options(self) -> None:
+        given, options = self.given, self.contents.options
+        self.has_other_retry_options = given is not None and any(
+            value != options[position] for position in RETRY_OPTIONS for value in given.values(position)
+        )
+
+    def count_handle(self, handle: int, change: int) -> None:
+        super().count_handle(handle, change)
+        self._compare_retry_options()
+
+    def _highest(self, limits: list[int]) -> int:
+        lowest = min(limits)
+        return lowest if lowest <= 0 else max(limits)  # such a queue has no limit
+
+    def withdrawn(self, waiter: Waiter) -> None:
+        queue = waiter.queue
+        super().withdrawn(waiter)
+        self.abandoned(waiter, queue)
+
+    def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:  # noqa: ARG002 - hooks have fixed signatures
+        if self.has_own_limits and queue is self.putters:
+            self.putters.admit()  # those behind it may have a higher limit
 
     def _change_or_refuse(self, wanted: Attach, changes: Changes) -> None:
         """As in `Resizable`, but retry options may change while they are in use, as a rolling deployment needs.
 
-        An older process that attaches with a replaced value is accepted, and does not change the option back.
+        From OWN_OPTIONS_SINCE on, only `apply_retry_options` changes them. Before, an attachment does, unless it is
+        an older process with a replaced value.
         """
         if self.fault is not None or self.machine.limits.machine_version < RETRY_OPTIONS_SINCE:
             super()._change_or_refuse(wanted, changes)
@@ -77,7 +118,7 @@ class ConfigurableQueue(SimpleQueue, Resizable):
             else:
                 other_changes[position] = change
         super()._change_or_refuse(wanted, other_changes)
-        if retry_changes:
+        if retry_changes and not self._has_own_options:
             self._replace_retry_options(retry_changes, wanted.session)
 
     def _check_changes(self, wanted: Attach, changes: Changes) -> None:
@@ -112,7 +153,8 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         texts = []
         for position, (former, new) in changes.items():
             self.former_options.add(position, former, session, self.machine.applied)
-            self.former_options.were_in_use |= self._is_in_use(position)
+            is_given = self._is_in_use(position) if self.given is None else self.given.has(position, former)
+            self.former_options.were_in_use |= is_given
             texts.append(f"{self.parameter_names[position]}={new} (was {former})")
         self.machine.clock.set_alarm(self.number, SOON)  # `Queue.on_time` records when the options were replaced
         what = f"{self.kind} {self.name!r} of {self.namespace!r}"
@@ -129,9 +171,34 @@ class ConfigurableQueue(SimpleQueue, Resizable):
         contents.options = QueueOptions(*self.arguments)
         contents.deliveries.mode = KEEP if contents.options.redeliver else COUNT
         contents.schedule_promotion()
+        self._compare_retry_options()
 
     def _set_limit(self, limit: int) -> None:
         self.contents.maxsize = limit
 
     def _serve_waiters(self) -> None:
         self.putters.admit()
+
+
+def _has_retry_options(arguments: tuple[object, ...], machine_version: int) -> bool:
+    """Whether `arguments` include retry options, and a group of `machine_version` accepts their values.
+
+    `max_deliveries` was introduced together with batches, and the two delays together with the group's clock.
+    A bool passes as `max_deliveries` only if no delays follow. That must stay so, since stored logs are replayed
+    by this rule.
+    """
+    match arguments:
+        case (_maxsize, _redeliver, int(max_deliveries)):
+            return max_deliveries > 0 and machine_version >= BATCHES_SINCE
+        case (_maxsize, _redeliver, max_deliveries, *delays) if len(delays) in {1, 2}:
+            are_valid = _is_optional_count(max_deliveries) and all(map(_is_optional_delay, delays))
+            return are_valid and machine_version >= CLOCK_SINCE
+    return False
+
+
+def _is_optional_count(count: object) -> bool:
+    return count is None or (type(count) is int and count > 0)
+
+
+def _is_optional_delay(seconds: object) -> bool:
+    return seconds is None or (type(seconds) is float and 0 <= seconds * 1e6 <= DELAY_US_MAX)

@@ -8,12 +8,12 @@ without an object for each item. From machine version 4 on, snapshots and audits
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain, groupby, repeat
+from itertools import chain, groupby, islice, repeat
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from dthreading.wire.kinds.batches import SIZE_BYTES, cut, joined, sizes_of
 from replicas.objects.usage import NO_SESSION
@@ -30,6 +30,7 @@ __all__ = [
     "concatenate",
     "item_sizes",
     "make_entry",
+    "skipping",
     "split",
 ]
 
@@ -42,6 +43,8 @@ never compared.
 """
 
 Entries: TypeAlias = "list[QueueEntry] | Run"
+
+Block = TypeVar("Block", bound=Sized)
 
 ROW_ENTRIES_MAX: Final = 512
 """The most entries in a `RunRow`. The row itself costs as much as some twenty entries in it."""
@@ -172,6 +175,16 @@ def split(entries: Entries, n: int) -> tuple[Entries, Entries]:
         Run(serials[:n], sizes[: n * SIZE_BYTES], items[:size], putters[:n]),
         Run(serials[n:], sizes[n * SIZE_BYTES :], items[size:], putters[n:]),
     )
+
+
+def skipping(
+    n: int, blocks: Iterable[Block], entries_of: Callable[[Block], Iterable[QueueEntry]]
+) -> Iterator[QueueEntry]:
+    """Yields the entries of the blocks, except the first `n`. A block that is skipped whole is not unpacked."""
+    for block in blocks:
+        if n < len(block):
+            yield from islice(entries_of(block), n, None)
+        n = max(0, n - len(block))
 
 
 def concatenate(parts: list[Entries]) -> Entries:

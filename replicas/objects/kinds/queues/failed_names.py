@@ -6,10 +6,10 @@ from __future__ import annotations
 from dthreading.wire import refusal_texts
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import FAILURES_SINCE
+from replicas.migration.versions import FAILURES_SINCE
 from replicas.objects.base import Refused, Replicated, Services
 
-__all__ = ["check_failed_name", "has_max_deliveries", "is_failed_name"]
+__all__ = ["check_failed_name", "check_name_is_usable", "has_max_deliveries", "is_failed_name"]
 
 
 def is_failed_name(machine: Services, namespace: str, name: str) -> bool:
@@ -34,13 +34,26 @@ def check_failed_name(machine: Services, wanted: Attach, existing: Replicated | 
     if not has_max_deliveries(wanted.kind, wanted.arguments):
         return
     name = wanted.name + FAILED_SUFFIX
-    limit = machine.limits.name_bytes_max
-    if len(name.encode()) > limit:
-        what = f"the name of a queue with max_deliveries, with {FAILED_SUFFIX!r} added,"
-        raise Refused("limit", f"{what} has more than {limit} bytes (name_bytes_max)")
+    _check_length(machine, name, "a queue with max_deliveries")
     other = machine.find(namespace, name)
     if other is not None and not is_failed_name(machine, namespace, name):
         _check_kind(namespace, name, other.kind)
+
+
+def check_name_is_usable(queue: Replicated) -> None:
+    """Refuses a `Fail` whose items have nowhere to go. A queue without `max_deliveries` has not reserved the name."""
+    name = queue.name + FAILED_SUFFIX
+    _check_length(queue.machine, name, "a queue whose items fail")
+    other = queue.machine.find(queue.namespace, name)
+    if other is not None and other.kind != "Queue":
+        raise Refused("value", f"failed items go to a Queue named {name!r}, but that is a {other.kind}: rename one")
+
+
+def _check_length(machine: Services, name: str, whose: str) -> None:
+    limit = machine.limits.name_bytes_max
+    if len(name.encode()) > limit:
+        what = f"the name of {whose}, with {FAILED_SUFFIX!r} added,"
+        raise Refused("limit", f"{what} has more than {limit} bytes (name_bytes_max)")
 
 
 def has_max_deliveries(kind: str, arguments: tuple[object, ...]) -> bool:

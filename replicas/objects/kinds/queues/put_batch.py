@@ -31,12 +31,16 @@ class PutBatch(NamedTuple):
     """Where the next item begins in `bodies`."""
     delay_us: int = 0
     """How long the items wait before getters can have them."""
+    lane: tuple[bytes, int] | tuple[()] = ()
+    """The lane of the items and its limit, if they have one."""
 
     @property
     def payload(self) -> tuple[object, ...]:
-        """The fields as a waiter's payload. A delay of 0 is omitted, since machine versions below 5 lack that field."""
-        if self.delay_us:
+        """The fields as a waiter's payload. The last two are omitted unless needed: earlier versions lack them."""
+        if self.lane:
             return tuple(self)
+        if self.delay_us:
+            return self[:-1]
         return self.priorities, self.bodies, self.sizes, self.done, self.offset
 
     @property

@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The former values of a queue's `max_deliveries` and retry delays.
 
-A new value takes effect at once, so that old and new processes can run side by side in a rolling deploy. A replaced
-value is ignored when it comes from a process that began before it was replaced. So an old process that reconnects
-changes nothing, while a rollback, whose processes are new, does.
+Old and new processes run side by side in a rolling deploy, but a queue has one value of each option. A take puts the
+taker's values in force. So does a put, but only where no running process gives the present value. Opening and reading
+change nothing.
+
+A replaced value is ignored when it comes from a process that began before it was replaced. So an old process changes
+nothing, even if it reconnects, while a rollback, whose processes are new, does.
 
 An option is identified by its *position* among the queue's arguments.
 """

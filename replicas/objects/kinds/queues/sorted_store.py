@@ -25,6 +25,7 @@ from replicas.objects.kinds.queues.entries import (
     QueueEntry,
     RunRow,
     item_sizes,
+    skipping,
 )
 from replicas.objects.kinds.queues.packed_block import BatchPacker, PackedBlock, SortKey, pack_entry, sort_key_of
 
@@ -171,6 +172,9 @@ class Sorted:
         # The blocks that are reached stay unpacked, as `pop_many` needs them. Their entries do not change.
         return islice(chain.from_iterable(map(self._unpack, range(len(self._blocks)))), n)
 
+    def entries_from(self, start: int) -> Iterator[QueueEntry]:
+        return skipping(start, self._blocks, lambda block: block.entries() if isinstance(block, PackedBlock) else block)
+
     def peek_sizes(self, n: int) -> Sequence[int]:
         return item_sizes(list(self.peek(n)), n)
 
@@ -223,12 +227,8 @@ class Sorted:
         self._greatest.insert(index, greatest)
         self.size += len(block)
 
-    def dump_rows(self) -> Iterable[object]:
-        """Each entry, and whether it begins a block."""
-        blocks = map(_in_order, self._capture_blocks())
-        return ((entry.row(), position == 0) for block in blocks for position, entry in enumerate(block))
-
     def load_row(self, row: tuple[tuple[Priority, int, bytes], bool]) -> QueueEntry:
+        """Loads a row of an old snapshot: an entry, and whether it begins a block."""
         fields, begins_block = row
         entry = QueueEntry(*fields)
         self._load([entry], begins_block=begins_block)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import itertools
 import logging
 import os
 import queue
@@ -37,6 +38,7 @@ from dthreading._client.session.calls import (
     TRY_ACQUIRE,
     WAIT_BARRIER,
     WAIT_CONDITION,
+    WAIT_EVENT,
     Answer,
     CallPolicy,
     PendingCall,
@@ -222,13 +224,13 @@ def test_grant_that_crosses_withdrawal_is_kept(fake: Fake, client: Client) -> No
     assert client.call(lock, "acquire", (True, 2), ACQUIRE, 0.01).value == 2
 
 
-def test_unanswered_timed_acquire_is_undone_after_patience(fake: Fake, make_client: MakeClient) -> None:
+def test_unanswered_timed_wait_is_undone_after_patience(fake: Fake, make_client: MakeClient) -> None:
     client = make_client(fake, patience=0.1)
     lock = target()
     client.call(lock, "echo", (), READ)
-    fake.on_call = lambda call: call.operation == "acquire"
+    fake.on_call = lambda call: call.operation == "wait"
     started = time.monotonic()
-    assert client.call(lock, "acquire", (True, 1), ACQUIRE, 0.05) == Answer(False, 0)
+    assert client.call(lock, "wait", (), WAIT_EVENT, 0.05) == Answer(False, 0)
     assert time.monotonic() - started >= 0.15
     until(lambda: said(fake, Withdraw))
     assert said(fake, Withdraw)[0].undo is True
@@ -247,8 +249,9 @@ def test_abandoned_acquire_does_not_leak_the_lock(fake: Fake, make_client: MakeC
 
 def test_unsent_timed_acquire_is_dropped_after_timeout(make_client: MakeClient) -> None:
     """Otherwise it would be granted when the group is back, long after its caller has gone on without the lock."""
-    client = make_client("127.0.0.1:1")
-    assert client.call(target(), "acquire", (True, 1), ACQUIRE, 0.01).value is False
+    client = make_client("127.0.0.1:1", lease=0.3, patience=0.01)
+    with pytest.raises(GroupUnreachable):
+        client.call(target(), "acquire", (True, 1), ACQUIRE, 0.01)
     session = client._service.session
     assert session is not None
     until(lambda: not session.pending)
@@ -276,13 +279,11 @@ def test_sent_put_waits_for_outcome_past_its_timeout(fake: Fake, make_client: Ma
     assert not any(withdraw.undo for withdraw in said(fake, Withdraw))
 
 
-def test_timed_calls_time_out_when_group_is_unreachable(make_client: MakeClient) -> None:
+def test_timed_put_and_wait_time_out_when_group_is_unreachable(make_client: MakeClient) -> None:
     client = make_client("127.0.0.1:1", patience=0.01)
     with pytest.raises(queue.Full):
         client.call(target("jobs"), "put", (1,), PUT, 0.01)
-    with pytest.raises(queue.Empty):
-        client.call(target("jobs"), "get", (True,), GET, 0.01)
-    assert client.call(target(), "acquire", (True, 1), ACQUIRE, 0.01) == Answer(False, 0)
+    assert client.call(target(), "wait", (), WAIT_EVENT, 0.01) == Answer(False, 0)
 
 
 # --- unreachable group ---
@@ -565,9 +566,8 @@ def test_expired_get_is_not_retried_in_new_session(fake: Fake, make_client: Make
     client = make_client(fake, patience=0.0)
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
-    fake.on_call = lambda call: call.operation == "get"
     fake._withdraw = lambda peer, withdraw: None  # type: ignore[method-assign]
-    getting = Caller(client, jobs, "get", (True,), GET, 0.01)
+    getting = Caller(client, jobs, "wait", (), GET, 0.01)  # the operation that the fake parks
     until(lambda: said(fake, Withdraw))
     lose(fake, client)
     assert isinstance(getting.result(), queue.Empty)
@@ -652,14 +652,14 @@ class Cycle:
 
 def test_finalizers_can_call_at_any_time(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     jobs = target("jobs")
-    ended: list[str] = []
+    numbers = itertools.count(1)  # finalizers run on several threads at once
 
     def put() -> None:
-        ended.append(threading.current_thread().name)
-        if ended[-1] == "fake":
-            fake.state.lock("jobs").items.append(len(ended))  # it cannot be its own client
+        number = next(numbers)
+        if threading.current_thread().name == "fake":
+            fake.state.lock("jobs").items.append(number)  # it cannot be its own client
             return
-        client.call(jobs, "put", (len(ended),), PUT_SIMPLE)
+        client.call(jobs, "put", (number,), PUT_SIMPLE)
         assert client.call(jobs, "echo", (1,), READ).value == (1,)
 
     monkeypatch.setattr(Cycle, "ended", put, raising=False)
@@ -671,8 +671,12 @@ def test_finalizers_can_call_at_any_time(fake: Fake, client: Client, monkeypatch
             client.call(jobs, "echo", (), READ)
     finally:
         gc.set_threshold(*threshold)
-    gc.collect()
-    until(lambda: len(fake.state.things["jobs"].items) == 200)
+
+    def are_all_put() -> bool:
+        gc.collect()  # it does nothing while another thread collects
+        return len(fake.state.things["jobs"].items) == 200
+
+    until(are_all_put)
     assert sorted(fake.state.things["jobs"].items) == list(range(1, 201))
 
 

@@ -68,8 +68,8 @@ def test_change_that_is_sent_just_after_its_deadline_raises_outcome_unknown(fake
     client = make_client(fake, lease=60)
     fake.order(lambda: setattr(fake, "deaf", True))
 
-    def end_outage(call, *, over):
-        next_step = when_late(call, over=over)
+    def end_outage(call, **named):
+        next_step = when_late(call, **named)
         fake.order(lambda: setattr(fake, "deaf", False))
         until(lambda: call.sent)
         return next_step

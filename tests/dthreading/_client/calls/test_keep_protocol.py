@@ -113,7 +113,7 @@ def test_unanswered_request_is_undone(keeper):
 
 
 def test_nothing_is_requested_above_limit_of_kept_locks(keeper, monkeypatch):
-    monkeypatch.setattr(keep_protocol, "KEPT_MAX", -1)
+    monkeypatch.setattr(keep_protocol, "KEPT_LOCKS", -1)
     assert keeper.advance() is None
     assert keeper.sent_operations() == []
 

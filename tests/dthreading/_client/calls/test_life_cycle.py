@@ -9,6 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
+import dthreading
+from dthreading import asyncio
 from dthreading._client.calls.client import Client
 from dthreading._client.calls.life_cycle import _LATE, AGAIN
 from dthreading._client.session.calls import (
@@ -32,7 +34,8 @@ from dthreading.errors import (
     LockLost,
     OutcomeUnknown,
 )
-from dthreading.wire.messages import Status
+from dthreading.wire.messages import Attach, Status
+from replicas.machine.log_commands import codec
 from tests.call_helpers import target
 
 ACQUIRING = ("acquire", (True, 1), ACQUIRE)
@@ -40,6 +43,35 @@ ACQUIRING = ("acquire", (True, 1), ACQUIRE)
 
 def is_locked(client):
     return client.call(target(), "locked", (), READ).value
+
+
+def keep_first_attach_out_of_the_log(group, monkeypatch):
+    """As a quota does, if its refusal is lost with the connection."""
+    apply = group._leader.apply
+
+    def apply_unless_attach(command, kind=None):
+        if isinstance(codec.decode(command), Attach):
+            monkeypatch.setattr(group._leader, "apply", apply)
+        else:
+            apply(command, kind)
+
+    monkeypatch.setattr(group._leader, "apply", apply_unless_attach)
+
+
+def test_call_on_a_handle_that_was_never_bound_is_repeated_once(group, monkeypatch):
+    assert not is_locked(group.own)  # which opens the session
+    keep_first_attach_out_of_the_log(group, monkeypatch)
+    orders = dthreading.List(name="list")
+    orders.append(1)
+    assert list(orders) == [1]
+
+
+def test_awaited_call_on_a_handle_that_was_never_bound_is_repeated(group, monkeypatch):
+    assert not is_locked(group.own)
+    keep_first_attach_out_of_the_log(group, monkeypatch)
+    jobs = asyncio.Queue(name="jobs")
+    asyncio.run(jobs.put(1))
+    assert jobs.qsize() == 1
 
 
 def test_end_returns_answer_once_begun_call_is_granted(group, other):
@@ -157,7 +189,7 @@ def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) 
     read.session, read.lost, read.sent = SimpleNamespace(why_over="it ended"), True, True  # type: ignore[assignment]
     slept = Deadline(10.0, 0.0, client._clock() - 100.0)
     assert client._lost(read, slept) is AGAIN
-    assert client._clock() < slept.update(read)
+    assert client._clock() < slept.answer_by
     waited = Deadline(10.0, 0.0, client._clock() - 11.0)
     assert type(client._lost(read, waited)) is GroupUnreachable
     acquire = PendingCall(target(), "acquire", (True, 1), ACQUIRE)

@@ -330,7 +330,7 @@ def test_spawned_child_inherits_configuration(fake: Fake, secret_file: Path, run
     """Also when configure() stands under the guard, which does not run in the child."""
     program = run(f"""
         import multiprocessing
-        from dthreading import config
+        from dthreading._client.settings import config
         def work():
             call(target("inherited"), "acquire", (True, 1), ACQUIRE)
             settings = config.current()
@@ -356,7 +356,7 @@ def test_spawned_child_inherits_configuration(fake: Fake, secret_file: Path, run
 def test_on_lost_action_stops_the_program(fake: Fake, run: Any, action: str, status: int) -> None:
     fake.mute_keepalives = True
     program = run(f"""
-        from dthreading import config
+        from dthreading._client.settings import config
         config.configure(lease=0.5, on_lost={action!r})
         call(target(), "acquire", (True, 1), ACQUIRE)
         say("held")

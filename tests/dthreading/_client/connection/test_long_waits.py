@@ -131,7 +131,7 @@ def test_each_long_lock_wait_of_the_main_thread_is_printed_in_an_interactive_pro
     monkeypatch.setattr(printed_warnings, "_write", printed.append)
     caplog.set_level(logging.WARNING, "dthreading")
     monkeypatch.delattr("sys.ps1", raising=False)
-    assert not holder_log.is_wanted()
+    assert not holder_log.is_wanted(target())
     monkeypatch.setattr("sys.ps1", ">>> ", raising=False)
     client, lock = group.client(), target()
 

@@ -100,7 +100,8 @@ def test_frozen_clocks_do_not_end_the_lease(run: Any) -> None:
         for name, module in list(sys.modules.items()):
             if name.startswith("dthreading"):
                 for attribute, value in list(vars(module).items()):
-                    assert id(value) not in real, (name, attribute)
+                    is_standard = attribute in getattr(module, "_forwarded", ())  # it belongs to `threading` or `queue`
+                    assert is_standard or id(value) not in real, (name, attribute)
         call(target(), "echo", (), READ)
     """)
     program.ends()

@@ -3,6 +3,7 @@
 
 import json
 import math
+from dataclasses import replace
 from datetime import timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -11,7 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 import dthreading.asyncio
-from dthreading import Dict, Namespace, Value
+from dthreading import Dict, Transaction, Value
+from dthreading.wire.versions import OLDEST_SERVED
 
 HOUR = 3600
 JSON = SimpleNamespace(dumps=lambda item: json.dumps(item).encode(), loads=json.loads)
@@ -36,7 +38,6 @@ def test_memory_is_freed_without_a_client(group):
 @pytest.mark.parametrize(
     ("write", "stays"),
     [
-        (lambda d: d.__setitem__("a", 5), True),
         (lambda d: d.update(a=5), True),
         (lambda d: d.set("a", 5), True),
         (lambda d: d.set("a", 5, ttl=3 * HOUR), True),
@@ -125,24 +126,6 @@ def test_increment_respects_a_type_code():
             value.increment(n)
 
 
-@pytest.mark.parametrize("name", ["set", "add", "touch", "increment"])
-def test_programs_keep_their_own_meaning_of_the_names(name):
-    mixin = type("Mixin", (), {name: lambda _: "own"})
-
-    class ByAttribute(Dict):
-        def __getattr__(self, key):
-            return self[key]
-
-    for cls in type("Own", (Dict,), {name: lambda _: "own"}), type("Mixed", (Dict, mixin), {}):
-        shared = cls()
-        shared["a"] = shared.setdefault("b", 1)
-        assert (getattr(shared, name)(), shared.change("a", abs)) == ("own", 1)
-    assert (
-        getattr(ByAttribute({name: 1}), name) == getattr(Namespace(**{name: 1}), name) == Dict(**{name: 1})[name] == 1
-    )
-    assert ByAttribute().increment("a") == 1
-
-
 def test_ttl_may_be_a_timedelta(group):
     shared, ttl = Dict(d=1, name="d"), timedelta(days=1)
     shared.set("a", 1, ttl)
@@ -158,8 +141,70 @@ def test_ttl_may_be_a_timedelta(group):
 
 
 @pytest.mark.parametrize("cls", [Dict, dthreading.asyncio.Dict])
-def test_ttl_keyword_of_the_constructor_warns_and_stays_an_entry(cls):
-    with pytest.warns(RuntimeWarning, match="ttl= is an entry") as warned:
-        shared = cls(name="d", ttl=60)
-    assert warned[0].filename == __file__
-    assert shared._getvalue() == Dict({"ttl": 60}).copy()
+def test_ttl_keyword_of_the_constructor_is_refused_if_there_is_a_name(cls):
+    with pytest.raises(TypeError, match=r"pass it to set\(\)"):
+        cls(name="d", ttl=60)
+    assert cls({"ttl": 60}, name="d")._getvalue() == cls(ttl=60, private=True)._getvalue() == {"ttl": 60}
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+def test_assignment_over_a_time_to_live_is_refused(group, has_started):
+    shared = Dict(name="d")
+    shared.set("a", 1, ttl=HOUR)
+    if has_started:
+        group.clock.advance(1)
+    with pytest.raises(RuntimeError, match=r"increment\(\).*set\(key, value, ttl=\.\.\.\)") as raised:
+        shared["a"] += 1
+    shared["b"] = 2
+    assert "nested" not in str(raised.value)
+    assert shared == {"a": 1, "b": 2}
+    group.clock.advance(HOUR + 1)
+    assert shared == {"b": 2}
+    shared["a"] = 3
+    assert shared == {"a": 3, "b": 2}
+
+
+def test_nested_change_before_a_refused_assignment_stays(group):
+    shared = Dict(name="d")
+    shared.set("a", [], ttl=HOUR)
+    with pytest.raises(RuntimeError, match=r"nested change .* stays"):
+        shared["a"] += [1]
+    shared["a"].append(2)
+    assert shared == {"a": [1, 2]}
+    group.clock.advance(HOUR)
+    assert not shared
+
+
+@pytest.mark.parametrize(("ttl", "left"), [(None, {"a": [1]}), (3 * HOUR, {"a": [1]}), (1, {})])
+def test_set_of_the_own_value_only_replaces_the_time_to_live(group, other, ttl, left):
+    shared = Dict(name="d")
+    shared.set("a", [], ttl=HOUR)
+    held = shared["a"]
+    with other:
+        Dict(name="d")["a"].append(1)
+    shared.set("a", held, ttl)
+    group.clock.advance(2 * HOUR)
+    assert shared == left
+
+
+def test_value_with_a_time_to_live_is_replaced_only_by_set(group):
+    shared = Value(name="v")
+    with Transaction() as t:
+        t.set(shared, "value", 1, ttl=HOUR)
+    with pytest.raises(RuntimeError, match="has a time to live"):
+        shared.value += 1
+    shared.set(5)
+    group.clock.advance(2 * HOUR)
+    assert shared.value == 5
+
+
+def test_assignment_ends_the_time_to_live_until_the_group_has_upgraded(group):
+    group.machine.limits = replace(group.machine.limits, machine_version=OLDEST_SERVED)
+    shared = Dict(name="d")
+    shared.set("a", 1, ttl=HOUR)
+    shared.set("b", [], ttl=HOUR)
+    shared["a"] += 1
+    shared["b"] += [1]
+    shared["c"] = 3
+    group.clock.advance(2 * HOUR)
+    assert shared == {"a": 2, "b": [1], "c": 3}

@@ -78,28 +78,6 @@ def test_repr_of_a_subclass_is_shown_alone(base):
     assert pretty(Secrets(key="1234")) == "<secrets>"
 
 
-@pytest.mark.parametrize("base", [Dict, List, Set, Namespace, Value])
-def test_method_of_a_later_base_is_not_hidden(base):
-    class Mixin:
-        def _repr_pretty_(self, printer, _):
-            printer.text("mine")
-
-    class Both(base, Mixin):
-        pass
-
-    assert Both._repr_pretty_ is Mixin._repr_pretty_
-
-
-def test_entry_that_a_subclass_presents_as_an_attribute_is_not_hidden():
-    class Attributes(Dict):
-        def __getattr__(self, name):
-            if name.startswith("_proxy_"):
-                raise AttributeError(name)
-            return self[name]
-
-    assert Attributes({"_repr_pretty_": 1})._repr_pretty_ == 1
-
-
 def test_attribute_of_a_namespace_is_not_hidden():
     settings = Namespace()
     settings._repr_pretty_ = 1

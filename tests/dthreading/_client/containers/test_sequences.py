@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dthreading import List
+from dthreading import List, Transaction
 from tests.dthreading._client.containers.test_mappings import outcome
 
 
@@ -71,22 +71,46 @@ def test_wait_for_sees_all_elements(background, until_waiting):
     assert waiting.result() == [1, 2]
 
 
-@pytest.mark.parametrize("add", [List.append, lambda pages, page: pages.insert(9, page)])
-def test_loop_that_misses_own_additions_warns(add):
+def append_by_step(pages, page):
+    with Transaction() as t:
+        t.append(pages, page)
+
+
+@pytest.mark.parametrize(
+    "add",
+    [
+        List.append,
+        append_by_step,
+        lambda pages, page: pages.insert(9, page),
+        lambda pages, page: operator.setitem(pages, slice(1, None), [page]),
+        lambda pages, _: operator.imul(pages, 2),
+    ],
+)
+def test_loop_that_misses_own_additions_raises(add):
     pages = List(["/"])
-    with pytest.warns(RuntimeWarning, match="without the elements that were added") as warned:
+    with pytest.raises(RuntimeError, match=r"Loop over a copy\(\)"):
         [add(pages, page + "a") for page in pages]
-    assert [warning.filename for warning in warned] == [__file__]
+    [add(pages, page + "a") for page in pages.copy()]
 
 
-def test_loop_does_not_warn_of_other_additions(background, recwarn):
+def test_loop_that_ends_before_its_additions_is_no_error():
+    pages = List(["a", "b"])
+    for page in pages:
+        pages.append(page)
+        if page == "b":
+            break
+    assert pages == ["a", "b", "a", "b"]
+
+
+def test_loop_accepts_other_additions(background):
     pages, copies = List(["/"]), List()
     pages.extend(pages)
     for page in pages:
         copies.append(page)
         pages.extend([])
+        pages[:1] = [page]
         background(pages.append, page).result()
-    assert not recwarn
+    assert (len(pages), len(copies)) == (4, 2)
 
 
 def test_values_that_were_drained_beside_an_appender_are_local(other, between):

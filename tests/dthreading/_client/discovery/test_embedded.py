@@ -4,12 +4,15 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -142,41 +145,49 @@ def test_folder_permissions_are_checked_before_each_dial(home: Path) -> None:
     assert found[0].address == str(data / "socket")
 
 
-@pytest.mark.parametrize(("machine_id", "warnings"), [("", 1), ("3d1219c7c4c5404aaa1f6d2a48adfda4", 0)])
-def test_new_folder_beside_another_hosts_warns_once_if_named_after_host(
-    monkeypatch: pytest.MonkeyPatch, home: Path, caplog: pytest.LogCaptureFixture, machine_id: str, warnings: int
-) -> None:
-    def start_on(host: str) -> str:
+@pytest.fixture
+def folder_on(monkeypatch: pytest.MonkeyPatch, home: Path) -> Callable[..., str]:
+    """Moves to a host with that name and machine id, and returns the folder of its group."""
+
+    def move(host: str, machine_id: str = "") -> str:
         monkeypatch.setattr(socket, "gethostname", lambda: host)
-        folder = embedded._find_directory()
-        embedded.ensure_private_folder(folder)
-        return folder
+        (home / "machine-id").write_text(machine_id)
+        return embedded._find_directory()
 
     monkeypatch.setattr(embedded, "MACHINE_ID_FILES", [f"{home}/machine-id"])
+    monkeypatch.setattr(embedded, "directory", embedded._find_directory)
     (home / "dthreading" / "server").mkdir(parents=True)
-    first = start_on("first")
-    assert not caplog.messages
-    (home / "machine-id").write_text(machine_id)
-    start_on("second")
-    start_on("second")
-    assert len(caplog.messages) == warnings
-    for message in caplog.messages:
-        assert all(part in message for part in (first, "hostname:", "DTHREADING_SERVERS"))
+    return move
 
 
-@pytest.mark.parametrize(("is_chosen", "expected"), [(False, [False, True, False]), (True, [False, False, False])])
-def test_node_that_makes_its_group_in_a_shared_home_is_warned_unless_it_has_chosen_that(
-    monkeypatch: pytest.MonkeyPatch,
-    home: Path,
-    capfd: pytest.CaptureFixture[str],
-    is_chosen: bool,
-    expected: list[bool],
+def test_changed_host_name_is_a_sign_until_the_data_is_moved(folder_on: Callable[..., str]) -> None:
+    embedded.ensure_private_folder(first := folder_on("first"))
+    assert not embedded.sign_of_other_machine()
+    second = folder_on("second")
+    sign = embedded.sign_of_other_machine()
+    assert all(part in sign for part in (first, second, "name has changed", "hostname:"))
+    embedded.ensure_private_folder(second)  # as a private object does
+    assert embedded.sign_of_other_machine() == sign
+    shutil.rmtree(second)
+    Path(first).rename(second)
+    assert not embedded.sign_of_other_machine()
+
+
+def test_group_that_was_chosen_after_a_change_of_the_host_name_stays_accepted(
+    monkeypatch: pytest.MonkeyPatch, folder_on: Callable[..., str]
 ) -> None:
-    def is_warned_on(node: str) -> bool:
-        (home / "machine-id").write_text(node * 32)
-        embedded.ensure_private_folder(embedded._find_directory())
-        return "shares no lock or queue with the other machines" in capfd.readouterr().err
+    embedded.ensure_private_folder(folder_on("first"))
+    monkeypatch.setattr(config, "_bound", config.Settings(servers=(), allows_embedded=True))
+    embedded.ensure_private_folder(folder_on("second"))
+    assert not embedded.sign_of_other_machine()
 
-    monkeypatch.setattr(embedded, "MACHINE_ID_FILES", [f"{home}/machine-id"])
-    monkeypatch.setattr(config, "_bound", config.Settings(servers=(), allows_embedded=is_chosen or None))
-    assert list(map(is_warned_on, "abb")) == expected
+
+def test_folder_of_another_machine_id_is_a_sign_only_while_its_replica_runs(folder_on: Callable[..., str]) -> None:
+    lock = Path(folder_on("first", "a" * 32), "replica", "lock")
+    lock.parent.mkdir(parents=True)
+    own = folder_on("second", "b" * 32)
+    with lock.open("wb") as file:
+        assert not embedded.sign_of_other_machine()
+        embedded.ensure_private_folder(own)
+        fcntl.flock(file, fcntl.LOCK_EX)
+        assert str(lock.parents[1]) in embedded.sign_of_other_machine()

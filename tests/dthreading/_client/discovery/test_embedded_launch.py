@@ -11,11 +11,11 @@ import pytest
 from dthreading._client.discovery import embedded_launch
 
 
-@pytest.mark.parametrize(("is_linux", "is_installed"), [(True, True), (False, True), (False, False)])
+@pytest.mark.parametrize("is_linux", [True, False])
 def test_replica_gets_the_folder_of_psutil_only_outside_linux(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_linux: bool, is_installed: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_linux: bool
 ) -> None:
-    psutil = SimpleNamespace(__path__=[str(tmp_path / "psutil")]) if is_installed else None
+    psutil = SimpleNamespace(__path__=[str(tmp_path / "psutil")])
     monkeypatch.setattr(embedded_launch, "IS_LINUX", is_linux)
     monkeypatch.setattr(embedded_launch, "load_psutil", lambda: psutil)
-    assert (str(tmp_path.resolve()) in embedded_launch._import_paths()) is (is_installed and not is_linux)
+    assert (str(tmp_path.resolve()) in embedded_launch._import_paths()) is not is_linux

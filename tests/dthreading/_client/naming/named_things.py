@@ -11,6 +11,8 @@ from dthreading.wire.messages import Lifetime
 class Thing:
     """Gets its name in its constructor, as the primitives do."""
 
+    _proxy_kind = "Event"
+
     def __init__(self, *, name=None):
         if name is not None:
             named = naming.name_given(self, name)

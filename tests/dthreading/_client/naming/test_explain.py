@@ -70,7 +70,7 @@ def test_top_level_object_is_reported_with_its_cure(reports, call):
     for _, text in found:
         assert "top of a module or class" in text
         assert "private=True" in text
-        assert ("copies" in text) == ("Queue" in call)
+        assert ("items are pickled" in text) == ("Queue" in call)
 
 
 @pytest.mark.parametrize("call", CALLS)
@@ -79,7 +79,7 @@ def test_named_and_private_objects_are_not_reported(reports, call):
 
 
 @pytest.mark.parametrize("call", CALLS)
-@pytest.mark.parametrize(("move", "option"), [("pickle.dumps", ""), ("copy.deepcopy", "private=True")])
+@pytest.mark.parametrize(("move", "option"), [("pickle.dumps", ""), ("pickle.dumps", "private=True")])
 def test_moved_objects_are_reported_once_for_their_line(reports, call, move, option):
     ((line, text),) = reports(f"def make(): return {call}{option})", f"{move}([make(), make()])")
     assert line == 1

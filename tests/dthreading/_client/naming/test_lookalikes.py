@@ -53,7 +53,6 @@ TABLE_ADVICE = "Lock(name=f'shop.locks[{key}]') in place of locks[key]"
         ("import collections\nlocks = collections.defaultdict(Lock)\nlocks['a']", TABLE_ADVICE),
         ("locks = {}\nlocks.setdefault('a', Lock())", TABLE_ADVICE),
         ("locks = {}\ndef add(key):\n    locks[key] = Lock()\nadd('a')", TABLE_ADVICE),
-        ("locks = [Lock() for _ in range(1)]", TABLE_ADVICE),
         ("class Store:\n    def __init__(self):\n        self.guard = Lock()\nstore = Store()", "'shop.store.guard'"),
         ("def make():\n    return Lock()\nguard = make()", "Lock(name='shop.guard')"),
     ],
@@ -83,7 +82,7 @@ def test_lock_that_no_global_reaches_does_not_look_shared(run_process, body):
 def test_processes_in_different_namespaces_do_not_warn(run_process, caplog, monkeypatch):
     for namespace in ("staging", "production"):
         monkeypatch.setenv("DTHREADING_NAMESPACE", namespace)
-        assert run_process("locks = [Lock()]") == [True]
+        assert run_process("locks = {}; locks['a'] = Lock()") == [True]
     assert not logged_by(lookalikes, caplog)
 
 
@@ -96,5 +95,5 @@ def test_threads_that_open_the_source_at_once_do_not_warn_of_each_other(run_proc
         return move(number)
 
     monkeypatch.setattr(source_marks, "move_to_high_number", move_after_another_thread)
-    assert run_process("locks = [Lock()]") == [True]
+    assert run_process("locks = {}; locks['a'] = Lock()") == [True]
     assert not logged_by(lookalikes, caplog)

@@ -38,8 +38,8 @@ def test_semaphore_without_value_has_the_given_one(group, cls, is_monitor_first)
 def test_given_default_is_not_left_out(group):
     given = dthreading.Semaphore(4, name="api")
     assert count_permits(given) == 4
-    with pytest.raises(ObjectMismatch, match=r"Semaphore 'api' .* has value=4, not 1: .* `dthreading resize`"):
-        dthreading.Semaphore(1, name="api").acquire()
+    with group.client():
+        assert count_permits(dthreading.Semaphore(1, name="api")) == 1
 
 
 def test_mismatch_of_barrier_names_parties(group):
@@ -102,14 +102,16 @@ def test_queue_without_arguments_has_the_given_ones(group, module, kind, is_moni
 )
 def test_given_argument_is_edited_with_a_backlog(group, arguments, expected):
     leave(group, maxsize=100, redeliver=True, max_deliveries=3)
-    assert queue.Queue(name="jobs", **arguments).qsize() == 1
+    edited = queue.Queue(name="jobs", **arguments)
+    edited.put("job")
+    assert edited.qsize() == 2
     assert in_force(group) == expected
 
 
-def test_mismatch_names_each_argument_that_is_in_use(group):
+def test_mismatch_names_the_argument_that_is_in_use(group):
     worker = queue.Queue(0, name="jobs", redeliver=True, max_deliveries=3)
     worker.put("job")
-    with pytest.raises(ObjectMismatch, match="has maxsize=0, not 7, and redeliver=True, not False: the new"):
+    with pytest.raises(ObjectMismatch, match="has redeliver=True, not False: the new"):
         queue.Queue(7, name="jobs", redeliver=False, max_deliveries=5).qsize()
     assert in_force(group) == (0, True, 3)
 

@@ -24,8 +24,10 @@ from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.proxies.process_records import KeepableRecord
 from dthreading._client.session.calls import Target
 from dthreading._client.session.core import ClientSession
+from dthreading._client.session.marking import Marker
 from dthreading._client.settings.config import Settings
-from dthreading.wire.messages import Lifetime, Opened, Reply, Status
+from dthreading.wire.messages import Alive, Lifetime, Opened, Reply, Status
+from dthreading.wire.session_marks import FILE_BYTES, Marks
 from tests.system.situations.interrupts import Interrupt
 from tests.tracing import calling_at
 
@@ -34,12 +36,16 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 FENCE, SESSION, THREAD = 7, 3, 1
 
 
-def open_line(cls: type[Kept], record: KeepableRecord, target: Target, now: list[float]) -> Any:
+def open_line(
+    cls: type[Kept], record: KeepableRecord, target: Target, now: list[float], file: memoryview | None = None
+) -> Any:
     client = Client(Settings(servers=("nowhere:1",)), threaded=False)
     client._clock = lambda: now[0]
     client._service.session = session = ClientSession(namespace="", label="", ttl_ms=10_000)
     client._service._clock = client._clock
     session.connected(deque(), b"nonce", 0.0)
+    if file is not None:
+        session.on_promise(b"nonce", lambda _: Marker(file, client._clock))
     session.step(Opened(b"nonce", SESSION, 10_000), 0.0)
     local = cls(client, session, record, Pin(target))
     local.step(0.0)
@@ -177,3 +183,32 @@ def test_several_permits_come_from_the_group_although_the_semaphore_is_kept(monk
         line.close.side_effect = patch.undo
         assert semaphore.acquire(n=2)
     assert [semaphore.acquire(False) for _ in range(2)] == [True, False]
+
+
+def kept_with_marks(now: list[float]) -> tuple[KeptLock, Marks]:
+    file, target = memoryview(bytearray(FILE_BYTES)), Target("", "x", "Lock", (), Lifetime.NAMED)
+    return open_line(KeptLock, Holds(outlives_proxies=False), target, now, file), Marks(file)
+
+
+def test_marks_show_whether_a_thread_is_inside() -> None:
+    local, marks = kept_with_marks([0.0])
+    waiter = KeptWaiter(THREAD, _thread.allocate_lock(), 0, local.free_cells.pop())
+    assert marks.is_outside(local._token)
+    assert local.enter(waiter)
+    assert not marks.is_outside(local._token)
+    assert local.leave(waiter)
+    assert marks.is_outside(local._token)
+    local.give_up_cells()
+    assert not marks.is_outside(local._token)
+
+
+def test_line_closes_after_a_pause_although_the_lease_is_renewed() -> None:
+    """The embedded group may have freed the lock meanwhile."""
+    now = [0.0]
+    local, _ = kept_with_marks(now)
+    now[0] = 30.0
+    session = local._session
+    session.tick(now[0])
+    session.step(Alive(SESSION, session.next_beat - 1), now[0])
+    assert session.runs(now[0])
+    assert not local.enter(KeptWaiter(THREAD, _thread.allocate_lock(), 0))

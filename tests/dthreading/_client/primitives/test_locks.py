@@ -89,8 +89,8 @@ def test_acquire_free_lock_with_short_timeout_succeeds(kind):
     assert getattr(dthreading, kind)().acquire(timeout=1e-9) is True
 
 
-def test_release_unlocked_raises_stdlib_message(lock):
-    assert outcome(lock.release) == outcome(threading.Lock().release)
+def test_release_unlocked_raises_stdlib_message():
+    assert outcome(copy.copy(dthreading.Lock(private=True)).release) == outcome(threading.Lock().release)
     assert outcome(dthreading.RLock().release) == outcome(threading.RLock().release)
 
 
@@ -133,8 +133,9 @@ def test_release_from_other_thread(lock, background):
         lock.release()
 
 
-def test_release_of_lock_acquired_by_other_process(lock, other):
+def test_release_of_private_lock_acquired_by_other_process(other):
     """A lock that one process acquires and another releases is a signal, as between threads."""
+    lock = copy.copy(dthreading.Lock(private=True))
     other.call(_target(lock), "acquire", (True, 1), ACQUIRE)
     lock.release()
     assert not lock.locked()

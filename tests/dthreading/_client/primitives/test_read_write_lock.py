@@ -165,7 +165,8 @@ def test_every_use_of_lost_hold_raises_lock_lost(late_group, side):
     assert lock.writer.acquire(blocking=False)
 
 
-def test_module_global_gets_automatic_name():
+def test_module_global_gets_automatic_name(monkeypatch):
+    monkeypatch.setattr("dthreading._client.naming.names._taken", set())
     names = {"dthreading": dthreading, "__name__": "shop"}
     exec("prices = dthreading.ReadWriteLock()", names)
     assert names["prices"].name == "shop.prices"

@@ -54,7 +54,6 @@ def test_object_sent_to_another_process_lingers(attach, exists, monkeypatch):
     travelling.add(pin.target)
     del pin
     for now, expected in ((LINGER_S - 1, True), (LINGER_S, False)):
-        attach(f"dropped at {now}")
         assert exists("sent") is expected
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fixtures for the tests of queues."""
 
-import dataclasses
-
 import pytest
 
 from dthreading import queue
@@ -13,8 +11,3 @@ def make_queue(request, late_group):
     """Returns a function that makes a private, a shared or a redelivering queue."""
     options = {"private": {}, "shared": {"name": "jobs"}, "redelivering": {"name": "jobs", "redeliver": True}}
     return lambda kind="Queue", maxsize=0: getattr(queue, kind)(maxsize, **options[request.param])
-
-
-@pytest.fixture
-def _old_group(late_group):
-    late_group.machine.limits = dataclasses.replace(late_group.machine.limits, machine_version=3)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The messages about copied items, items that cannot be pickled, and a `peek` that is cut short."""
+"""The messages about copied items and items that cannot be pickled, and a `peek` that needs none."""
 
 import datetime as dt
 import enum
@@ -134,23 +134,21 @@ def test_error_for_unpicklable_item_names_only_a_cure_that_works(monkeypatch, ca
     assert bool(given) == bool(cure)
 
 
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
 @pytest.mark.parametrize("module", [queue, asyncio], ids=["threads", "asyncio"])
-def test_peek_warns_once_when_its_limit_cuts_the_result(warnings, module, placement):
-    jobs = module.Queue(**placement)
-    first = list(range(BATCH_ITEMS_MAX))
-    result_of(jobs.put_many(first))
-    assert result_of(jobs.peek(10_000)) == first
-    jobs.put_nowait("last")
-    assert result_of(jobs.peek(BATCH_ITEMS_MAX)) == first
+def test_peek_returns_more_items_than_one_answer_holds(warnings, module, placement, kind):
+    jobs = getattr(module, kind)(**placement)
+    items = list(range(2 * BATCH_ITEMS_MAX + 7))
+    result_of(jobs.put_many(items))
+    if kind == "LifoQueue":
+        items.reverse()
+    assert result_of(jobs.peek(10_000)) == items
+    assert result_of(jobs.peek(5_000)) == items[:5_000]
     assert not warnings()
-    for _ in range(2):
-        assert result_of(jobs.peek(10_000)) == first
-    (message,) = warnings()
-    assert "only the first 4,096 items" in message
 
 
-def test_error_for_long_listing_states_the_limit_of_peek():
+def test_error_for_long_listing_advises_peek():
     jobs = queue.Queue(name="jobs")
     jobs.put_many(range(BATCH_ITEMS_MAX + 1))
-    with pytest.raises(AttributeError, match=r"peek\(n\) returns at most 4,096"):
+    with pytest.raises(AttributeError, match=r"use peek\(\)"):
         list(jobs.queue)

@@ -83,16 +83,6 @@ def test_item_of_coroutine_goes_back():
     asyncio.run(main())
 
 
-@pytest.mark.usefixtures("_old_group")
-def test_group_that_cannot_take_item_back_is_logged(caplog):
-    jobs = queue.Queue(name="jobs", serializer=InterruptedOnce())
-    jobs.put(1)
-    with pytest.raises(KeyboardInterrupt):
-        jobs.get()
-    assert "could not put its items back" in caplog.text
-    assert "0.4.0" in caplog.text
-
-
 def test_large_item_whose_confirmation_is_interrupted_goes_back_and_leaves_no_parts(late_group, monkeypatch):
     def interrupt_once(*_):
         monkeypatch.setattr(gets, "confirm", confirm)

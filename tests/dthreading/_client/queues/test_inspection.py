@@ -33,10 +33,10 @@ def test_peek_shows_items_in_the_order_of_get(make_queue, kind):
         jobs.peek(-1)
 
 
-def test_peek_shows_large_items_and_is_limited_in_number(make_queue):
+def test_peek_shows_large_items_and_as_many_as_it_is_asked_for(make_queue):
     jobs, items = make_queue(), [bytes(BATCH_BYTES_MAX), bytes(2 * ITEM_BYTES_MAX), *range(BATCH_ITEMS_MAX)]
     jobs.put_many(items)
-    assert jobs.peek(len(items)) == items[:BATCH_ITEMS_MAX]
+    assert jobs.peek(len(items)) == items
 
 
 def test_clear_leaves_open_blocks_and_makes_room(make_queue, background):

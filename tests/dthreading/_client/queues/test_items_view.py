@@ -2,7 +2,6 @@
 """The attribute `queue`, compared with that of the standard library."""
 
 import copy
-import dataclasses
 import pickle
 import queue as standard
 import random
@@ -11,10 +10,9 @@ from operator import itemgetter, methodcaller
 import pytest
 
 from dthreading import queue
-from dthreading._client.queues import inspection, local_backlog
+from dthreading._client.queues import local_backlog
 from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
-from replicas.objects import KINDS as REPLICATED_KINDS
 from tests.dthreading._client.queues.jobs import KINDS, drain, fail
 
 pytestmark = pytest.mark.usefixtures("late_group")
@@ -128,15 +126,6 @@ def test_other_changes_of_shared_or_sorted_queue_are_refused():
         assert drain(jobs) == [1]
 
 
-@pytest.fixture(params=["present", "0.6.0"])
-def _either_release(request, late_group, monkeypatch):
-    """Runs the test also with replicas that lack `peek_all`."""
-    if request.param != "present":
-        monkeypatch.delitem(REPLICATED_KINDS["Queue"].operations, "peek_all")
-        late_group.machine.limits = dataclasses.replace(late_group.machine.limits, machine_version=7)
-
-
-@pytest.mark.usefixtures("_either_release")
 @pytest.mark.parametrize(("size", "count"), [(1, BATCH_ITEMS_MAX), (BATCH_BYTES_MAX // 10, 9)])
 def test_shared_queue_beyond_one_answer_has_only_length_and_next_item(size, count):
     jobs = queue.Queue(name="jobs")
@@ -147,24 +136,6 @@ def test_shared_queue_beyond_one_answer_has_only_length_and_next_item(size, coun
         list(jobs.queue)
     with jobs.mutex:
         assert (len(jobs.queue), jobs.queue[0]) == (count + 1, bytes(size))
-
-
-def test_listing_of_long_queue_that_shrinks_meanwhile_is_refused(monkeypatch):
-    jobs = queue.Queue(name="jobs")
-    jobs.put_many([bytes(BATCH_BYTES_MAX // 10)] * 10)
-    check = inspection._is_cut_short
-    monkeypatch.setattr(inspection, "_is_cut_short", lambda *arguments: jobs.get() and check(*arguments))
-    with pytest.raises(AttributeError, match="512 KiB"):
-        list(jobs.queue)
-
-
-@pytest.mark.usefixtures("_either_release")
-def test_listing_ignores_put_right_after_its_answer(monkeypatch):
-    jobs = queue.Queue(name="jobs")
-    jobs.put(1)
-    check = inspection._is_cut_short
-    monkeypatch.setattr(inspection, "_is_cut_short", lambda *arguments: jobs.put(2) or check(*arguments))
-    assert list(jobs.queue) == [1]
 
 
 def test_view_inside_put_hook_is_refused():

@@ -450,10 +450,10 @@ def test_interrupted_get_consumes_no_item(background, until_waiting, interruptib
 
 
 def test_same_name_with_other_arguments_raises_mismatch():
-    first = queue.Queue(3, name="tasks")
+    first = queue.Queue(3, name="tasks", redeliver=False)
     first.put(1)
-    with pytest.raises(dthreading.ObjectMismatch, match=r"(?s)3.*5|5.*3"):
-        queue.Queue(5, name="tasks").put(1)
+    with pytest.raises(dthreading.ObjectMismatch, match="redeliver=False, not True"):
+        queue.Queue(3, name="tasks", redeliver=True).put(1)
     with pytest.raises(dthreading.ObjectMismatch, match="Queue"):
         dthreading.Lock(name="tasks").acquire()
 

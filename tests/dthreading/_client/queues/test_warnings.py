@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The warnings that a plain `task_done()` may acknowledge the wrong item."""
+"""The warnings that a plain `task_done()` may acknowledge an unfinished item, or never comes."""
 
 import threading
 from contextlib import suppress
@@ -17,17 +17,6 @@ def warnings(caplog, monkeypatch):
     """Returns the messages logged so far."""
     monkeypatch.setattr(queue_warnings, "_warned", set())
     return lambda: [record.getMessage() for record in caplog.records]
-
-
-def test_task_done_warns_once_when_it_guesses(late_group, warnings):
-    jobs = queue.Queue(name="jobs", redeliver=True)
-    jobs.put_many(range(3))
-    jobs.get_many(3)
-    for _ in range(3):
-        jobs.task_done()
-    (message,) = warnings()
-    assert message.startswith(f"{__file__}:")
-    assert "guess which of 3" in message
 
 
 def test_task_done_warns_during_interrupt(late_group, warnings):

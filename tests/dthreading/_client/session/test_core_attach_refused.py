@@ -74,3 +74,39 @@ def test_object_outside_the_grant_gets_a_new_handle_only_on_the_next_connection(
     assert successor > handle
     script.reconnect()
     assert script.session.handles[orders] == successor, "only a refused handle is dropped"
+
+
+def report_unbound(call: PendingCall, handle: int) -> Reply:
+    assert call.call_slot is not None
+    error = ("protocol", f"handle {handle} is not attached in this session", ())
+    return Reply(call.call_slot.index, call.number, Status.ERROR, error)
+
+
+@pytest.mark.parametrize("unbound", ["condition", "lock"])
+def test_handle_that_the_group_has_never_bound_is_dropped(unbound: str) -> None:
+    """Its refusal was lost with a connection, and the resent `Attach` came after that of a higher handle."""
+    script, targets = opened(), {name: target(name) for name in ("condition", "lock")}
+    call = script.call(targets["condition"], "wait", targets["lock"], others=(targets["lock"],))
+    script.receive(report_unbound(call, script.session.handles[targets.pop(unbound)]))
+    assert list(script.session.handles) == list(targets.values())
+    assert resent_handles(script) == list(script.session.handles.values()), "the reply confirms no other handle"
+
+
+def test_unbound_handle_that_counted_as_confirmed_is_left_to_the_serving_thread() -> None:
+    script, orders = opened(), target()
+    refuse(script, script.call(orders), "runtime")
+    call = script.call(orders)
+    reply = report_unbound(call, script.session.handles[orders])
+    assert not script.session.try_reply(call, reply, script.now)
+    script.receive(reply)
+    assert not script.session.handles
+
+
+def test_late_report_of_an_unbound_handle_leaves_its_successor() -> None:
+    script, orders = opened(), target()
+    first, second = script.call(orders), script.call(orders)
+    handle = script.session.handles[orders]
+    script.receive(report_unbound(first, handle))
+    script.call(orders)
+    script.receive(report_unbound(second, handle))
+    assert resent_handles(script) == [script.session.handles[orders]] != [handle]

@@ -20,8 +20,8 @@ from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.framing import FrameDecoder
 from dthreading.wire.messages import Lifetime, Status
-from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
+from tests.replicas.machine.harness import new_machine
 from tests.scale import SCALE
 
 RUNS = 200 * SCALE
@@ -54,7 +54,7 @@ class Group:
     """The replicated state, and where each session's client is connected."""
 
     def __init__(self) -> None:
-        self.machine = Machine()
+        self.machine = new_machine()
         self._bound: dict[int, Connection] = {}
         self._opening: dict[bytes, Connection] = {}
         self._apply(EntryKind.LEADS, encode_ballot(Ballot(1, 1)))

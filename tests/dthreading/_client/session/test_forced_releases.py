@@ -5,6 +5,7 @@ import pytest
 
 import dthreading
 from dthreading import LockLost, Transaction, asyncio, queue
+from dthreading._client.session.calls import RELEASE
 from dthreading.wire import messages as wire
 from tests.dthreading._client.session.harness import opened
 
@@ -74,8 +75,7 @@ def test_changes_of_a_task_happen_once_it_has_acquired_the_lock_again(group, for
         gate, data = asyncio.Lock(name="guard"), asyncio.Dict(name="data")
         await gate.acquire()
         forced.add(gate.fence)
-        with group.client("operator"):
-            dthreading.Lock(name="guard").release()
+        group.own.call(gate._shared_target, "release", (gate.fence,), RELEASE)  # as an operator does, on its behalf
         await gate.acquire()
         await data.set("key", 1)
         await gate.release()

@@ -6,10 +6,9 @@ import pytest
 from dthreading._client.session.calls import Target
 from dthreading._client.session.frames import attach_frames, large_call_frame
 from dthreading.errors import LimitExceeded
-from dthreading.wire.codec import decode, encode
+from dthreading.wire.codec import encode
 from dthreading.wire.limits import COMMAND_BYTES_MAX, NAME_BYTES_MAX
-from dthreading.wire.messages import Call, Lifetime
-from dthreading.wire.notes import Note
+from dthreading.wire.messages import Call
 
 
 @pytest.mark.parametrize(
@@ -22,21 +21,6 @@ def test_attachment_with_too_long_name_is_refused(kind, name, arguments):
     with pytest.raises(LimitExceeded, match="NAME_BYTES_MAX"):
         attach_frames(1, 1, Target("shop", name, kind, arguments, 0), None)
     assert attach_frames(1, 1, Target("shop", "n" * NAME_BYTES_MAX, kind, (), 0), None)
-
-
-@pytest.mark.parametrize(
-    ("kind", "lifetime", "create", "has_data"),
-    [
-        ("Queue", Lifetime.AUTOMATIC, True, True),
-        ("Queue", Lifetime.AUTOMATIC, False, False),
-        ("Queue", Lifetime.NAMED, True, False),
-        ("Lock", Lifetime.AUTOMATIC, True, False),
-    ],
-)
-def test_note_says_whether_the_lifetime_of_data_depends_on_it(kind, lifetime, create, has_data):
-    """Only then does the embedded group upgrade itself."""
-    note, _ = attach_frames(1, 1, Target("shop", "x", kind, (), lifetime, create=create), Note("process"))
-    assert decode(note[4:]).create == has_data
 
 
 def test_call_may_have_exactly_the_maximum_size():

@@ -14,10 +14,8 @@ from dthreading._client.settings.config import Settings
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.kinds.permits import ACQUIRE_PERMITS, SIGNAL
-from dthreading.wire.versions import PERMITS_SINCE
-from replicas.machine.core import Machine
-from replicas.objects.machine_limits import Limits
-from replicas.paxos.values import COMMAND, Configuration, Entry
+from replicas.paxos.values import COMMAND, Entry
+from tests.replicas.machine.harness import new_machine
 
 FAULTS = ("reconnect", "expire", "give up", "time out", "interrupt")
 STEPS = ("to client", "to group", "to client", "return")
@@ -30,8 +28,7 @@ class Exchange:
     """A waiter whose grant is on its way."""
 
     def __init__(self, *, confirms_late=False):
-        settings = Limits(machine_version=PERMITS_SINCE).to_settings()
-        self.machine = Machine(Configuration("test", epoch=0, members=(), settings=settings))
+        self.machine = new_machine()
         self.received = 0
         items = Target("shop", "items", "Semaphore", (0,), wire.Lifetime.NAMED)
         policy = ACQUIRE_SIGNAL._replace(confirms_late=confirms_late)

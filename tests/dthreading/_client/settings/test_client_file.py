@@ -140,11 +140,11 @@ def test_broken_link_is_an_error_not_the_embedded_group(host):
 
 
 def test_unknown_variable_gets_one_warning_with_the_nearest_name(host, caplog):
-    os.environ.update(DTHREADING_SERVER="a:1", dthreading_lease="3", DTHREADING_FENCE="1", DTHREADING_NAMESPACE='"a"')
+    os.environ.update(DTHREADING_SERVER="a:1", dthreading_lease="3", DTHREADING_FENCE="1")
     os.environ.update(KUBERNETES_SERVICE_HOST="k", DTHREADING_SERVICE_HOST="k", DTHREADING_PORT_7450_TCP="k")
     config.current()
     config.bind()
-    assert [message.split()[-1] for message in caplog.messages] == ["DTHREADING_SERVERS", "DTHREADING_LEASE", "'a'"]
+    assert [message.split()[-1] for message in caplog.messages] == ["DTHREADING_SERVERS", "DTHREADING_LEASE"]
 
 
 SERVERS = """

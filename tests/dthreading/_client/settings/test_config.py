@@ -88,7 +88,10 @@ def test_configure_keeps_omitted_settings() -> None:
 
 def test_child_processes_inherit_settings() -> None:
     config.configure(servers=["c:3", "d:4"], namespace="shared", lease=7, patience=0.5, secret="/some/file")
-    code = "from dthreading import config; s = config.current(); print(s.servers, s.namespace, s.lease, s.secret)"
+    code = (
+        "from dthreading._client.settings import config; s = config.current();"
+        " print(s.servers, s.namespace, s.lease, s.secret)"
+    )
     done = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True)
     assert done.stdout.strip() == "('c:3', 'd:4') shared 7.0 /some/file"
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warnings about `DTHREADING_` variables that are misspelt or quoted."""
+"""Warnings about `DTHREADING_` variables that are misspelt."""
 
 import os
 from unittest import mock
@@ -43,7 +43,16 @@ def test_service_variables_are_accepted_only_in_kubernetes(warnings_in):
     assert len(warnings_in(**variables)) == 2
 
 
-def test_quoted_namespace_warns_once(warnings_in):
-    (warning,) = warnings_in(DTHREADING_NAMESPACE='"shop"')
-    assert warning.endswith("another namespace than 'shop'")
-    assert warnings_in(DTHREADING_NAMESPACE='"shop"') == [warning]
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({"DTHREADING_SERVER": "a:1"}, "DTHREADING_SERVER"),
+        ({"dthreading_servers": "a:1"}, "dthreading_servers"),
+        ({"DTHREADING_SERVERS": "a:1", "DTHREADING_LEESE": "1"}, None),
+        ({"DTHREADING_SERVICE_HOST": "x", "KUBERNETES_SERVICE_HOST": "x"}, None),
+        ({"DTHREADING_SERVER": "a:1", "KUBERNETES_SERVICE_HOST": "x"}, "DTHREADING_SERVER"),
+    ],
+)
+def test_misspelt_variable_for_servers_is_found(variables, expected):
+    with mock.patch.dict(os.environ, variables, clear=True):
+        assert environment_check.misspelt_servers() == expected

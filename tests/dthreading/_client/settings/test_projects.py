@@ -77,7 +77,8 @@ def test_project_in_world_writable_folder(folder):
 
 def test_removed_working_directory(tmp_path):
     """The program keeps running, and typed-in code still has a project."""
-    code = f"import os, sys; os.rmdir({str(tmp_path)!r}); sys.path[:] = {sys.path!r}; from dthreading import projects"
+    code = f"import os, sys; os.rmdir({str(tmp_path)!r}); sys.path[:] = {sys.path!r}"
+    code += "; from dthreading._client.settings import projects"
     # Without -P, CPython 3.13.0 raises SystemError for any missing attribute of a module, once the directory is gone.
     command = [sys.executable, "-P", "-c", f"{code}; print(projects.program())"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)

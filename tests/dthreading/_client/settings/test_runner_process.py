@@ -92,14 +92,14 @@ def test_remote_xdist_worker_that_changes_its_home_ignores_client_file(process, 
         assert client_file.files() == []
 
 
-@pytest.mark.parametrize(("source", "warnings"), [("def test_it(): pass", 1), ("unittest.main()", 0)])
-def test_doubtful_script_warns_once_that_it_ignores_client_file(
-    process, configured, tmp_path, caplog, source, warnings
+@pytest.mark.parametrize(("source", "is_doubtful"), [("def test_it(): pass", True), ("unittest.main()", False)])
+def test_only_doubtful_script_is_reported_with_the_client_file_that_it_ignores(
+    process, configured, tmp_path, source, is_doubtful
 ):
     write(tmp_path / "test_shop.py", source)
     with process(f"python {tmp_path}/test_shop.py", "bash", **configured):
-        assert client_file.files() == client_file.files() == []
-    assert caplog.text.count("looks like a file of tests") == warnings
+        assert client_file.files() == []
+        assert client_file.ignored_in_doubt()[1] == [f"{tmp_path}/dthreading/client.toml"] * is_doubtful
 
 
 @pytest.mark.parametrize("children", [[], ["python -c pass"]])

@@ -10,8 +10,8 @@ import sys
 import pytest
 
 from dthreading.wire.admin.backup_format import sealed
-from replicas.machine.core import Machine
 from tests.dthreading.commands.harness import FIRST, LEADER
+from tests.replicas.machine.harness import new_machine
 
 WHOLE = b"".join(sealed([b"state"], "g1", 0))
 
@@ -20,6 +20,7 @@ WHOLE = b"".join(sealed([b"state"], "g1", 0))
 def file(tmp_path, fake_group):
     """An earlier backup, alone in its folder."""
     fake_group.answer("backup.begin", 9)
+    fake_group.answer("backup.proof", {"faults": [], "hindrance": ""})
     (tmp_path / "backups").mkdir()
     (tmp_path / "backups" / "last").write_bytes(b"earlier")
     return tmp_path / "backups" / "last"
@@ -38,6 +39,15 @@ def test_incomplete_backup_leaves_earlier_file_and_no_other(command, fake_group,
     assert result.code == 1
     assert "no replica gave a backup" in result.err
     assert {path: path.read_bytes() for path in file.parent.iterdir()} == {file: b"earlier"}
+
+
+def test_backup_of_group_that_is_too_old_says_what_to_do(command, fake_group, file):
+    for status in fake_group.statuses.values():
+        status.update(machine_version=10)
+    result = command("backup", file)
+    assert result.code == 1
+    assert f"{LEADER} has a release that is too old for this command: back the group up with" in result.err
+    assert fake_group.queries == []
 
 
 def test_backup_starts_over_at_next_replica_if_connection_breaks(command, fake_group, file):
@@ -102,10 +112,7 @@ def test_link_of_another_user_is_refused(command, file):
 
 def test_folder_is_synced_after_the_rename(command, fake_group, file, monkeypatch):
     synced = []
-    monkeypatch.setattr(
-        "dthreading.commands.manage.backup.sync_fully",
-        lambda descriptor: synced.append((os.fstat(descriptor).st_ino, file.read_bytes())),
-    )
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append((os.fstat(descriptor).st_ino, file.read_bytes())))
     fake_group.answer("backup.next", WHOLE, b"")
     assert command("backup", file).code == 0
     assert synced == [(file.stat().st_ino, b"earlier"), (file.parent.stat().st_ino, WHOLE)]
@@ -123,7 +130,7 @@ def test_failed_sync_of_folder_is_reported_unless_unsupported(command, fake_grou
 
 
 def backup_of(group, slot):
-    machine = Machine()
+    machine = new_machine()
     machine.applied = slot
     return b"".join(sealed([machine.dump()], group, 0))
 
@@ -206,17 +213,9 @@ def test_backup_to_terminal_is_refused(backup_to, fake_group):
     assert (result.code, fake_group.queries) == (2, [])
 
 
-@pytest.fixture
-def proving_group(fake_group):
-    """Its replicas are of a release that proves backups."""
-    for status in fake_group.statuses.values():
-        status["snapshot_faults"] = []
+def test_backup_with_a_fault_fails_and_is_kept_beside_the_earlier_one(command, fake_group, file):
     fake_group.answer("backup.next", WHOLE, b"")
-    return fake_group
-
-
-def test_backup_with_a_fault_fails_and_is_kept_beside_the_earlier_one(command, proving_group, file):
-    proving_group.answer("backup.proof", None, {"faults": [{"text": "Event 'faulty'"}], "hindrance": ""})
+    fake_group.answer("backup.proof", None, {"faults": [{"text": "Event 'faulty'"}], "hindrance": ""})
     result = command("backup", file)
     partial = file.with_name("last.partial")
     assert (result.code, result.out) == (1, "")
@@ -225,8 +224,9 @@ def test_backup_with_a_fault_fails_and_is_kept_beside_the_earlier_one(command, p
     assert {path: path.read_bytes() for path in file.parent.iterdir()} == {file: b"earlier", partial: WHOLE}
 
 
-def test_backup_without_a_verdict_succeeds_with_a_warning(command, proving_group, file):
-    proving_group.answer("backup.proof", {"faults": [], "hindrance": "no memory"})
+def test_backup_without_a_verdict_succeeds_with_a_warning(command, fake_group, file):
+    fake_group.answer("backup.next", WHOLE, b"")
+    fake_group.answer("backup.proof", {"faults": [], "hindrance": "no memory"})
     result = command("backup", file)
     assert (result.code, file.read_bytes()) == (0, WHOLE)
     assert result.err == f"{LEADER} has no verdict on whether this backup can be restored: no memory\n"

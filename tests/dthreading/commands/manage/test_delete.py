@@ -6,7 +6,6 @@ from __future__ import annotations
 import io
 import json
 import sys
-from dataclasses import replace
 
 import pytest
 
@@ -96,11 +95,3 @@ def test_taken_claim_is_shown_and_deleted_only_by_force(command, shop, seconds, 
     claim.load_row(rows[-1])  # as from a snapshot
     assert "is in use (taken by first.py until " in command("delete", "export").err
     assert command("delete", "export", "--force").code == 0
-
-
-def test_taker_of_claim_is_shown_but_not_saved_in_older_group(command, shop) -> None:
-    shop.catch_up()
-    shop.machine.limits = replace(shop.machine.limits, machine_version=4)
-    named("export", Claim).take(3600)
-    assert " is taken by this process until " in command("why", "export").out
-    assert "this process" not in repr(list(shop.machine.registry.objects["shop", "export"].dump_rows()))

@@ -23,6 +23,36 @@ def test_queue_is_shown_with_its_failed_items_and_stays_as_it_is(command, jobs):
     assert shown["failed"][0]["reason"] == "OSError: no database\x1b[2J"
 
 
+def test_ids_and_lanes_are_shown_in_every_state(command, shop):
+    jobs = dthreading.queue.Queue(name="jobs")
+    for number in range(3):
+        jobs.put(f"job {number}", id=number, lane="änn")
+    jobs.put_many(["plain", "too"], delay=3600)
+    jobs.put("later", id="\x1b", delay=7200)
+    with jobs.task():
+        raise dthreading.queue.Fail("no")
+    with jobs.task():
+        text, shown = command("show", "jobs").out, json.loads(command("show", "jobs", "--json").out)
+    labels = {part: [(row.get("id"), row.get("lane")) for row in shown[part]] for part in shown if part != "object"}
+    assert labels == {
+        "failed": [("0", "änn")],
+        "running": [("1", "änn")],
+        "items": [("2", "änn")],
+        "delayed": [(None, None), (None, None), ("\x1b", None)],
+    }
+    assert "  'job 2' (id '2', lane 'änn')\nRunning:\n  'job 1' (id '1', lane 'änn')\n    held by this process" in text
+    assert "  'later' (id '\\x1b') (due at " in text
+
+
+def test_running_items_without_ids_are_shown_up_to_the_limit(command, shop):
+    jobs = dthreading.queue.Queue(name="jobs")
+    jobs.put_many("abcd")
+    jobs.get()  # the queue does not store this one
+    with jobs.tasks(3):
+        _, title, item, _, more = command("show", "jobs", "--limit", 1).out.splitlines()
+    assert (title, item, more) == ("Running:", "  'b'", "  ... and 2 more")
+
+
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"])
 def test_items_are_shown_in_the_order_of_their_delivery(command, shop, kind):
     jobs = getattr(dthreading.queue, kind)(name="jobs")

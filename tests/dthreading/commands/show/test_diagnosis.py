@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from dthreading.commands.show import diagnosis
 from dthreading.commands.show.diagnosis import problems, upgrade_warning
 
 NOW_S = 1_800_000_000.0
@@ -30,13 +31,22 @@ def test_learners_and_older_replicas_are_not_problems() -> None:
     assert reported(member("a:1"), former, learning, joining) == []
 
 
-def test_replaced_member_in_server_list_is_reported() -> None:
+def test_replaced_member_in_server_list_is_only_remarked_on() -> None:
     gone = {"address": "c:1", "error": "Connection refused", "member": False}
-    (line,) = reported(member("a:1"), member("b:1"), member("d:1"), gone)
+    answers, configured = [member("a:1"), member("b:1"), member("d:1"), gone], ("a:1", "b:1", "c:1")
+    assert reported(*answers) == []
+    (line,) = diagnosis.remarks(answers, configured)
     assert line.endswith("d:1 is a member: list it instead")
     assert line.startswith("c:1 is no member of the group g1, and did not answer: Connection refused.")
-    (line,) = reported(member("a:1"), member("b:1"), gone)
+    (line,) = diagnosis.remarks([member("a:1"), member("b:1"), gone], configured)
     assert "Take it out of the list" in line
+
+
+def test_replica_that_is_older_than_the_previous_release_gets_a_remark() -> None:
+    answers = [member("a:1", machine_version=10), member("b:1", machine_version=11), member("c:1")]
+    assert reported(*answers) == []
+    (line,) = diagnosis.remarks(answers, ("a:1", "b:1", "c:1"))
+    assert line.startswith("a:1 has a release that is too old for this command: back the group up with")
 
 
 def test_low_disk_threshold_depends_on_snapshot_size() -> None:
@@ -91,16 +101,21 @@ def test_broken_object_is_reported() -> None:
     assert line.startswith("1 object is broken, by an error of ours: `dthreading locks` shows")
 
 
+def test_member_that_has_lost_its_disk_is_not_taken_for_one_to_upgrade() -> None:
+    empty = member("c:1", role="joining", cluster="", leader=None)
+    assert upgrade_warning([member("a:1", machine_version=12), member("b:1", machine_version=12), empty]) == ""
+
+
 def test_upgrade_warning_is_empty_when_members_have_one_version() -> None:
     silent = {"address": "c:1", "member": True, "error": "timed out"}
-    assert upgrade_warning([member("a:1", machine_version=4), member("b:1", machine_version=4), silent]) == ""
+    assert upgrade_warning([member("a:1", machine_version=12), member("b:1", machine_version=12), silent]) == ""
     assert upgrade_warning([]) == ""
 
 
-def test_upgrade_warning_counts_waiting_calls_and_is_no_problem() -> None:
-    answers = [member("a:1", machine_version=4, waiting_for_upgrade=3), member("b:1", machine_version=2), member("c:1")]
+def test_upgrade_warning_names_the_older_members_and_is_no_problem() -> None:
+    answers = [member("a:1", machine_version=12), member("b:1", machine_version=11), member("c:1", machine_version=11)]
     assert upgrade_warning(answers) == (
-        "an upgrade is in progress: 3 calls of replicated classes wait until it is finished. Upgrade b:1 and c:1"
+        "an upgrade is in progress: new features are refused until it is finished. Upgrade b:1 and c:1"
     )
     assert reported(*answers) == []
 

@@ -392,3 +392,9 @@ def test_why_advises_retry_and_no_deletion_for_failed_items(command, fake_group,
     said = command("why", "jobs").out
     assert f"`dthreading retry {queue['name']} --namespace shop {SERVERS}` puts them back" in said
     assert "delete" not in said
+
+
+@pytest.mark.parametrize("command", ["why", "locks", "delete"])
+def test_name_that_is_not_utf_8_is_refused_in_plain_words(group: Cluster, command: str) -> None:
+    done = run(["-m", "dthreading.commands", command, "caf\udce9"], group.client_environment(PYTHONUTF8="1"))
+    assert (done.returncode, done.stderr) == (2, "dthreading: 'caf\\udce9' is not valid UTF-8, as every name must be\n")

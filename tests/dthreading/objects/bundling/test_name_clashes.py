@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from dthreading.errors import ClassMismatch
+from dthreading.errors import ClassMismatch, ClassRefused
 from dthreading.objects import awaited, named, registration, replicated
 from dthreading.objects.bundling.bundler import pack
 from tests.replicas.classes import harness
@@ -122,9 +122,7 @@ def test_namesakes_that_no_statement_makes_are_refused(tmp_path):
 
 
 @pytest.mark.parametrize(("definitions", "result", "digest"), INEXACT)
-def test_class_that_servers_have_from_0_5_0_is_used_with_a_warning(
-    definitions, result, digest, group, tmp_path, monkeypatch, caplog
-):
+def test_class_that_servers_have_from_0_5_0_is_refused(definitions, result, digest, group, tmp_path, monkeypatch):
     monkeypatch.setattr(harness, "_numbers", iter(["unchanged"]))
     cls = class_that_returns(result, definitions, tmp_path)
     program = pack(cls, is_exact=False).program
@@ -134,10 +132,11 @@ def test_class_that_servers_have_from_0_5_0_is_used_with_a_warning(
     with mock.patch.object(registration, "define", side_effect=ClassMismatch("only an operator adds classes")):
         with pytest.raises(ClassMismatch):
             first.run()
-        assert "0.5.0" not in caplog.text
         group.own.define(first._proxy_target.namespace, 1, program.encode(), replaces=True)
-        assert first.run() == asyncio.run(awaited(named("it", shared)).run()) == cls().run()
-    assert caplog.text.count("0.5.0") == 1
+        for run in first.run, first.run, lambda: asyncio.run(awaited(named("it", replicated(cls))).run()):
+            with pytest.raises(ClassRefused, match=r"0\.5\.0.*raise its version"):
+                run()
+    assert named("it", replicated(version=2)(cls)).run() == cls().run()
 
 
 def test_confused_names_have_no_earlier_digest(tmp_path):
@@ -145,8 +144,11 @@ def test_confused_names_have_no_earlier_digest(tmp_path):
     assert info.digest_after(info.digest) is None
 
 
-def test_subclass_that_cannot_be_sent_is_left_out_with_a_warning(group, tmp_path, caplog):
+def test_subclass_that_cannot_be_sent_is_refused_except_for_attributes(group, tmp_path):
     definitions = SHAPE + "n = 0\nclass Disc(Shape):\n def area(self):\n  global n\n  n += 1"
-    cls = class_that_returns("Dot in Shape.__subclasses__()", definitions, tmp_path)
-    assert named("it", replicated(cls)).run() == "False"
-    assert "may give other results" in caplog.text
+    text = "class It:\n def __init__(self): self.size = 1\n def run(self): return Dot in Shape.__subclasses__()"
+    cls = module_of(f"{IMPORTS}{definitions}\n{text}\n", tmp_path).It
+    shared = named("it", replicated(cls))
+    with pytest.raises(ClassRefused, match=r"may give other results.*global.*raise the version"):
+        shared.run()
+    assert shared.size == 1

@@ -18,6 +18,7 @@ from dthreading.objects import named, within
 from dthreading.objects.ready import Bank, Election, JobManager, Stack
 from dthreading.testing import local
 from dthreading.testing.history import History
+from dthreading.testing.history.linearizability import Verdict
 from dthreading.testing.history.recorded import Outcome
 from dthreading.testing.history.watcher import Watcher
 
@@ -404,24 +405,27 @@ def test_user_object_is_checked_against_its_class(group):
 
 
 def test_timeout_during_outage_is_not_recorded_as_object_result():
-    """Permits are free throughout, but the group is stalled, so a timed acquire returns False."""
+    """Permits are free throughout, but the group is stalled, so a timed acquire raises."""
     program = """
 import os
 import dthreading
+from pytest import raises
 from dthreading.testing.groups import Group
 from dthreading.testing.history import History
 with Group(1, memory=True) as group:
-    os.environ.update(group.environment(DTHREADING_PATIENCE="0.1"))
+    os.environ.update(group.environment(DTHREADING_PATIENCE="0.1", DTHREADING_LEASE="4"))
     history = History()
     group.pause()
     early = history.watch(dthreading.Semaphore(2, name="early"), made_with=(2,))
-    assert not early.acquire(timeout=0.1)  # there has not even been a session
+    with raises(dthreading.GroupUnreachable):
+        early.acquire(timeout=0.1)  # there has not even been a session
     group.resume()
     permits = history.watch(dthreading.Semaphore(2, name="permits"))
     event = history.watch(dthreading.Event(name="event"))
     event.set()
     group.pause()
-    assert not permits.acquire(timeout=0.1)
+    with raises(dthreading.GroupUnreachable):
+        permits.acquire(timeout=0.1)
     assert not event.wait(0.1)
     group.resume()
     with early, permits:
@@ -522,3 +526,47 @@ def test_merged_history_remembers_ended_sessions(tmp_path: Path) -> None:
     history.returned(history.invoke("first", "lock", "acquire", (), 1.0), True, 2.0)
     killed = History.from_journal(tmp_path / "first")
     assert History.merged([killed]).session_of("first") == killed.session_of("first") != "first"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_refused", "is_legal"),
+    [(("named",), True, True), (("named",), False, False), ((), True, False), ((), False, True)],
+)
+def test_only_a_named_lock_refuses_the_release_of_another_process(arguments, is_refused, is_legal):
+    history = History("both")
+    history.declare("lock", "Lock", *arguments)
+    history.declare("lock", "Lock")
+    history.returned(history.invoke("holder", "lock", "acquire"), True)
+    release = history.invoke("stranger", "lock", "release")
+    if is_refused:
+        history.raised(release, RuntimeError())
+    else:
+        history.returned(release, None)
+    assert (history.judge("lock")[1].verdict is Verdict.LINEARIZABLE) == is_legal
+
+
+@pytest.mark.parametrize(("caller", "is_legal"), [("stranger", True), ("holder", False)])
+def test_named_semaphore_refuses_only_a_release_without_a_permit(caller, is_legal):
+    history = History("both")
+    history.declare("slots", "Semaphore", 2, "named")
+    history.returned(history.invoke("holder", "slots", "acquire"), True)
+    history.raised(history.invoke(caller, "slots", "release"), ValueError())
+    assert (history.judge("slots")[1].verdict is Verdict.LINEARIZABLE) == is_legal
+
+
+@pytest.mark.parametrize(("arguments", "is_legal"), [(("private",), True), (("named",), False)])
+def test_only_a_private_permit_may_outlast_its_session(arguments, is_legal):
+    history = History("both")
+    history.declare("spaces", "Semaphore", 1, *arguments)
+    history.returned(history.invoke("producer", "spaces", "acquire"), True)
+    history.session_lost("producer")
+    history.invoke("other", "spaces", "acquire")
+    assert (history.judge("spaces", settled=True)[1].verdict is Verdict.LINEARIZABLE) == is_legal
+
+
+def test_watched_stray_releases_pass_the_check(group):
+    history = History("worker")
+    slots = history.watch(dthreading.Semaphore(2, name="slots"))
+    with pytest.raises(ValueError, match="owned=False"):
+        slots.release()
+    history.check()

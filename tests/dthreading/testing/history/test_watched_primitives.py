@@ -47,3 +47,22 @@ def test_caller_may_consume_the_list_from_get_many():
     jobs.put_many([1, 2])
     jobs.get_many(2).clear()
     history.check()
+
+
+@pytest.mark.usefixtures("group")
+def test_subclass_keeps_its_own_put_and_the_names_of_later_methods():
+    class Jobs(dthreading.queue.Queue):
+        state = "open"
+
+        def put(self, item):
+            super().put(item)
+
+        def cancel(self):
+            return "cancelled"
+
+    history = History()
+    jobs = history.watch(Jobs(name="jobs"))
+    jobs.watched.attempt = 3
+    jobs.put(1)
+    assert (jobs.state, jobs.attempt, jobs.cancel(), jobs.get()) == ("open", 3, "cancelled", 1)
+    history.check()

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import copy
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -29,7 +30,7 @@ def test_fence_is_none_for_client_that_does_not_hold_lock(kind: type) -> None:
 def test_client_can_release_what_another_client_acquired() -> None:
     """The releasing client has no record of the hold or permit, so it gets no LockLost."""
     with local.group() as group:
-        lock, permits = dthreading.Lock(name="signal"), dthreading.BoundedSemaphore(1, name="permits")
+        lock, permits = copy.copy(dthreading.Lock(private=True)), dthreading.BoundedSemaphore(1, name="permits")
         with group.client("taker") as taker:
             lock.acquire()
             permits.acquire()

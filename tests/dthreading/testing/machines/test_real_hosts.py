@@ -66,6 +66,22 @@ def test_holder_loses_its_lock(machines):
         program.wait_for("lost it")
 """
 
+RACES = """
+import dthreading
+
+def count():
+    totals = dthreading.Dict(name="totals")
+    while True:
+        totals["visits"] = totals.get("visits", 0) + 1
+
+def test_update_is_overtaken(machines):
+    for machine in machines("one", "two"):
+        machine.start(count)
+    with machines.nemesis("races") as nemesis:
+        while "is overtaken at test_it.py:7, on Dict 'totals'" not in machines.story():
+            nemesis.wait()
+"""
+
 FOR_WORKERS_ONLY = """
 def pytest_ignore_collect(collection_path, config):
     if collection_path.name == "test_gpu.py" and config.workerinput["workerid"] != "gpu":
@@ -121,6 +137,13 @@ def test_plugin_runs_tests_on_hosts_that_differ(hosts: DifferentHosts) -> None:
 def test_quick_pauses_end_session_in_group_on_hosts(hosts: DifferentHosts) -> None:
     hosts.deploy("pauses/test_it.py", PAUSES)
     said, _ = hosts.start_pytest("pauses").communicate(timeout=WAIT_S)
+    assert "1 passed, 1 skipped" in said, said
+
+
+@pytest.mark.deep
+def test_races_hold_calls_back_on_hosts(hosts: DifferentHosts) -> None:
+    hosts.deploy("races/test_it.py", RACES)
+    said, _ = hosts.start_pytest("races").communicate(timeout=WAIT_S)
     assert "1 passed, 1 skipped" in said, said
 
 
@@ -214,7 +237,7 @@ def test_hosts_file_may_have_any_arguments_that_ssh_may_accept(tmp_path: Path, s
     ("text", "message"),
     [
         ("", "names no host"),
-        ("[a]".encode("utf-16-le").decode(), "hosts.toml is saved in UTF-16: save it as UTF-8"),
+        ("[a]".encode("utf-16-le").decode(), "hosts.toml is not a TOML file: "),
         ('[a]\nssh = "me@a \'"\naddress = "a"', r"\[a\] has an invalid `ssh`: No closing quotation"),
         ('[a.example]\nssh = "me@a"\naddress = "a"', r"\[a\] has a table in it: a name with dots takes quotes"),
         ('[[hosts]]\nssh = "me@a"\naddress = "a"', "each host is a table of its own name"),

@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.testing.groups import Group
+from dthreading.testing.groups.replicas import READY_S
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -45,6 +46,7 @@ def test_objects_created_at_import_are_fresh_in_each_test(
     with Group(1) as elsewhere:
         for name, value in elsewhere.environment().items():
             monkeypatch.setenv(name, value)
+        monkeypatch.setenv("DTHREADING_LEASE", str(READY_S))  # for so long a call waits for the run's group to start
         pytester.makepyfile(shop="import dthreading\nis_open = dthreading.Event(name='open')\nis_open.set()")
         pytester.makeconftest("import shop")
         run(pytester, IMPORTED, "--dthreading=1", passed=2)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("outside")
 
 
 SETTINGS = """
-from dthreading import config
+from dthreading._client.settings import config
 
 def lost(_): pass
 dthreading.configure(patience=7, on_lost=lost)
@@ -97,7 +97,7 @@ def test_leaked_holds_are_released_in_shared_namespace(pytester: pytest.Pytester
 APART = """
 orders = dthreading.Lock()
 
-private = [dthreading.Lock()]
+private = (lambda: [dthreading.Lock()])()
 
 def test_takes_it():
     assert private[0].acquire() and private[0].fence

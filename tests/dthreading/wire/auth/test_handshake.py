@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from dthreading._system import VERSION
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth.handshake import (
     ENCRYPT,
@@ -273,7 +274,8 @@ def test_old_client_is_told_to_upgrade(binding: Binding) -> None:
     told = other.step(Hello("dthreading", 1, ConnectorRole.CLIENT, A))
     assert isinstance(told, Rejected)
     assert "upgrade" in told.reason
-    assert isinstance(other.step(Proof(released(SECRET, b"connector", 0, A, B))), Rejected)
+    with pytest.raises(ProtocolError):
+        other.step(Proof(released(SECRET, b"connector", 0, A, B)))
 
 
 @pytest.mark.parametrize("binding", [HERE, SEALED, Binding.to_address(("10.0.0.1", 7450))])
@@ -339,10 +341,40 @@ def test_malformed_hello_raises_protocol_error(fields: dict[str, Any]) -> None:
         acceptor().step(connector().hello(HERE)._replace(**fields))
 
 
-def test_proofs_are_those_of_earlier_releases() -> None:
+def test_proofs_are_those_of_earlier_releases(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dthreading.wire.auth.handshake.VERSION", "")  # they state none
     """A change at both ends would pass the other tests, and split a group during its upgrade. 0.13.0 gave these."""
     one = connector()
     challenge = challenge_of(acceptor(), one)
     proof = one.answer_challenge(challenge)
     assert challenge.proofs[0].hex() == "0c5a5187ff57dd411626aa0270d7d9065480011cb8a86750f200457ed002d29d"
     assert proof.proof.hex() == "79d553ac6d2395c9b936d1b27b88be107db7c8d8e009de4958ce33612a7f5ec4"
+
+
+@pytest.mark.parametrize("secret", [SECRET, None], ids=["secret", "unix"])
+def test_both_ends_state_their_release(secret: bytes | None) -> None:
+    one = connector(secret=secret)
+    other, binding = (acceptor(), HERE) if secret else (HandshakeAcceptor(None, B, UNIX), UNIX)
+    challenge = other.step(one.hello(binding))
+    assert isinstance(challenge, Challenge | BoundChallenge)
+    assert other.step(one.answer_challenge(challenge)) is None
+    assert (one.acceptor_release, other.connector_release) == (VERSION, VERSION)
+
+
+def test_acceptor_that_states_no_release_gets_a_plain_proof() -> None:
+    one = connector(secret=None)
+    one.hello(UNIX)
+    assert type(one.answer_challenge(Challenge(1, B, b""))) is Proof
+    assert not one.acceptor_release
+
+
+def test_connector_that_states_no_release_is_admitted() -> None:
+    one, other = connector(), acceptor()
+    assert other.step(Proof(one.answer_challenge(challenge_of(other, one)).proof)) is None
+    assert (other.role, other.connector_release) == (ConnectorRole.CLIENT, "")
+
+
+def test_proof_covers_the_release_of_the_acceptor() -> None:
+    one = connector()
+    with pytest.raises(NotAuthenticated):
+        one.answer_challenge(challenge_of(acceptor(), one)._replace(nonce=B))

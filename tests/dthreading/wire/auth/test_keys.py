@@ -89,15 +89,30 @@ def test_invalid_secret_error_names_the_line(what: str) -> None:
         read_keys(text.encode(), "x")
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
 def test_utf_16_secret_error_names_the_encoding(encoding: str) -> None:
     """`dthreading secret > file` in PowerShell 5 makes one."""
-    with pytest.raises(NotAuthenticated, match="the secret file x is saved in UTF-16: save it as UTF-8"):
-        read_keys(f"{SECRET.hex()}\n".encode(encoding), "x")
+    with pytest.raises(NotAuthenticated, match=r"the secret file x is not saved in UTF-8 \(line 1\)"):
+        read_keys(f"\ufeff{SECRET.hex()}\n".encode(encoding), "x")
+
+
+@pytest.mark.parametrize("line", [OTHER.hex(), "revoked shop"])
+def test_line_that_was_appended_in_utf_16_is_refused(line: str) -> None:
+    """`>>` in PowerShell 5 writes no byte-order mark into an existing file."""
+    with pytest.raises(NotAuthenticated, match=r"the secret file x \(line 2\) does not hold"):
+        read_keys(f"{SECRET.hex()}\n".encode() + f"{line}\r\n".encode("utf-16-le"), "x")
 
 
 def test_comment_may_use_any_encoding() -> None:
-    assert read_keys(f"# clé\n{SECRET.hex()}\n".encode("latin-1"), "x") == Keys.of(SECRET)
+    text = f"# clé\n{SECRET.hex()}\nrevoked shop  # volée\n"
+    assert read_keys(text.encode("latin-1"), "x") == Keys.of(SECRET)._replace(revoked={"shop"})
+
+
+def test_comment_in_another_encoding_needs_no_space_before_it() -> None:
+    text = f"# clé\n{SECRET.hex()}#clé\nrevoked shop#clé\n"
+    keys = read_keys("\ufeff".encode() + text.encode("latin-1"), "x")
+    assert keys.all == Keys.of(SECRET).all
+    assert "shop" in keys.revoked
 
 
 def test_group_name_does_not_reveal_secret() -> None:

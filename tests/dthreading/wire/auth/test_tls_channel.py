@@ -324,3 +324,44 @@ def test_encrypted_key_is_refused_without_the_right_passphrase(encrypted, prompt
     with pytest.raises(NotAuthenticated, match="is encrypted: store it without a passphrase"):
         dial(encrypted, "127.0.0.1")
     assert prompt.call_count == prompts
+
+
+@pytest.mark.parametrize(
+    ("certificate", "key", "said"),
+    [
+        ("own", "", r"own holds no private key in PEM format, and no other file is named .*--tls-key"),
+        ("der", "key", r"der must contain certificates in PEM format: .* not DER or UTF-16"),
+        ("utf16", "key", r"utf16 must contain certificates in PEM format"),
+        ("joined", "key", r"joined must contain .* on a line of its own"),
+        ("empty", "key", r"empty must contain certificates"),
+        ("key", "own", r"key must contain certificates"),
+        ("own", "der", r"der must contain a private key in PEM format"),
+        ("own", "reversed", r"reversed must contain a private key"),
+        ("reversed", "key", r"key does not match the first certificate in \S+reversed"),
+    ],
+)
+def test_mistake_in_a_certificates_files_is_named(tmp_path, certificate, key, said):
+    authority = Authority(tmp_path)
+    own, private = authority.issue("ada").read_text().split("-----BEGIN PRIVATE")
+    contents = {
+        "own": own.encode(),
+        "key": f"-----BEGIN PRIVATE{private}".encode(),
+        "der": ssl.PEM_cert_to_DER_cert(own),
+        "utf16": own.encode("utf-16"),
+        "joined": own.rstrip().encode() + authority.file.read_bytes(),
+        "reversed": authority.file.read_bytes() + own.encode(),
+        "empty": b"",
+    }
+    for name, data in contents.items():
+        (tmp_path / name).write_bytes(data)
+    files = Certificates(str(tmp_path / certificate), key and str(tmp_path / key), str(authority.file))
+    with pytest.raises(NotAuthenticated, match=said):
+        certified_context(files, lambda _: None)
+
+
+def test_authority_that_is_not_in_pem_format_is_named(tmp_path):
+    authority = Authority(tmp_path)
+    own = authority.issue("ada")
+    authority.file.write_bytes(ssl.PEM_cert_to_DER_cert(authority.file.read_text()))
+    with pytest.raises(NotAuthenticated, match=r"ca.pem holds no certificate of an authority: .* PEM format"):
+        certified_context(Certificates(str(own), "", str(authority.file)), lambda _: None)

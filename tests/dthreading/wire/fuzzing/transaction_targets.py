@@ -16,7 +16,6 @@ from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.messages import Call
 from dthreading.wire.values import encode_item
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.replica.clients.demands import demand_of, used_objects
 from tests.dthreading.wire.fuzzing import generators
@@ -38,7 +37,7 @@ class Case:
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
-        self.bench = bench_of(MACHINE_VERSION)
+        self.bench = bench_of()
         self.client = self.bench.open()
         self.handles: dict[str, Handle] = {}
         for kind in KINDS:

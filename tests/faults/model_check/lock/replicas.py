@@ -13,8 +13,10 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from dthreading.wire import codec
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
 from replicas.paxos.consensus import Output as PaxosOutput
 from replicas.paxos.consensus import Role
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot
@@ -27,7 +29,8 @@ from tests.faults.model_check.lock.clients import LOG_PLACE, REPLICA_PLACES, Cli
 from tests.faults.model_check.lock.oracle import Oracle, View
 from tests.faults.model_check.process_states import Output, Process
 
-CONFIGURATION = Configuration("scope", 1, (Member(1, "one", b""), Member(2, "two", b"")), b"")
+SETTINGS = Limits(machine_version=MACHINE_VERSION).to_settings()
+CONFIGURATION = Configuration("scope", 1, (Member(1, "one", b""), Member(2, "two", b"")), SETTINGS)
 FIRST = Ballot(1, 1)
 SLOT = 1000
 """The slot at which every entry is applied. Slot numbers are irrelevant once the sessions are open."""

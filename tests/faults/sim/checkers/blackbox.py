@@ -103,7 +103,8 @@ class BlackBox:
             self.history.unknown(recorded)  # if it was never sent, Empty only means a timeout
         elif call.status == Status.ERROR:
             code = call.value[0]
-            if code in UNKNOWN:
+            is_refused_as_temporary = code == "mismatch" and ask.target.name in self._left_out
+            if code in UNKNOWN or is_refused_as_temporary:
                 self.history.unknown(recorded)
             else:
                 # Like `raised`, but in the call's session, since its client may already have a new one.

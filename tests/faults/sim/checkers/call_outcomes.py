@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading._client.session.calls import PendingCall
 from dthreading._client.session.endings import OnLost
+from dthreading.wire.codec import decode
 from dthreading.wire.kinds.deletions import DELETE
 from dthreading.wire.messages import Status
 from tests.faults.sim.checkers.models.base import Model
@@ -30,6 +31,7 @@ CallName = tuple[int, int, int]
 ERRORS = {
     "acquire": frozenset[str](),
     "release": frozenset({"lock_lost", "runtime", "value"}),
+    "release_held": frozenset({"value"}),
     "release_save": frozenset({"lock_lost", "runtime"}),
     "acquire_restore": frozenset({"lock_lost", "runtime"}),
     "wait": frozenset({"lock_lost", "runtime", "broken"}),
@@ -117,7 +119,7 @@ class CallChecker:
                 assert name not in self.unreckoned, f"call {name} took effect, but its thread assumes that it did not"
                 self.calls[name] = Decided(slot, status, value)
             elif (former.status, former.value) != (status, value):
-                undone = status == Status.ERROR and value == "runtime"
+                undone = status == Status.ERROR and value in {"runtime", "taken_back"}
                 assert undone, f"call {name} was answered {former}, and at {slot} {(status, value)}"
                 self.undone.add(name)
         for key in self.reference.touched:
@@ -192,7 +194,12 @@ class CallChecker:
         if call.policy.on_lost.during is not OnLost.RETRY and call.session is not None and call.call_slot is not None:
             name = (call.session.id, call.call_slot.index, call.number)
             what = f"{call.operation} of {call.target}"
-            assert name not in self.calls, f"{what} took effect, but its thread assumes that it did not"
+            decided = self.calls.get(name)
+            if decided is not None and (decided.status, decided.value) == (Status.ERROR, "protocol"):
+                return  # the log has refused it, since its handle was not bound
+            if decided is not None and call.withdrawn and decided.status == Status.OK and decided.value is False:
+                return  # it was withdrawn before a worker had seen it, and so has not run
+            assert decided is None, f"{what} took effect, but its thread assumes that it did not"
             self.unreckoned.add(name)
 
     def _never_sent(self, ask: Ask, call: PendingCall) -> None:
@@ -212,7 +219,7 @@ class CallChecker:
         decided = self.calls.get(name)
         if ask.operation == DELETE:
             assert decided is not None, f"{ask} was answered, and is not in the log"
-        elif decided is None and call.status == Status.ERROR and self._is_handle_refused(ask, session, value):
+        elif decided is None and call.status == Status.ERROR and self._is_handle_refused(ask, call, session, value):
             return False
         elif decided is None or (ask.operation in MODELS[ask.target.kind].reads and call.status != Status.ERROR):
             self._read(ask, value, since)
@@ -238,11 +245,16 @@ class CallChecker:
             self._believe((lock.namespace, lock.name), Belief(client, session, ask.arguments[1], call))
         return True
 
-    def _is_handle_refused(self, ask: Ask, session: ClientSession, error: str) -> bool:
+    def _is_handle_refused(self, ask: Ask, call: PendingCall, session: ClientSession, error: str) -> bool:
         """Return whether the log has left this error on a read's handle, which may happen while the read waits."""
         known = self.reference.sessions.get(session.id)
         is_read = ask.operation in MODELS[ask.target.kind].reads
-        return is_read and known is not None and known.handles.get(session.handles.get(ask.target)) == error
+        if not is_read or known is None:
+            return False
+        handle = decode(call.frame[4:]).handle
+        if handle not in known.handles and handle != session.handles.get(ask.target):
+            return error == "gone"  # the client has replaced the deleted object's handle since, and detached it
+        return known.handles.get(handle) == error
 
     def _read(self, ask: Ask, value: Any, since: int) -> None:
         """Check that a read which bypassed the log saw a state that was current at some time during the call."""

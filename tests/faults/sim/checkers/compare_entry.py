@@ -39,6 +39,9 @@ def judged(reference: Reference, entry: Entry, command: Any, effects: Effects) -
 
 def shows(reference: Reference, machine: Machine) -> None:
     """Check that the visible state of each touched object matches the reference, which detects silent duplicates."""
+    if reference.machine_version < 12 <= machine.limits.machine_version:
+        for known in reference.objects.values():
+            known.programs_keep_arguments()
     reference.machine_version = machine.limits.machine_version  # a simulation may start at any version
     for key in reference.touched:
         model, shown = reference.objects.get(key), machine.registry.objects.get(key)
@@ -46,6 +49,10 @@ def shows(reference: Reference, machine: Machine) -> None:
         if model is not None:
             view = model.shown(shown)
             assert view == model.view(), f"slot {machine.applied}: {key} shows {view}, not {model.view()}"
+        if model is not None and model.has_limit and model.goes_by_programs:
+            for session, _ in model.programs:
+                view, expected = model.shown_to(shown, session), model.view_of(session)
+                assert view == expected, f"slot {machine.applied}: {key} shows {view} to {session}, not {expected}"
         if isinstance(model, Queue):
             _same_options(model, shown, machine.applied)
 

@@ -12,8 +12,9 @@ from collections.abc import Callable
 from typing import Any
 
 from dthreading.wire import messages as wire
-from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings
 from dthreading.wire.kinds.permits import HOLD, SIGNAL, UNOWNED
+from dthreading.wire.notes import exit_note
 from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from tests.faults.sim.checkers.models.base import Model
@@ -93,7 +94,7 @@ class Queries:
         return wire.Open(session.nonce, 2_000, self._rng.choice([*session.namespaces]), "")
 
     def _closes(self, id: int, session: Session) -> Any:
-        return wire.Close(id)
+        return exit_note(id) if session.has and self._rng.random() < 0.3 else wire.Close(id)
 
     # --- of leaders
 
@@ -181,6 +182,9 @@ class Queries:
                 return rng.choice((("acquire", (waits, thread, rng.random() < 0.4)), release))
             case Semaphore() if self._reference.machine_version >= 8 and rng.random() < 0.4:
                 return ("acquire_permits", (waits, thread, rng.choice((1, 2, 3)), rng.choice((HOLD, SIGNAL, UNOWNED))))
+            case Semaphore() if self._reference.machine_version >= 12 and rng.random() < 0.3:
+                labels = [self._reference.sessions[holder].label for holder in model.taken]
+                return ("release_held", (rng.choice((1, 1, 2)), rng.choice(["", *labels]).rpartition(" ")[2]))
             case Semaphore():
                 release = ("release", (rng.choice((1, 1, 2, 3)), *self._taker()))
                 return rng.choice((("acquire", (waits, thread)), release))
@@ -222,7 +226,7 @@ class Queries:
         place = index if container.is_sequence or rng.random() < 0.2 else key
         batch = pack_strings([key, b"probe"])
         asked: list[tuple[str, tuple[Any, ...]]] = [
-            ("store", (place, b"probe", expected)),
+            ("store", (place, b"probe", WITHOUT_TTL if expected is None and index > 0 else expected)),
             ("remove", (place, True, expected)),
             ("entry", (place, True)),
             ("changed", (rng.choice((key, None)), version, thread)),

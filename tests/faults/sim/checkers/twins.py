@@ -48,6 +48,8 @@ class TwinMonitor(LogMonitor):
     def _probe(self, machine: Machine) -> None:
         if twin := self._twins.pop(machine.applied, None):
             assert twin.dump() == machine.dump(), f"slot {machine.applied}: a restored twin is in another state"
+        if machine.state_parts.ends_at(machine.applied):
+            return  # no replica begins a snapshot there
         if self.wants_twin or self._rng.random() < TWIN_CHANCE:
             self.wants_twin = False
             self._twins[machine.applied + TWIN_ENTRIES] = Machine.restore([machine.dump()])

@@ -103,6 +103,8 @@ class GroupProgram:
 
     part_bytes = PART_BYTES
     """The size of the parts in which it serves its snapshot."""
+    upgrades = True
+    """Whether its next process takes part in upgrades. One that does not stands in for an earlier release."""
 
     def __init__(
         self,
@@ -193,7 +195,8 @@ class GroupProgram:
         self._lives += 1
         life = now_ms << 28 | self._lives << 20
         beginning = {"now_ms": now_ms, "life": life, "genesis": admission.genesis, "seeds": admission.seeds}
-        core = Replica(paxos=paxos, machine=machine, namespace_term_ms=5_000, audit_ms=self.audit_ms, **beginning)
+        options = {"namespace_term_ms": 5_000, "audit_ms": self.audit_ms, "upgrades": self.upgrades}
+        core = Replica(paxos=paxos, machine=machine, **options, **beginning)
         self.watched = {}
         core.set_pid_space(self.machine_id)
         return core

@@ -39,11 +39,6 @@ NOBODY = 999
 """A nonexistent replica that is in some clients' server lists."""
 CLIENTS_MAX = 12
 """Clients stop forking at this number, which keeps simulations cheap."""
-CURRENT_SEEDS = range(10**9, 3 * 10**9)
-"""The seeds whose groups start at today's machine version, unless their scenario sets one.
-
-Other seeds start at version 1, on which the seeds of tests and mutants were found.
-"""
 NEW_SEEDS = range(2 * 10**9, 3 * 10**9)
 """The seeds that also draw tiny thresholds. Long runs draw from these, and the others stay as they were found."""
 RATES = (0.995, 1.005)
@@ -55,7 +50,7 @@ class Simulation:
 
     ttl_us = TTL_MS * 1000
     client_class = MonitoredClient
-    settings = b""
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
     """The group's initial settings."""
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
@@ -64,8 +59,6 @@ class Simulation:
         link_conditions = LinkConditions(delay_us=plan.delay_us, straggle=plan.straggle)
         self.network = Network(kernel, link_conditions, kernel.rng("network"))
         members = tuple(Member(i, f"r{i}", bytes([i])) for i in range(1, plan.replicas + 1))
-        if not self.settings and plan.seed in CURRENT_SEEDS:
-            self.settings = Limits(machine_version=MACHINE_VERSION).to_settings()
         configuration = Configuration("simulated", 1, members, self.settings)
         self.configuration = configuration
         """The group's initial configuration."""

@@ -8,11 +8,11 @@ import random
 import pytest
 
 from tests.faults.sim.group import thresholds
-from tests.faults.sim.group.simulation import CURRENT_SEEDS, NEW_SEEDS
+from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.runner import Options, run_group
 
 
-@pytest.mark.parametrize("seed", [0, CURRENT_SEEDS[0], NEW_SEEDS[0] - 1])
+@pytest.mark.parametrize("seed", [0, NEW_SEEDS[0] - 1])
 def test_earlier_seed_keeps_real_thresholds(seed: int) -> None:
     assert Options("queues").simulation(seed).thresholds == []
 

@@ -25,7 +25,15 @@ from replicas.machine import alarms, former_classes, garbage, lifetimes
 from replicas.objects import timers
 from replicas.objects.kinds import blocks, expiry, large_items, pickled_state, transactions
 from replicas.objects.kinds.containers import batches, container, deferrals, entries, pages, snapshot_rows
-from replicas.objects.kinds.queues import failed_items, getters, putters, ready_items, sorted_store, stores
+from replicas.objects.kinds.queues import (
+    failed_items,
+    getters,
+    indexed_store,
+    putters,
+    ready_items,
+    sorted_store,
+    stores,
+)
 from replicas.replica import executor, executor_entries
 from replicas.replica.audits import schedule
 from replicas.replica.clients import forwarding
@@ -127,6 +135,7 @@ def _neutral_groups(rng: random.Random) -> list[Group]:
         ],
         [
             Threshold("RUN_ENTRIES", 1, (stores,)),
+            Threshold("BLOCK_ENTRIES_MAX", 1, (indexed_store,)),  # below the length at which a block is packed
             Threshold("RUN_ENTRIES_MIN", 2, (stores,)),
             Threshold("PACKED_BYTES_MAX", rng.choice((3, 1024)), (stores,)),
             Threshold("BLOCK_MAX", 3, (sorted_store,)),

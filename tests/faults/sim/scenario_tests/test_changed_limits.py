@@ -5,16 +5,18 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import RESIZE_SINCE
-from tests.faults.sim.scenarios.changed_limits import OLD_GROUP_SEEDS, LimitsSimulation, plan_of
+from tests.faults.sim.scenarios.changed_limits import LimitsSimulation, plan_of
+
+GOALS = {1: "a waiter with a low one held permits back", 2: "a refused program was accepted"}
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", GOALS)
 def test_changed_limits_agree_with_reference_model(seed: int) -> None:
     simulation = LimitsSimulation(plan_of(seed))
     simulation.run()
     assert simulation.kernel.seen["limits: resized"]
-    assert simulation.kernel.seen["limits: a refused program was accepted"]
+    assert simulation.kernel.seen["limits: programs with different ones ran"]
+    assert simulation.kernel.seen[f"limits: {GOALS[seed]}"]
 
 
 @pytest.mark.deep
@@ -28,12 +30,3 @@ def test_permit_is_released_through_an_attachment_that_two_proxies_share() -> No
     simulation = LimitsSimulation(plan_of(1987472406))
     simulation.run()
     assert simulation.kernel.seen["limits: another proxy kept the attachment"]
-
-
-@pytest.mark.deep
-def test_limit_is_taken_over_in_the_oldest_group_that_allows_it() -> None:
-    simulation = LimitsSimulation(plan_of(OLD_GROUP_SEEDS[0]))
-    simulation.run()
-    assert simulation.watch.reference.machine_version == RESIZE_SINCE
-    assert simulation.kernel.seen["limit taken over"]
-    assert simulation.kernel.seen["limits: a refused program was accepted"]

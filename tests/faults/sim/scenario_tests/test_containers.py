@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.sim.runner import Options, run_group
-from tests.faults.sim.scenarios.containers import RENEWING_SEEDS
+from tests.faults.sim.scenarios.containers import ASSIGNING_SEEDS, RENEWING_SEEDS
 from tests.scale import SCALE
 
 SEEDS = 12 * SCALE
@@ -20,6 +20,11 @@ def test_writes_are_atomic_and_happen_once(seed: int) -> None:
     assert seen["container: an entry has expired"]
     assert seen["containers: a wait has ended"]
     assert seen["containers: a wait has timed out"]
+
+
+def test_assignment_loses_no_element_and_no_time_to_live() -> None:
+    seen = run_group(ASSIGNING_SEEDS[0], Options("containers")).kernel.seen
+    assert seen["container: an assignment met a time to live"]
 
 
 def test_renewed_entry_does_not_expire_early() -> None:

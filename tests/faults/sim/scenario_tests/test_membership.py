@@ -15,6 +15,7 @@ from tests.faults.sim.checkers.invariants.members import MembersMonitor
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.group.plan import Action, Fault, Menu, Plan, drawn
+from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.runner import Options
 from tests.faults.sim.scenarios.general import MENU, simulation_of
 from tests.faults.sim.scenarios.membership import MembershipSimulation
@@ -102,7 +103,7 @@ class _Log:
 
     def __init__(self) -> None:
         members = tuple(Member(number, f"r{number}", bytes([number])) for number in (1, 2, 3))
-        self.configuration = Configuration("simulated", 1, members, b"")
+        self.configuration = Configuration("simulated", 1, members, Simulation.settings)
         self.watch = MembersMonitor(Kernel(1), self.configuration)
         self.machine = Machine(self.configuration)
         self.slot = 0

@@ -14,10 +14,10 @@ from tests.faults.sim.scenarios.operators import OperatorsSimulation, plan_of
 
 SEEDS = range(6)
 
-OF_OLD_DATA = {log_commands.Tick, log_commands.Adopt, log_commands.Move, log_commands.Inherit}
-"""These entries are logged only for the data of release 0.1.0, with which `tests/system/released` tests them."""
+OF_OLD_DATA = {log_commands.Tick, log_commands.StatePart, log_commands.Adopt, log_commands.Move, log_commands.Inherit}
+"""These entries are logged only for the data of release 0.1.0, which the scenario `old-data` has."""
 
-OTHER_RUNS = {"elections": 0, "runs": 0, "colocated-clients": 1_000_000_000, "audits": 0, "group": 22}
+OTHER_RUNS = {"elections": 0, "runs": 0, "colocated-clients": 0, "audits": 0, "group": 22, "stopped-processes": 0}
 """Simulations that have the entries which operators do not cause."""
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import MACHINE_VERSION
-from tests.faults.sim.group.simulation import CURRENT_SEEDS
 from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
@@ -25,9 +23,3 @@ def test_client_with_path_to_leader_is_served_during_partition(seed: int) -> Non
 @pytest.mark.parametrize("seed", [4440237, 4440660])
 def test_client_may_run_out_of_time_among_three_replicas_without_a_leader(seed: int) -> None:
     assert run_group(seed, Options("partitions")).kernel.seen["partition: too many replicas to try within a lease"]
-
-
-@pytest.mark.deep
-def test_new_seed_has_current_machine_version() -> None:
-    simulation = run_group(CURRENT_SEEDS[0], Options("partitions"))
-    assert simulation.watch.reference.machine_version == MACHINE_VERSION

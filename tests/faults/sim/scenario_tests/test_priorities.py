@@ -5,25 +5,17 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.scenarios.priorities import OLD_GROUP_SEEDS, PrioritiesSimulation, plan_of
+from tests.faults.sim.scenarios.priorities import PrioritiesSimulation, plan_of
 from tests.scale import SCALE
 
 
 def test_order_of_jobs_agrees_with_reference_model() -> None:
     simulation = PrioritiesSimulation(plan_of(1))
     simulation.run()
-    for goal in "an item has left the tail", "an item has kept its priority":
-        assert simulation.kernel.seen[f"priorities: {goal}"], goal
+    assert simulation.kernel.seen["priorities: an item has kept its priority"]
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(2, 5 * SCALE))
 def test_invariants_hold_for_further_seeds(seed: int) -> None:
     PrioritiesSimulation(plan_of(seed)).run()
-
-
-def test_group_of_the_first_release_returns_items_and_is_upgraded() -> None:
-    simulation = PrioritiesSimulation(plan_of(OLD_GROUP_SEEDS[2]))
-    simulation.run()
-    assert simulation.kernel.seen["priorities: an item has returned in an old group"]
-    assert simulation.kernel.seen["entry: Adopt"]

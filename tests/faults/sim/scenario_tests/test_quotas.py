@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
+from dthreading._client.session.attachments import Attachments
 from tests.faults.sim.runner import Options, run_group
 from tests.scale import SCALE
 
@@ -16,6 +19,14 @@ def test_quota_makes_room_or_refuses(seed: int, quota: str) -> None:
     seen = run_group(seed, QUOTAS).kernel.seen
     assert seen["quotas: a finished run has made room"]
     assert seen[f"quotas: {quota}"]
+
+
+@pytest.mark.deep
+def test_object_works_after_the_refusal_of_its_attach_was_lost() -> None:
+    forget = Attachments.forget_unbound
+    with mock.patch.object(Attachments, "forget_unbound", autospec=True, side_effect=forget) as spy:
+        run_group(2367462386, QUOTAS)
+    assert spy.called, "this seed no longer reaches a handle that was never bound"
 
 
 @pytest.mark.deep

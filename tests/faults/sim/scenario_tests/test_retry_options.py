@@ -11,6 +11,9 @@ from tests.scale import SCALE
 GOALS = (
     "an old process was ignored",
     "rolled back",
+    "changed by a take",
+    "changed by a put",
+    "a put left the value of a running process",
     "restored with the failed items",
     "a removed limit stayed removed",
 )

@@ -10,7 +10,7 @@ import pytest
 from dthreading._client.session.attachments import Attachments
 from dthreading._client.session.calls import Target
 from tests.faults.sim.group.simulation import NEW_SEEDS
-from tests.faults.sim.scenarios.runs import OLD_CLIENT_SEEDS, RunsSimulation, plan_of
+from tests.faults.sim.scenarios.runs import RunsSimulation, plan_of
 
 
 def test_data_lasts_as_long_as_its_run() -> None:
@@ -27,11 +27,11 @@ def test_what_cannot_be_kept_is_reported() -> None:
     assert simulation.kernel.seen["runs: a join was told of a loss"]
 
 
-def test_permanent_queue_becomes_temporary_only_without_a_backlog() -> None:
+def test_permanent_queue_becomes_temporary_only_without_items() -> None:
     simulation = RunsSimulation(plan_of(5))
     simulation.run()
-    assert simulation.kernel.seen["backlog stayed permanent"]
-    assert simulation.kernel.seen["queue became temporary when it was left"]
+    assert simulation.kernel.seen["permanent data was not opened as temporary"]
+    assert simulation.kernel.seen["nothing was stored in a temporary object"]
 
 
 @pytest.mark.deep
@@ -56,19 +56,13 @@ def test_many_owners_are_left_and_ended_a_few_at_a_time() -> None:
     assert seen["runs: a session has left an empty one"]
     assert seen["runs: an unused one was left for a later entry"]
     assert seen["runs: an object was kept for a manager"]
+    assert seen["runs: a borrower has left one"]
 
 
 @pytest.mark.deep
 def test_two_notes_with_the_same_bytes_are_not_taken_for_a_reordering() -> None:
     """A process exits in the millisecond in which its session is opened."""
     RunsSimulation(plan_of(2000001034)).run()
-
-
-@pytest.mark.deep
-def test_object_of_a_client_without_notes_passes_to_the_run_of_its_module() -> None:
-    simulation = RunsSimulation(plan_of(OLD_CLIENT_SEEDS[0]))
-    simulation.run()
-    assert simulation.kernel.seen["runs: an object passed from its namespace to one"]
 
 
 @pytest.mark.deep

@@ -15,7 +15,6 @@ from tests.scale import SCALE
 def test_signals_are_neither_lost_nor_doubled(variant: Variant) -> None:
     simulation = run_group(variant.value, Options("signals"))
     seen = simulation.kernel.seen
-    assert bool(seen["signals: refused by an old group"]) == (variant is Variant.UPGRADE)
     if variant is Variant.PAUSES:
         assert seen["signal passed on"]
         assert seen[f"signals: held {MEMORY}"]

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Scenario in which programs with different limits come and go at the same semaphores and queues, and resize them.
 
-The reference model checks every answer: who is refused, whose limit is in force, and that holders and items stay.
+The reference model checks every answer: who is refused, by whose limit a call goes, and that holders and items stay.
 """
 
 from __future__ import annotations
@@ -17,13 +17,10 @@ from dthreading import queue
 from dthreading._client.naming.names import Name
 from dthreading.errors import ObjectMismatch
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.versions import RESIZE_SINCE
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.models.signals import Semaphore
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.plan import Part, Plan
-from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.scenarios import kept_locks, user_programs
 
 if TYPE_CHECKING:
@@ -35,8 +32,6 @@ __all__ = ["LimitsSimulation", "plan_of"]
 
 FAULTS_US: Final = 8_000_000
 LIMITS: Final = (1, 2, 3, 4)
-OLD_GROUP_SEEDS: Final = NEW_SEEDS[::5]
-"""The seeds whose group is at RESIZE_SINCE, where a program can change a limit but no other option."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -92,7 +87,7 @@ class Releases(Program):
                 if was_refused:
                     process.saw("limits: a refused program was accepted")
             except ObjectMismatch:
-                assert is_named, "the limit of an unnamed object did not change at once"
+                assert is_named, "an unnamed object has refused a program"
                 was_refused = True
                 process.sleep(0.05)
             except LOSSES:
@@ -145,11 +140,6 @@ class LimitsSimulation(kept_locks.KeepingSimulation):
     """A simulation in which the limits of semaphores and queues change."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"semaphores": Semaphores, "queues": Queues}
-
-    def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
-        if plan.seed in OLD_GROUP_SEEDS:
-            self.settings = Limits(machine_version=RESIZE_SINCE).to_settings()
-        super().__init__(plan, story)
 
     def _has_recovered(self) -> bool:
         """Also require that every permit is free again, whatever the limit is now."""

@@ -14,8 +14,6 @@ from unittest import mock
 
 import dthreading
 from dthreading._client.containers import steps, turns
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.invariants.documented_errors import heard
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.group.simulation import NEW_SEEDS
@@ -30,13 +28,18 @@ if TYPE_CHECKING:
 __all__ = ["ContainersSimulation", "plan_of"]
 
 RENEWING_SEEDS: Final = NEW_SEEDS[1::8]
-"""The seeds that run only `Renewing`. The others run all other programs."""
+"""The seeds that run only `Renewing`."""
+
+ASSIGNING_SEEDS: Final = NEW_SEEDS[5::8]
+"""The seeds that run only `Assigning`. The remaining ones run all other programs."""
 
 
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: that of user programs, with the programs below."""
     plan = user_programs.plan_of(seed)
-    uses = tuple(use for use in ContainersSimulation.kinds if (use == "renewing") == (seed in RENEWING_SEEDS))
+    own_seeds = {"renewing": RENEWING_SEEDS, "assigning": ASSIGNING_SEEDS}
+    uses = tuple(use for use, seeds in own_seeds.items() if seed in seeds)
+    uses = uses or tuple(use for use in ContainersSimulation.kinds if use not in own_seeds)
     return plan._replace(clients=tuple(part._replace(uses=uses) for part in plan.clients))
 
 
@@ -204,6 +207,38 @@ class Renewing(Leasing):
             self._taken_until_us[key] = began_us + (math.inf if ttl is None else ttl * 985_000 - 2000)
 
 
+class Assigning(Program):
+    """`+=` loses no element that another process has added, and is refused for an entry with a time to live."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._begun = 0
+        self._added: set[int] = set()
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.Dict({"kept": []}, name="lists"))
+
+    def _turn(self, process: Process, rng: random.Random, lists: dthreading.Dict[str, list[int]]) -> None:
+        added_before = self._added.copy()
+        self._begun += 1
+        number = self._begun
+        with writing(process):
+            if rng.random() < 0.7:
+                lists["kept"] += [number]
+                self._added.add(number)
+                lost = added_before.difference(lists.copy()["kept"])
+                assert not lost, f"{lost} were added, and are lost"
+                return
+            lists.add("expiring", [], ttl=1e6)
+            try:
+                lists["expiring"] = lists["expiring"] if rng.random() < 0.5 else [number]
+            except RuntimeError as error:
+                if "has a time to live" not in str(error):
+                    raise
+            else:
+                raise AssertionError("an assignment has ended a time to live")
+
+
 class Visiting(Program):
     """`Set.add` tells one caller that an element is new, even while others remove different ones."""
 
@@ -236,8 +271,8 @@ class ContainersSimulation(ProgramsSimulation):
         "leasing": Leasing,
         "visiting": Visiting,
         "renewing": Renewing,
+        "assigning": Assigning,
     }
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
         with (

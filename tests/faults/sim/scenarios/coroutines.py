@@ -19,8 +19,6 @@ from unittest import mock
 from dthreading._client.calls import event_loops
 from dthreading._client.primitives import with_statement
 from dthreading.asyncio import _cancellation
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.dthreading.asyncio.random_cancellation import Rounds
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import Program
@@ -121,7 +119,6 @@ class CoroutinesSimulation(ProgramsSimulation):
     """A simulation whose processes run event loops."""
 
     kinds: ClassVar = {"cancelling": Cancelling}
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
         """Run without leaving the killed processes' unanswered calls for the real process to wait for at exit."""

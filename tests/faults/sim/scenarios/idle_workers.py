@@ -15,9 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading import queue
 from dthreading.errors import TasksLost
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
-from replicas.objects.machine_limits import Limits
 from replicas.replica.clients.early_releases import QueueCall
 from replicas.replica.clients.idle_gets import GET_HOLD_MS
 from replicas.replica.core import Replica
@@ -149,7 +147,6 @@ class IdleWorkersSimulation(user_programs.ProgramsSimulation):
     """A simulation of the program above, on each of the three queues."""
 
     kinds: ClassVar = {name: type(name, (Working,), {"name": name}) for name in (BLOCKS, REDELIVERED, PLAIN)}
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
         return HoldChecker(self.watch, number, self.configuration, rng, **self._replica_settings())

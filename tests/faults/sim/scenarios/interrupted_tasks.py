@@ -10,8 +10,6 @@ from functools import partial
 from typing import ClassVar, Final
 
 from dthreading import queue
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.clients.preempter import Preempter
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, Program
@@ -77,4 +75,3 @@ class InterruptedTasksSimulation(user_programs.ProgramsSimulation):
     """A simulation whose processes are interrupted while they take and finish tasks."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"tasks": Tasks}
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()

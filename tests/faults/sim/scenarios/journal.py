@@ -30,7 +30,7 @@ from tests.faults.sim.scenarios.containers import ContainersSimulation
 from tests.faults.sim.scenarios.transactions import TransactionsSimulation
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 
-__all__ = ["plan_of", "simulation_of"]
+__all__ = ["JournalSimulation", "plan_of", "simulation_of"]
 
 FAULTS_US: Final = 5_000_000
 FAULTS: Final = ("kill replica", "kill replica", "kill client", "end client", "hang up")
@@ -87,8 +87,10 @@ class _DeferredOrderChecker(OrderChecker):
         words.beats = {beat: (min(slot, self.replica.told_slot), sent) for beat, (slot, sent) in words.beats.items()}
 
 
-class _JournalSimulation(Simulation):
+class JournalSimulation(Simulation):
     """A simulation whose replica has a journal, which is small and reserves few fences."""
+
+    program_class = EmbeddedProgram
 
     def _draw_thresholds(self, rng: random.Random) -> list[Threshold]:
         return [
@@ -98,7 +100,7 @@ class _JournalSimulation(Simulation):
         ]
 
     def _make_program(self, number: int, rng: random.Random) -> EmbeddedProgram:
-        self._replica = EmbeddedProgram(self.watch, number, self.configuration, rng, **self._replica_settings())
+        self._replica = self.program_class(self.watch, number, self.configuration, rng, **self._replica_settings())
         self._replica.after_output = self._perhaps_cut_power
         self.watch.streams = order = _DeferredOrderChecker(self.watch.applied_by, self.watch.told.stands)
         order.replica = self._replica
@@ -145,11 +147,11 @@ class _JournalSimulation(Simulation):
         return machine, found.durable.last_slot
 
 
-class _WithWorkloads(_JournalSimulation, ClassesSimulation):
+class _WithWorkloads(JournalSimulation, ClassesSimulation):
     """One whose clients run workloads."""
 
 
-class _WithPrograms(_JournalSimulation, TransactionsSimulation):
+class _WithPrograms(JournalSimulation, TransactionsSimulation):
     """One whose clients run programs."""
 
     kinds = PROGRAMS

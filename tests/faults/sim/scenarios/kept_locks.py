@@ -19,8 +19,6 @@ import dthreading
 from dthreading._client.primitives import kept_locks
 from dthreading._client.proxies import process_records
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.models.locks import Lock
 from tests.faults.sim.checkers.models.signals import Semaphore
 from tests.faults.sim.clients.preempter import Preempter
@@ -245,7 +243,6 @@ class KeepingSimulation(user_programs.ProgramsSimulation):
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"locks": Locks, "permits": Permits}
     keep_locks = True
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
         with (

@@ -179,3 +179,14 @@ class HoldersSimulation(kept_locks.KeepingSimulation):
     """A simulation of the programs above."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"fenced": Fenced, "signalled": Signalled, "jobs": Jobs}
+
+    def _has_recovered(self) -> bool:
+        for name in self._wanted_by_nobody()[:1]:
+            process: Any = self.clients[0]
+            process.run(partial(self._want, process, name), self.scene.thread_number())
+        return super()._has_recovered()
+
+    def _want(self, process: Process, name: str) -> None:
+        """Take a lock that is named after a killed process, which no program would."""
+        with dthreading.Lock(name=name) if name.startswith("progress") else _make(self.scene, name):
+            process.saw("holders: took a lock of a spared session")

@@ -18,9 +18,7 @@ from unittest import mock
 
 from dthreading._client.containers.many_keys import ManyKeys
 from dthreading.wire.kinds.containers import unpack_strings
-from dthreading.wire.versions import MACHINE_VERSION, MANY_KEYS_SINCE
 from replicas.objects.kinds.containers import container
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.models import containers as container_models
 from tests.faults.sim.clients.programs import LOSSES, Program
 from tests.faults.sim.scenarios import user_programs
@@ -66,9 +64,9 @@ class Caching(Program):
                 return
             keys = rng.sample(KEYS, rng.randint(1, 4))
             if way < 0.8:
-                cache.set_many({key: self._new_value(rng) for key in keys}, None, lambda _: None)
+                cache.set_many({key: self._new_value(rng) for key in keys}, None, lambda write, _: write())
             elif way < 0.9:  # one key, since several with a time to live are awaited outside the simulated time
-                cache.set_many({keys[0]: self._new_value(rng)}, 0.3, lambda _: None)
+                cache.set_many({keys[0]: self._new_value(rng)}, 0.3, lambda write, _: write())
             else:
                 cache.delete_many(keys)
             self._note_write(process)
@@ -118,11 +116,9 @@ def _content(view: tuple[Any, ...], cache: ManyKeys) -> dict[str, bytes]:
 
 
 class ManyKeysSimulation(user_programs.ProgramsSimulation):
-    """A simulation of programs that share a cache. In every fourth, the group is too old to log `values_at`."""
+    """A simulation of programs that share a cache."""
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
-        version = MANY_KEYS_SINCE - 1 if plan.seed % 4 == 3 else MACHINE_VERSION
-        self.settings = Limits(machine_version=version).to_settings()
         super().__init__(plan, story)
         self._programs[USE] = Caching(self.scene, self.watch.told)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The objects of a user's class in the scenario `old-data`, whose calls are only recorded until the upgrade.
+"""The objects of a user's class in the scenario `old-data`, whose calls are only recorded until the conversion.
 
 The first worker must replay each recorded call once, in the log's order and at the time of its `Tick`, even if the
 caller has gone. A timer runs at the first `Tick` at which it is due.
@@ -15,9 +15,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.objects import named, replicated
-from dthreading.wire.versions import CLASSES_SINCE
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Tick
+from replicas.migration.versions import CLASSES_SINCE
 from replicas.objects.kinds.user_object import UserObject
 from tests.faults.sim.classes import DATA, LEDGER
 from tests.faults.sim.classes.ledger import CLOSED, OPEN_MS
@@ -32,7 +32,7 @@ __all__ = ["Ledgers"]
 NAMES: Final = ("first ledger", "second ledger")
 """There are two, so that a timer can become due at the `Tick` of another object's call."""
 THREADS: Final = 5
-"""For each process. A thread gets no answer before the upgrade, so it seldom makes a second call until then."""
+"""For each process. A thread gets no answer before the conversion, so it seldom makes a second call until then."""
 POLL_S: Final = 0.1
 SharedLedger: Final = replicated(LEDGER.cls)
 

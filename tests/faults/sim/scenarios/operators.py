@@ -14,8 +14,6 @@ from dthreading._client.session import calls
 from dthreading.commands.manage import members
 from dthreading.wire.kinds.deletions import DELETE, Deletion, DeletionOutcome
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim import injectors
 from tests.faults.sim.checkers.invariants.operator_commands import CommandsMonitor
 from tests.faults.sim.classes import DEPOT
@@ -124,7 +122,7 @@ def _end(simulation: OperatorsSimulation, rng: random.Random) -> Steps:
 
 
 def _delete_by_query(simulation: OperatorsSimulation, rng: random.Random) -> Steps:
-    """Delete objects as the previous release does."""
+    """Delete objects by the query of operators."""
     watch = simulation.watch
     while True:
         yield rng.randint(0, 1_000_000)
@@ -187,7 +185,6 @@ ERRANDS: Final[dict[str, Callable[[OperatorsSimulation, random.Random], Steps]]]
 class OperatorsSimulation(MembershipSimulation):
     """A simulation with all commands of operators."""
 
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
     monitor_class = CommandsMonitor
     watch: CommandsMonitor
 

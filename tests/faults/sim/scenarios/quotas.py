@@ -19,9 +19,7 @@ from dthreading._client.naming.names import Name
 from dthreading._client.session.replies import is_over_limit
 from dthreading.errors import LimitExceeded, ObjectGone
 from dthreading.wire.messages import Call, Lifetime, Reply
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.log_commands import Reset
-from replicas.objects.machine_limits import Limits
 from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.faults.sim.checkers import LogMonitor, MonitoredProgram
 from tests.faults.sim.clients.processes import Process
@@ -164,7 +162,6 @@ class QuotasSimulation(user_programs.ProgramsSimulation):
     """A simulation whose replicas all have the same tiny quotas."""
 
     kinds: ClassVar = {"filling": Filling, "working": Working}
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
     watch: QuotasMonitor
 
     def _make_watch(self) -> LogMonitor:

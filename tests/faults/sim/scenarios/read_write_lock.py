@@ -10,10 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, ClassVar
 
 import dthreading
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers.invariants.documented_errors import heard
-from tests.faults.sim.clients.programs import LOSSES, NEVER, Program
+from tests.faults.sim.clients.programs import LOSSES, NEVER, Program, acquire_within
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
 
@@ -50,10 +48,9 @@ class Sharing(Program):
     def _turn(self, process: Process, rng: random.Random, lock: dthreading.ReadWriteLock) -> None:
         writes, limit = rng.random() < 0.35, rng.choice((NEVER, NEVER, 0.05, 1.0))
         held = [lock.writer if writes else lock.reader]
-        with heard(process, "`acquire` of a lock or semaphore", within_s=None if limit < 0 else limit):
-            if not held[0].acquire(timeout=limit):
-                process.saw("read-write: waited in vain")
-                return
+        if not acquire_within(process, held[0], limit):
+            process.saw("read-write: waited in vain")
+            return
         with suppress(*LOSSES):
             self._stay(process, rng, held[0], writes=writes)
             if rng.random() < 0.4:
@@ -85,4 +82,3 @@ class ReadWriteSimulation(ProgramsSimulation):
     """A simulation of programs that share a ReadWriteLock."""
 
     kinds: ClassVar = {"sharing": Sharing}
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()

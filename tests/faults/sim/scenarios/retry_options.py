@@ -23,8 +23,6 @@ from dthreading.errors import ObjectGone, ObjectMismatch
 from dthreading.wire.kinds.deletions import Deletion
 from dthreading.wire.messages import Attach, Call
 from dthreading.wire.notes import note_in
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.checkers import LogMonitor
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, all_arguments
 from tests.faults.sim.clients.processes import Process
@@ -197,7 +195,7 @@ class OptionsMonitor(LogMonitor):
                 continue
             if isinstance(command, Call) and command.operation == "retry_failed":
                 self._replaced.pop(model, None)  # its changes are not those of a process
-            else:  # an attachment, or a call that repeats a refused one
+            else:  # a take, a put, or an attachment with another `redeliver`
                 self._check_changes(command.session, model, former)
 
     def _check_changes(self, session: int, model: Model, former: tuple[Any, ...]) -> None:
@@ -223,7 +221,6 @@ class RetryOptionsSimulation(user_programs.ProgramsSimulation):
     """A simulation whose processes are replaced one by one, and send notes."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"serving": Serving, "retrying": Retrying, "deleting": Deleting}
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
     watch: OptionsMonitor
 
     def _make_watch(self) -> LogMonitor:

@@ -3,8 +3,6 @@
 
 The reference model checks every entry. This file checks what a user relies on, by the simulation's true time: a process
 of a run never resets it, a later one does, and no process finds fewer items than it has seen without being told.
-
-In some seeds one more client sends no notes, as in release 0.3.0, and leaves unnamed objects to its namespace.
 """
 
 from __future__ import annotations
@@ -19,27 +17,22 @@ from dthreading._client.session import calls
 from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.notes import Note
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Finish
 from replicas.objects import owners
-from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Entry
 from tests.faults.sim import injectors
 from tests.faults.sim.checkers import LogMonitor
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.group import thresholds
-from tests.faults.sim.group.plan import Menu, Part, Plan, drawn
+from tests.faults.sim.group.plan import Menu, Plan, drawn
 from tests.faults.sim.group.simulation import NEW_SEEDS, Simulation
 from tests.faults.sim.workloads.base import Scene, Workload
 
 __all__ = ["RunsSimulation", "plan_of"]
 
 USE: Final = "runs:r"
-SCRIPTS: Final = "scripts:s"
-OLD_CLIENT: Final = Part("old", (SCRIPTS,), 1.0)
-OLD_CLIENT_SEEDS: Final = NEW_SEEDS[::3]
 FAULTS_US: Final = 90_000_000
 ABSENCE_S: Final = 12.0
 """Longer than a lease and the time after which a run finishes."""
@@ -53,8 +46,6 @@ def plan_of(seed: int) -> Plan:
     """Return the plan of a seed. Odd seeds have no faults but those of the processes."""
     plan = drawn(seed, Menu(injectors.FAULT_WEIGHTS, {USE: 1.0}), replicas=3, clients=3, core_only=False)
     clients = tuple(part._replace(uses=(USE,), think_s=1.0) for part in plan.clients)
-    if seed in OLD_CLIENT_SEEDS:
-        clients = (*[part._replace(uses=(USE, SCRIPTS)) for part in clients], OLD_CLIENT)
     faults = plan.faults[::2] if seed % 2 == 0 else ()
     return plan._replace(clients=clients, faults=faults, faults_us=FAULTS_US, actions=(), visits=(), brings=())
 
@@ -75,8 +66,6 @@ class RunsMonitor(LogMonitor):
             self._finished[command.owner] = now_us, self.reference.in_force
         while lifetimes.entered:
             process, run, has_reset = lifetimes.entered.pop()
-            if not process:  # a client without notes resets any finished run
-                continue
             finished_us, ballot = self._finished[run]
             if has_reset:
                 assert self.began_us[process] > self._used_us[run], f"{process} has reset its own run"
@@ -123,6 +112,7 @@ class Runs(Workload):
             if rng.random() < 0.85:
                 items = calls.Target("simulated", f"brief{rng.randrange(12)}", "SimpleQueue", (), Lifetime.AUTOMATIC)
                 items.flags = TEMPORARY
+                items.is_borrowed = items.name.endswith(("0", "1"))
             else:
                 manager = rng.choice(self.scene.clients).name
                 items = calls.Target("simulated", f"managed~{manager}", "SimpleQueue", (), Lifetime.PRIVATE)
@@ -194,34 +184,9 @@ class Conversions(Runs):
             yield Sleep(rng.uniform(0, 1))
 
 
-class Scripts(Workload):
-    """The old client makes the unnamed queues of further modules, and the other processes use them afterwards."""
-
-    def __init__(self, scene: Scene) -> None:
-        super().__init__("s", scene)
-        self._modules = ["script0"]
-
-    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._use_modules(client, rng, is_old=client.name.startswith(OLD_CLIENT.name))
-
-    def _use_modules(self, client: SimulatedClient, rng: random.Random, *, is_old: bool) -> Thread:
-        while self.scene.busy():
-            yield Sleep(rng.uniform(0, 4))
-            module = rng.choice(self._modules[-3:])
-            if is_old and rng.random() < 0.5:
-                module = f"script{len(self._modules)}"
-                self._modules.append(module)
-            items = calls.Target("simulated", f"{module}.items", "SimpleQueue", (), Lifetime.AUTOMATIC)
-            items.owner = module
-            yield Ask(items, "put", (False, b"item"), calls.PUT_NOWAIT)
-            yield Sleep(rng.choice((0.0, 0.0, 3.0)))  # an object that is in use stays with its namespace
-            client.session.detach(items)
-
-
 class RunsSimulation(Simulation):
     """A simulation whose processes come and go."""
 
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
     watch: RunsMonitor
 
     def _make_watch(self) -> LogMonitor:
@@ -235,8 +200,6 @@ class RunsSimulation(Simulation):
         has_short_days = self.plan.seed % 4 in {0, 3}
         workload = Conversions if self.plan.seed % 5 == 0 else Runs
         self.workloads[USE] = workload(self.scene, self.watch.began_us, has_short_days=has_short_days)
-        if self.plan.seed in OLD_CLIENT_SEEDS:
-            self.workloads[SCRIPTS] = Scripts(self.scene)
         self.later(3_000_000, self._disturb, self.kernel.rng("runs"))
         with mock.patch.object(owners, "UNUSED_US_MAX", SHORT_DAY_US if has_short_days else owners.UNUSED_US_MAX):
             super().run()

@@ -6,8 +6,6 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from tests.faults.sim.classes import ALL_VERSIONS, Version
 from tests.faults.sim.group.class_workers import ClassWorkers
 from tests.faults.sim.group.join_requests import Queries
@@ -56,8 +54,6 @@ class ClassInstaller:
 
 class ClassesSimulation(Simulation):
     """A simulation with objects of user classes."""
-
-    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
         """Run, installing each class at its planned time."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from unittest import mock
 
 from dthreading._client.connection import dial_errors, dialer, session_events
+from replicas.replica.core import Replica
 from tests.faults.sim import injectors
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import PROGRAMS, Program
@@ -75,6 +76,17 @@ class ProgramsSimulation(Simulation):
     def _told(self, text: str, *arguments: object) -> None:
         """Send a process's log messages to the trace."""
         self.kernel.note(text % arguments)
+
+    def _wanted_by_nobody(self) -> list[str]:
+        """Return the names of what spared sessions hold once all programs have ended.
+
+        A killed holder whose connection stays open looks paused, and keeps its holds until they are wanted.
+        """
+        if not self.clients or not all(client.finished for client in self.clients):
+            return []
+        replicas = [host.core for host in self.hosts.values() if isinstance(host.core, Replica)]
+        spared = [one._leadership.grace.in_grace_period for one in replicas if one._leadership is not None]
+        return sorted({name for sessions in spared for grace in sessions.values() for _, name in grace.objects})
 
     def _play(self, part: Part) -> None:
         life = sum(other.name.startswith(f"{part.name}.") for other in self.everyone)

@@ -148,8 +148,6 @@ class Faults(Striker):
 class DatabaseFire(Fire):
     """A nemesis run against the database, during which clients are also killed and paused."""
 
-    fences_jump = True
-
     def __init__(self, postgres: Postgres, folder: Path, kinds: tuple[str, ...], seed: int) -> None:
         super().__init__(folder, 2, kinds, seed, machines=False)
         self._postgres = postgres

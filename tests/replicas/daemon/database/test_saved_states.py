@@ -17,7 +17,7 @@ from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration
 from replicas.storage import MemoryStorage, SnapshotHeader
 from tests.replicas.daemon.database.postgres import BlackHole, Postgres
-from tests.replicas.machine.harness import Bench, Client
+from tests.replicas.machine.harness import Bench, Client, settings_of
 
 
 class FakeTables:
@@ -125,7 +125,7 @@ def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.M
     monkeypatch.setattr(saved_states.log, "warning", lambda text, *values: said.append(text % values))
     with BlackHole(postgres, b"INSERT INTO dthreading_snapshot") as black_hole:
         url = f"host={black_hole.host},{postgres.primary.data} user=postgres connect_timeout=60"
-        machine = Machine(Configuration("former", 1, (), Limits().to_settings()))
+        machine = Machine(Configuration("former", 1, (), settings_of()))
         with pytest.raises(FatalError, match="has not answered within 1 s"):
             saved_states.restore(url, machine, "former", 0)
         for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):

@@ -26,9 +26,10 @@ from replicas.objects.base import Replicated
 from replicas.objects.machine_limits import Limits
 from replicas.objects.registry import Registry
 from replicas.paxos.values import Configuration, Entry
-from tests.replicas.machine.harness import PARKED, Bench, Client
+from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
 from tests.replicas.machine.random_logs.drawing import LENGTH, draw
 from tests.replicas.machine.test_lenient_loader import without_collections  # noqa: F401 - a fixture
+from tests.replicas.machine.test_lifetimes import Process, finish
 from tests.replicas.objects.kinds.test_user_object import CLASS, change, ran
 
 CONFIGURATION = Configuration("group", 1, (), Limits(machine_version=MACHINE_VERSION).to_settings())
@@ -97,24 +98,40 @@ def test_bug_in_one_object_of_a_random_log_loses_only_that(seed: int, method: st
     check_bug_in_each_object(seed, method, snapshot_slot=LENGTH * 2 // 3)
 
 
-def test_object_that_outlasts_its_run_for_lack_of_a_lost_one_is_named() -> None:
+def test_object_that_outlasts_its_run_for_lack_of_a_lost_one_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     """A process joins the run only because the lost object was kept for it, so the replay ignores the run's end."""
-    check_bug_in_each_object(9309, "load", snapshot_slot=60, victims=[ObjectIdentity("n", "m.b", "Dict")])
+    bench = bench_of()
+    paused, other = Process(bench, "paused"), Process(bench, "other")
+    paused.unnamed("crawl.lost").put(False, b"item")
+    other.unnamed("crawl.pages").put(False, b"item")
+    bench.expire(paused.client)
+    snapshot_slot = len(bench.log)
+    paused.wake()
+    paused.client.close()
+    other.client.close()
+    finish(bench)
+    Process(bench, "next").unnamed("crawl.next")
+    assert names(bench.machine) == ["crawl.next"]
+    recover = replayed(bench.log, snapshot_slot)
+    plant(monkeypatch, "Queue", "load", lambda obj: obj.name == "crawl.lost")
+    result = recover()
+    assert names(result.machine) == ["crawl.pages"]
+    (line,) = (line for line in result.report if line.startswith("perhaps kept after the end"))
+    assert "'crawl.pages'" in line
 
 
-def check_bug_in_each_object(
-    seed: int, method: str, snapshot_slot: int, victims: list[ObjectIdentity] | None = None
-) -> None:
-    """Another object may differ only if the report names it. By default, the victims are all that the log leaves."""
+def check_bug_in_each_object(seed: int, method: str, snapshot_slot: int) -> None:
+    """Another object may differ only if the report names it. The victims are all that the log leaves."""
     log = draw(seed, has_real_thresholds=True)
     recover = replayed(log.entries, snapshot_slot, log.configuration)
     truth = recover().machine
-    for victim in victims or map(ObjectIdentity.of, truth.registry.numbers.values()):
+    for victim in map(ObjectIdentity.of, truth.registry.numbers.values()):
         with pytest.MonkeyPatch.context() as patch:
             plant(patch, victim.kind, method, lambda obj, victim=victim: ObjectIdentity.of(obj) == victim)
             result = recover()
             kept = contents(Machine.restore([result.machine.dump()]))
-        assert losses(result) == [f"{victim} (KeyError('planted'))"]
+        # An `Adopt` loads a whole snapshot, which has the victim too.
+        assert [loss for loss in losses(result) if ": Adopt (" not in loss] == [f"{victim} (KeyError('planted'))"]
         report = "".join(result.report)
         expected = contents(truth)
         for name in expected | kept:

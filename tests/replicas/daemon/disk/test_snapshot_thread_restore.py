@@ -13,9 +13,9 @@ from replicas.machine.core import Machine
 from replicas.machine.faults import UnusableState
 from replicas.paxos.values import Configuration, Member
 from replicas.storage import MemoryStorage, SnapshotHeader
-from tests.replicas.machine.harness import Bench
+from tests.replicas.machine.harness import Bench, settings_of
 
-CONFIGURATION = Configuration("test", 1, (Member(1, "r1", b"1"),), b"")
+CONFIGURATION = Configuration("test", 1, (Member(1, "r1", b"1"),), settings_of())
 
 
 def stored(data: bytes, slot: int) -> MemoryStorage:

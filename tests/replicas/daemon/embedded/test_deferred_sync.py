@@ -21,6 +21,7 @@ from dthreading.wire.codec import pack_call
 from dthreading.wire.handles import TEMPORARY, next_handle
 from dthreading.wire.kinds import transactions as verbs
 from dthreading.wire.messages import Alive, Attach, Call, Close, Ended, Keepalive, Lifetime, Reply, Status
+from dthreading.wire.session_marks import TAKEN_BACK
 from dthreading.wire.values import encode_item
 from replicas.daemon.disk import logwriter, snapshot_thread
 from replicas.daemon.disk.unclean_end import skip_lost_fences
@@ -31,6 +32,7 @@ from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.credentials import Credentials
 from replicas.machine.core import Machine
 from replicas.replica.members.admission import Admission
+from replicas.replica.output import ReplicaOutput
 from replicas.storage import Storage, journal
 from tests.replicas.daemon.harness import ManualLoop, Running
 from tests.replicas.storage.crashes import states
@@ -209,6 +211,18 @@ def test_slow_sync_delays_answers_but_not_keepalives(embedded: Embedded) -> None
     assert not embedded.answers
     embedded.run_job(embedded.log_thread)
     assert [answer.name for answer in embedded.answers] == ["named", "unnamed"]
+
+
+def test_keepalive_does_not_overtake_the_news_that_a_call_was_taken_back(embedded: Embedded) -> None:
+    client = embedded.client
+    embedded.slow_down()
+    embedded.put("named")
+    news, renewal = Reply(0, 1, Status.ERROR, (TAKEN_BACK, "", ())), Alive(client.session, 1)
+    outputs = ReplicaOutput(), ReplicaOutput()
+    outputs[0].to_clients, outputs[1].to_clients = [(1, news)], [(1, renewal), (2, renewal)]
+    for output in outputs:
+        embedded.daemon._sync.process(output)
+    assert [output.to_clients for output in outputs] == [[], [(2, renewal)]]
 
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EACCES])

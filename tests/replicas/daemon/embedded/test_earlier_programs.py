@@ -35,7 +35,7 @@ def embedded(start_daemon: Callable[..., Running], tmp_path: Path) -> Running:
 
 def attach(client: Client, note: Note | None, name: str) -> int:
     if note is not None:
-        client.write(note._replace(owner="m").about(client.session, "project", name, QUEUES[name], has_data=True))
+        client.write(note._replace(owner="m").about(client.session, "project", name, QUEUES[name]))
     return client.attach("Queue", name, 0, False, namespace="project", lifetime=QUEUES[name])
 
 

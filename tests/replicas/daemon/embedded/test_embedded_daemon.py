@@ -9,10 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.messages import Close, Ended, Lifetime
 from dthreading.wire.notes import Note
-from dthreading.wire.versions import EMBEDDED_VERSION
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.daemon.embedded.embedded_daemon import IDLE_POLL_S, EmbeddedDaemon
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
 from tests.replicas.daemon.harness import Running
@@ -72,7 +71,7 @@ def test_finished_run_does_not_prevent_idle_exit(
     embedded: Running, serving: asyncio.Task[None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = embedded.client()
-    client.write(Note("process", owner="m").about(client.session, "test", "m.jobs", Lifetime.AUTOMATIC, has_data=True))
+    client.write(Note("process", owner="m").about(client.session, "test", "m.jobs", Lifetime.AUTOMATIC))
     client.call(client.attach("Queue", "m.jobs", 0, False, lifetime=Lifetime.AUTOMATIC), "put", True, b"item", None)
     client.write(Close(client.session))
     client.take(Ended)
@@ -108,12 +107,9 @@ def test_home_with_invalid_arguments_disconnects(embedded: Running) -> None:
         embedded.operator().query("home", "script.py")
 
 
-def test_optional_read_is_answered_without_an_upgrade(embedded: Running) -> None:
-    client = embedded.client()
-    cache = client.attach("Dict", "cache")
-    client.call(cache, "store", b"sa", b"m1", None)
-    assert client.call(cache, "values_at", pack_strings([b"sa", b"sb"])) == (b"m1", None)
-    assert embedded.daemon.core.machine.limits.machine_version == EMBEDDED_VERSION
+def test_group_serves_at_the_newest_machine_version(embedded: Running) -> None:
+    embedded.client()
+    assert embedded.daemon.core.machine.limits.machine_version == MACHINE_VERSION
 
 
 def test_close_ends_the_connections_of_clients(embedded: Running) -> None:

@@ -1,11 +1,37 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One name in several projects of the embedded group: who is warned, and which objects move."""
+"""One name in several projects of the embedded group: who is refused."""
+
+import shutil
 
 import pytest
 
 from dthreading.wire.messages import Attach, Lifetime
 from replicas.daemon.embedded.projects import Projects
 from tests.replicas.machine.harness import Bench
+
+
+@pytest.fixture
+def bench():
+    return Bench()
+
+
+@pytest.fixture
+def projects(bench):
+    return Projects(bench.machine, has_ended=lambda _: False)
+
+
+@pytest.fixture
+def folder(tmp_path):
+    """Makes a project's folder. It gets a mark, unless its name ends with a question mark."""
+
+    def make(name):
+        path = tmp_path / name.removesuffix("?")
+        path.mkdir(parents=True, exist_ok=True)
+        if not name.endswith("?"):
+            (path / "pyproject.toml").touch()
+        return str(path)
+
+    return make
 
 
 def wanted(client, project):
@@ -16,94 +42,94 @@ def attach(client, project):
     return client.attach("Queue", "jobs", 0, False, namespace=str(project))
 
 
-def test_both_projects_are_warned_once():
-    bench = Bench()
-    projects, first, idle, second = Projects(bench.machine), bench.open(), bench.open(), bench.open()
-    attach(first, "/one")
-    idle.attach("Lock", "other", namespace="/one")
-    assert projects.warnings(wanted(idle, "/one")) == []
-    assert [session for session, _ in projects.warnings(wanted(second, "/two"))] == [second.id, first.id]
-    assert projects.warnings(wanted(second, "/two")) == projects.recheck() == []
-
-
-def test_simultaneous_attachments_are_warned_at_the_recheck():
-    bench = Bench()
-    projects, first, second = Projects(bench.machine), bench.open(), bench.open()
-    assert projects.warnings(wanted(first, "/one")) == projects.warnings(wanted(second, "/two")) == []
-    attach(first, "/one")
-    attach(second, "/two")
-    assert [session for session, _ in projects.recheck()] == [first.id, second.id]
-
-
-@pytest.mark.parametrize("other", ["chosen", "/one (test run 1.2)"])
-def test_chosen_namespaces_and_test_runs_cause_no_warning(other):
-    bench = Bench()
-    attach(bench.open(), other)
-    assert Projects(bench.machine).warnings(wanted(bench.open(), "/two")) == []
-
-
-def leave_job(bench, project, name="jobs"):
+def leave_job(bench, project):
     """Leaves an item in the project's queue, which no session uses any more."""
     client = bench.open()
-    client.attach("Queue", name, 0, False, namespace=project).put(False, b"job")
+    attach(client, project).put(False, b"job")
     client.close()
 
 
-def test_new_queue_is_warned_once_of_the_latest_sibling_with_data():
-    bench = Bench()
-    for release in ("9", "10"):
-        leave_job(bench, f"/releases/{release}")
-        leave_job(bench, f"/releases/{release}", "mails")
-    projects, new = Projects(bench.machine), bench.open()
-    [(session, text)] = projects.warnings(wanted(new, "/releases/11"))
-    assert session == new.id
-    assert "set DTHREADING_NAMESPACE=/releases/10 " in text
-    assert projects.warnings(wanted(new, "/releases/11")) == projects.recheck() == []
-    assert (
-        projects.warnings(Attach(new.id, 10, "/releases/11", "mails", "Queue", (0, False), Lifetime.NAMED, True)) == []
-    )
-
-
-@pytest.mark.parametrize("other", ["/elsewhere/1", "/releases/1/tools", "/releases"])
-def test_data_of_a_project_that_is_no_sibling_causes_no_warning(other):
-    bench = Bench()
-    leave_job(bench, other)
-    assert Projects(bench.machine).warnings(wanted(bench.open(), "/releases/2")) == []
-
-
 @pytest.mark.parametrize(
-    ("old", "new", "is_warned"),
+    ("old", "new", "if_in_use", "if_left"),
     [
-        ("/shop/releases/1/src/app", "/shop/releases/2/src/app", True),
-        ("/shop/releases/1/app", "/shop/releases/2/tools", False),
-        ("/blog/releases/1/app", "/shop/releases/2/app", False),
-        ("/code/blog/app", "/code/shop/app", False),
+        ("shop?", "blog?", True, True),
+        ("shop", "blog?", True, True),
+        ("shop?", "blog", True, True),
+        ("shop", "blog", False, False),
+        ("shop-1", "shop-2", True, True),
+        ("shop-1.9", "shop-1.10.1", True, True),
+        ("shop-1", "blog-2", False, False),
+        ("a/shop-1", "b/shop-2", False, False),
+        ("a/shop?", "b/shop?", True, False),
+        ("shop-1/app", "shop-2/app", True, False),
+        ("releases/3f9a", "releases/b72e", True, True),
+        ("releases/1/src/app", "releases/2/src/app", True, True),
+        ("releases/1/app", "releases/2/tools", False, False),
+        ("blog/releases/1/app", "shop/releases/2/app", False, False),
+        ("code/blog/app", "code/shop/app", False, False),
     ],
 )
-def test_project_inside_a_release_is_warned_of_the_same_folder_in_another(old, new, is_warned):
-    bench = Bench()
+def test_later_folder_is_refused_if_both_may_be_one_program(bench, projects, folder, old, new, if_in_use, if_left):
+    old, new = folder(old), folder(new)
     leave_job(bench, old)
-    warnings = Projects(bench.machine).warnings(wanted(bench.open(), new))
-    assert [f"DTHREADING_NAMESPACE={old} " in text for _, text in warnings] == [True] * is_warned
+    user = bench.open()
+    attach(user, old)
+    assert (f"set DTHREADING_NAMESPACE={old} for both" in str(projects.admit(wanted(bench.open(), new)))) == if_in_use
+    user.close()
+    later = Projects(bench.machine, has_ended=lambda _: False)
+    assert (f"set DTHREADING_NAMESPACE={old} for all" in str(later.admit(wanted(bench.open(), new)))) == if_left
 
 
-def test_queue_that_exists_already_is_not_warned_of_a_sibling():
-    bench = Bench()
-    leave_job(bench, "/releases/1")
-    leave_job(bench, "/releases/2")
-    assert Projects(bench.machine).warnings(wanted(bench.open(), "/releases/2")) == []
+def test_second_of_two_attachments_that_arrive_together_is_refused(bench, projects, folder):
+    first, second = bench.open(), bench.open()
+    assert projects.admit(wanted(first, folder("one?"))) is None
+    projects.forget_applied()
+    assert "in use" in projects.admit(wanted(second, folder("two?")))
+    assert projects.admit(wanted(first, folder("one?"))) is None  # it is resent
+    first.close()
+    projects.forget_applied()
+    assert not projects._admitted
+    assert projects.admit(wanted(second, folder("two?"))) is None
 
 
-def test_sibling_that_is_running_gives_only_the_warning_of_a_clash():
-    bench = Bench()
-    leave_job(bench, "/releases/1")
-    attach(bench.open(), "/releases/1")
-    projects, new = Projects(bench.machine), bench.open()
-    assert ["in use in two" in text for _, text in projects.warnings(wanted(new, "/releases/2"))] == [True, True]
-    assert projects.warnings(wanted(new, "/releases/2")) == []
+def test_folder_that_uses_the_name_already_is_not_refused(bench, projects, folder):
+    for name in "one?", "two?":
+        attach(bench.open(), folder(name))
+    assert projects.admit(wanted(bench.open(), folder("one?"))) is None
 
 
-def test_unnamed_object_of_another_project_causes_no_warning():
-    bench = Bench()
-    bench.open().attach("Queue", "jobs", 0, False, namespace="/one", lifetime=Lifetime.AUTOMATIC)
-    assert Projects(bench.machine).warnings(wanted(bench.open(), "/two")) == []
+def test_program_that_has_ended_does_not_use_its_name(bench, folder):
+    attach(bench.open(), folder("one?"))
+    assert Projects(bench.machine, has_ended=lambda _: True).admit(wanted(bench.open(), folder("two?"))) is None
+
+
+@pytest.mark.parametrize("other", ["chosen", "/one (test run 1.2)"])
+def test_chosen_namespaces_and_test_runs_cause_no_refusal(bench, projects, folder, other):
+    attach(bench.open(), other)
+    assert projects.admit(wanted(bench.open(), folder("two?"))) is None
+
+
+def test_program_that_has_chosen_a_path_as_its_namespace_is_not_refused(bench, projects, folder):
+    attach(bench.open(), folder("tenant-1"))
+    assert projects.admit(wanted(bench.open(), "/tenants/2")) is None
+    chooser = bench.open()
+    bench.machine.sessions[chooser.id].namespace = folder("tenant-2")
+    assert projects.admit(wanted(chooser, folder("tenant-2"))) is None
+
+
+def test_refusal_names_the_latest_release_with_data_even_if_its_folder_is_gone(bench, projects, folder):
+    leave_job(bench, folder("releases/9"))
+    leave_job(bench, latest := folder("releases/10"))
+    shutil.rmtree(latest)
+    assert f"set DTHREADING_NAMESPACE={latest} " in projects.admit(wanted(bench.open(), folder("releases/11")))
+
+
+def test_queue_that_exists_already_is_not_refused_for_data_of_a_sibling(bench, projects, folder):
+    leave_job(bench, folder("releases/1"))
+    leave_job(bench, folder("releases/2"))
+    assert projects.admit(wanted(bench.open(), folder("releases/2"))) is None
+
+
+def test_unnamed_object_of_another_project_causes_no_refusal(bench, projects, folder):
+    bench.open().attach("Queue", "jobs", 0, False, namespace=folder("one?"), lifetime=Lifetime.AUTOMATIC)
+    assert projects.admit(wanted(bench.open(), folder("two?"))) is None

@@ -171,11 +171,12 @@ def neglected_queue(group: Watched) -> None:
 
 
 def silent_program(group: Watched) -> None:
+    """Its connection is closed, since a connected holder would get a grace period."""
     before = group.look()
     with session(group, SHORT_MS) as raw:
         raw.call(raw.attach("Lock", "abandoned"), "acquire", True, 1)
-        group.until("DthreadingSessionsInJeopardy", before)
-        group.until("DthreadingSessionsExpired", before)
+    group.until("DthreadingSessionsInJeopardy", before)
+    group.until("DthreadingSessionsExpired", before)
 
 
 def slowing_disk(group: Watched) -> None:

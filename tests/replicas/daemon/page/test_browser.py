@@ -122,13 +122,9 @@ def test_deadlock_is_shown_first(browser: Browser, programs: Programs) -> None:
         assert browser.execute_script(CONTRAST)[1] >= 4.5
 
 
-def test_deadlock_names_a_cure_also_if_an_earlier_release_answers(browser: Browser, programs: Programs) -> None:
-    """A page stays open while its replica is rolled back, and a proxy may pass its requests to any replica."""
+def test_deadlock_names_a_cure(browser: Browser, programs: Programs) -> None:
     two_cross(programs)
     browser.shows("#urgent .card.bad code", "dthreading release --force --servers ")
-    browser.execute_script("""const parse = JSON.parse;
-        JSON.parse = (text) => parse(text, (key, value) => (key === "release_command" ? undefined : value))""")
-    until(lambda: "dthreading release --force" in browser.texts("#urgent .card.bad code"))
 
 
 def test_keyboard_search_finds_one_of_10000_objects(browser: Browser, group: Cluster) -> None:

@@ -148,7 +148,8 @@ def test_silent_session_is_shown_as_at_risk_then_expired(group: Cluster) -> None
         with group.client() as raw:
             raw.open(10_000, label="sleeper")
             raw.call(raw.attach("Lock", "slept on"), "acquire", True, 1)
-            latest = next(one for one in seen(url, is_lost)["events"] if one["kind"] == "expired")
+        # The connection is closed by now, since a connected holder would get a grace period.
+        latest = next(one for one in seen(url, is_lost)["events"] if one["kind"] == "expired")
     assert (endangered[0]["label"], endangered[0]["holds"]) == ("sleeper", ["Lock slept on"])
     assert latest["text"].endswith("has died, or lost its lease: it held Lock 'slept on'")
 

@@ -42,9 +42,7 @@ def test_config_file_with_byte_order_mark_is_accepted(tmp_path: Path) -> None:
     assert parse(["--config", str(file)], {}).linger_s == 3
 
 
-@pytest.mark.parametrize(
-    ("encoding", "message"), [("utf-16", "UTF-16: save it as UTF-8"), ("latin-1", r"UTF-8 \(line 2\)")]
-)
+@pytest.mark.parametrize(("encoding", "message"), [("utf-16", r"UTF-8 \(line 1\)"), ("latin-1", r"UTF-8 \(line 2\)")])
 def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str, message: str) -> None:
     file = tmp_path / "replica.toml"
     file.write_text("lease = 3.0\n# für alle\n", encoding=encoding)

@@ -181,3 +181,10 @@ def test_encrypted_key_is_refused_without_its_passphrase(three: Cluster, authori
         assert output.startswith("NotAuthenticated")
         assert f"the key in {key} is encrypted" in output
     assert ("pass phrase:" in errors) == bool(typed)
+
+
+def test_certificate_without_a_common_name_is_told_so(three: Cluster, authority: Authority, tmp_path: Path) -> None:
+    files = ["--tls-cert", str(authority.issue("", "shop.example.org")), "--tls-ca", str(authority.file)]
+    words = [sys.executable, "-m", "dthreading", "sessions", "--servers", three.servers, *files]
+    done = subprocess.run(words, env={"HOME": str(tmp_path)}, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert "certificate has no common name (CN)" in done.stderr

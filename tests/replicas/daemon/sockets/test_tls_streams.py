@@ -189,3 +189,16 @@ def test_tls_layer_passes_on_flow_control_in_both_directions() -> None:
     call = mock.call
     assert connection.mock_calls == [call.pause_writing(), call.resume_writing()]
     assert stream.mock_calls == [call.set_write_buffer_limits(8, 2), call.pause_reading(), call.resume_reading()]
+
+
+def test_connection_is_told_why_tls_has_failed_so_that_it_can_log_that() -> None:
+    connection, stream = mock.Mock(Connection), mock.Mock(asyncio.Transport)
+    channel = tls_channel.dial(None, "localhost")
+    channel.decrypt(b"")
+    layer = SecureStream(connection, stream, channel)
+    data = b"HTTP/1.1 400 Bad Request\r\n\r\n"
+    layer.get_buffer(-1)[: len(data)] = data
+    layer.buffer_updated(len(data))
+    ((why,), _) = connection.broken.call_args
+    assert "TLS" in why
+    connection.abort.assert_called_once()

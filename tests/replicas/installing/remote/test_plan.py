@@ -78,7 +78,7 @@ def test_address_port_is_optional(written: str, meant: str, tmp_path: Path) -> N
     [
         ("", "names no host"),
         ("[one", "is not a TOML file"),
-        ('[one]\nssh =\u00a0"one"', "that line has a no-break space"),
+        ('[one]\nssh =\u00a0"one"', "is not a TOML file: Invalid value"),
         ("[one.example.org]", "a name with dots takes quotes"),
         ('[[hosts]]\nssh = "one"', "each host is a table of its own name"),
         (f"{ONE}replicas = 1", "replicas belongs above the first host"),

@@ -17,8 +17,9 @@ from dthreading.wire.classes.following import DIGEST_BYTES
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds import transactions
 from dthreading.wire.kinds.batches import joined
-from dthreading.wire.kinds.containers import pack_strings, spelled
+from dthreading.wire.kinds.containers import WITHOUT_TTL, pack_strings, spelled
 from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire.versions import ASSIGNMENTS_SINCE, LABELS_SINCE
 from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.containers.container import Container
@@ -34,6 +35,7 @@ ORDERED_PRIORITIES: Final = (1, 2, 3, 2.5, -(10**30))
 PRIORITIES: Final = (*ORDERED_PRIORITIES, "a", (1, "b"), (1, 2), (1, 2, "c"), (2, "b"), True, None)
 BLOCK: Final = 11
 """The token of most `with task()` blocks."""
+IDS: Final = (b"1", b"2", b"3")
 
 _FLAGS: Final = ("has_action", "immediate", "in_block", "ok", "waits", "with_value", "with_values", "writes")
 _SENDING_PARTS: Final = frozenset({"add_part", "stage"})
@@ -45,10 +47,12 @@ CONSTANTS: Final[dict[str, tuple[object, ...]]] = {
     "block": (BLOCK, BLOCK, BLOCK + 1, 0),
     "blocking": (True, True, True, True, False),
     "count": (1, 2, 0),
-    "delay_us": (1, 500_000, 10**8),
+    "depth": (1, 1, 2, 0),
     "for_ms": (0, 500, 10**7),
     "held": (0, 1, 2),
     "is_done": (False, False, True),
+    "item_id": IDS,
+    "is_notified": (True, False),
     "known": (transactions.pack_numbers([1, 2]),),
     "limit": (0, 1, 2, 3, -1),
     "method": ("add", "take", "resize", "lead"),
@@ -146,6 +150,11 @@ class ArgumentDraw:
             return min(self._object.holds.get(self._session.id, (0,)))
         return self._pick([None, None, self._object.fence, 1]) if isinstance(self._object, Ownable) else None
 
+    def _draw_parent(self) -> str:
+        """Often the last word of a holder's label."""
+        labels = [self._object.machine.label_of(session) for session in self._object.taken]
+        return self._pick(["", "host:1", *labels, *labels]).rpartition(" ")[2]
+
     def _draw_token(self) -> int:
         return self._object.kept if self._operation == "give_back" else self._pick([7, 8, 0])
 
@@ -165,6 +174,19 @@ class ArgumentDraw:
         if self._object.kind != "PriorityQueue":
             return None
         return self._pick(PRIORITIES if self._chance(0.4) else ORDERED_PRIORITIES)
+
+    def _draw_label(self) -> tuple[object, ...]:
+        return self._label_for(self._object, has_id=self._chance(0.05 if "sizes" in self._drawn else 0.7))
+
+    def _label_for(self, queue: SimpleQueue, *, has_id: bool) -> tuple[object, ...]:
+        has_lane = not has_id or self._chance(0.5 if queue.kind == "Queue" else 0.03)
+        lane = self._pick([b"ann", b"ann", b"bob"]) if has_lane else b""
+        return self._pick(IDS) if has_id else b"", lane, self._pick([1, 1, 1, 2, 0]), has_id and self._chance(0.5)
+
+    def _draw_delay_us(self) -> int:
+        """Only a labelled put takes 0, for no delay."""
+        is_prompt = self._operation.endswith("_labelled") and self._chance(0.7)
+        return 0 if is_prompt else self._pick([1, 500_000, 10**8])
 
     def _draw_items(self) -> tuple[bytes, ...]:
         return tuple(self._draw_item() for _ in range(self._size))
@@ -234,6 +256,8 @@ class ArgumentDraw:
             is_valid = isinstance(place, int) == self._object.is_sequence
             entry = self._object._find(place) if is_valid else None
             present = entry.version if entry else 0
+        if self._object.machine.limits.machine_version >= ASSIGNMENTS_SINCE:
+            return self._pick([present, present, 0, None, WITHOUT_TTL])
         return self._pick([present, present, 0, None])
 
     # --- calls of several objects
@@ -252,7 +276,10 @@ class ArgumentDraw:
 
     def _step_at(self, obj: object) -> tuple[object, ...]:
         if isinstance(obj, SimpleQueue):
+            put: tuple[object, ...]
             put = (transactions.PUT, b"job", self._pick(PRIORITIES[:7]), self._pick([0, 0, 1000]))
+            if obj.machine.limits.machine_version >= LABELS_SINCE and self._chance(0.4):
+                put += (self._label_for(obj, has_id=self._chance(0.7)),)
             return self._pick([put, put, put, (transactions.FINISH, BLOCK)])
         if isinstance(obj, Container) and obj.is_sequence:
             return (transactions.APPEND, self._pick(VALUES))

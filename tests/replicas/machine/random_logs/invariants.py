@@ -18,10 +18,11 @@ from replicas.objects.kinds.lock import Ownable
 from replicas.objects.kinds.queues.simple_queue import SimpleQueue
 from replicas.objects.kinds.read_write_lock import ReadWriteLock
 from replicas.objects.kinds.semaphore import Semaphore
+from tests.replicas.machine.random_logs import label_invariants
 
 
-def violations(machine: Machine) -> Iterator[str]:
-    """Yields the invariants that do not hold."""
+def violations(machine: Machine, left_taken: Counter[int]) -> Iterator[str]:
+    """Yields the invariants that do not hold. `left_taken` counts, by object, the permits that exits have left."""
     numbers = machine.registry.numbers
     users: Counter[int] = Counter()
     listed_by: defaultdict[int, set[int]] = defaultdict(set)
@@ -45,6 +46,8 @@ def violations(machine: Machine) -> Iterator[str]:
                 yield "an object and its holders disagree"
             if any(size < 0 for size in obj.stored.values()):
                 yield "an object stores negative bytes"
+            if isinstance(obj, Semaphore):
+                yield from _violations_of_semaphore(obj, left_taken[obj.number])
             yield from _violations_of(obj, has_alarm=obj.number in machine.clock.alarms.due)
 
 
@@ -55,8 +58,6 @@ def _violations_of(obj: Replicated, *, has_alarm: bool) -> Iterator[str]:
         case ReadWriteLock() if obj.writing:
             if len({(session, hold.thread) for session, _, hold in obj._all_holds()}) > 1:
                 yield "a writer is not alone"
-        case Semaphore():
-            yield from _violations_of_semaphore(obj)
         case SimpleQueue():
             yield from _violations_of_queue(obj, has_alarm=has_alarm)
         case Container() if not has_alarm:
@@ -65,24 +66,26 @@ def _violations_of(obj: Replicated, *, has_alarm: bool) -> Iterator[str]:
                 yield "a container has timed work and no alarm"
 
 
-def _violations_of_semaphore(semaphore: Semaphore) -> Iterator[str]:
-    if not semaphore.is_counter and semaphore.available + sum(semaphore.taken.values()) != semaphore.limit:
+def _violations_of_semaphore(semaphore: Semaphore, left_taken: int) -> Iterator[str]:
+    taken = sum(semaphore.taken.values()) + left_taken
+    if not semaphore.is_counter and semaphore.available + taken != semaphore.limit:
         yield "a semaphore's permits do not add up"
     first = next(iter(semaphore.waiting), None)
     if first is not None and not semaphore.kept and first.operation.name != "keep":
         wanted, *_ = first.payload or (1,)
-        if semaphore.available >= wanted:
+        shortfall = semaphore.limit - semaphore.limit_of(first.session) if semaphore.has_own_limits else 0
+        if semaphore.available - shortfall >= wanted:
             yield "a call waits for permits that are free"
 
 
 def _violations_of_queue(queue: SimpleQueue, *, has_alarm: bool) -> Iterator[str]:
     contents = queue.contents
-    entries = chain(contents.ready.peek(contents.size), *contents.deliveries.kept())
+    entries = chain(contents.queued(contents.size + contents.held), *contents.deliveries.kept())
     if any(is_item_ref(entry.item) and entry.item not in contents.large_items for entry in entries):
         yield "a large item has lost its parts"
     if contents.size and queue.getters:
         yield "a getter waits beside an item"
-    if queue.putters and not contents.is_full():
+    if queue.putters and not contents.is_full(next(iter(queue.putters)).session):
         yield "a putter waits beside free room"
     if contents.joiners and not contents.unfinished:
         yield "a joiner waits for no task"
@@ -90,6 +93,8 @@ def _violations_of_queue(queue: SimpleQueue, *, has_alarm: bool) -> Iterator[str
         yield "a getter waits at a drained queue"
     if contents.delayed.size and not has_alarm:
         yield "delayed items have no alarm"
+    if contents.labels is not None:
+        yield from label_invariants.violations(contents, contents.labels)
 
 
 def _is_failed_queue_of_existing_queue(machine: Machine, obj: Replicated) -> bool:
@@ -114,6 +119,8 @@ def leftovers(machine: Machine) -> Iterator[str]:
                 yield "parts of a large item that is in no queue"
             if not contents.occupied and (contents.history.returns or contents.history.failures):
                 yield "records of items that are gone"
+            if not contents.occupied and contents.labels is not None and not contents.labels.is_empty:
+                yield "labels of items that are gone"
 
 
 def leftovers_without_objects(machine: Machine) -> Iterator[str]:

@@ -10,9 +10,9 @@ from __future__ import annotations
 from dthreading.wire import messages
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.kinds.queue_options import QueueOptions
-from dthreading.wire.versions import BLAME_SINCE, CLEAN_DROPS_SINCE, LARGE_ITEMS_SINCE, STRICT_DELIVERIES_SINCE
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
+from replicas.migration.versions import BLAME_SINCE, CLEAN_DROPS_SINCE, LARGE_ITEMS_SINCE, STRICT_DELIVERIES_SINCE
 from replicas.objects.kinds.queues.deliveries import call_slot_of
 from replicas.objects.kinds.queues.queue import Queue
 from replicas.objects.kinds.user_object import UserObject

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Any, Final, get_args, get_origin, get_type_hints
 from unittest.mock import patch
 
-from dthreading.wire import codec, limits
+from dthreading.wire import codec, limits, session_marks
 from dthreading.wire.admin.listing import CONTENTS_MAX
 from dthreading.wire.auth.keys import SECRETS_MAX
 from dthreading.wire.kinds import batches, containers, transactions
@@ -64,6 +64,8 @@ FIELDS: Final = {
     "StackReply.places": stack_requests.THREADS_MAX,
     "StackReply.places[]": limits.PLACES_SHOWN,
     "StackRequest.threads": stack_requests.THREADS_MAX,
+    "TakeBack.calls": session_marks.CALLS,
+    "TakeBack.unused": session_marks.KEPT_LOCKS,
     "Wait.places": limits.PLACES_SHOWN,
     "Waits.takers": limits.PROBED_MAX,
     "Waits.waits": limits.PROBED_MAX,
@@ -73,17 +75,23 @@ FIELDS: Final = {
 
 ANSWERS: Final = {
     "entries_after": containers.READ_AHEAD_ENTRIES_MAX,
+    "latest_takers": 2,
     "offer[]": _FROM_A_FRAME,  # the caller's priority
     "offer_later[]": _FROM_A_FRAME,
     "peek": batches.BATCH_ITEMS_MAX,
     "peek_all": batches.BATCH_ITEMS_MAX,
+    "peek_from": batches.BATCH_ITEMS_MAX,
     "state": 4,  # each kind has its own fields
     "transact[]": transactions.STEPS_MAX + 1,
     "values_at": containers.KEYS_AT_ONCE_MAX,
     "query contents.delayed": CONTENTS_MAX,
+    "query contents.details.delayed": CONTENTS_MAX,
+    "query contents.details.rows": CONTENTS_MAX,
+    "query contents.details.running": CONTENTS_MAX,
     "query contents.origin": 2,
     "query contents.origin[]": limits.ARGUMENTS_MAX,
     "query contents.rows": CONTENTS_MAX,
+    "query contents.running": CONTENTS_MAX,
     "query holds": inspection.WAITERS_MAX,
     "query locks": limits.OBJECTS_LISTED_MAX,
     "query locks[].holders": inspection.WAITERS_MAX,

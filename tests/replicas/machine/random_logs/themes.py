@@ -58,7 +58,8 @@ _ACTIONS_OF_SHORT_PROGRAMS: Final = {
 
 _RARE_OPERATIONS: Final = {"shutdown": 0.1, "put_back": 0.3, "clear": 0.3}
 _COMMON_OPERATIONS: Final = (
-    "acquire", "add_part", "call", "end_block", "get", "get_many", "put", "put_many", "update", "wait",
+    "acquire", "add_part", "call", "end_block", "get", "get_many", "put", "put_labelled", "put_many", "update",
+    "wait",
 )  # fmt: skip
 
 _RETRY_OPTIONS: Final = ((), (), (1,), (1,), (2,), (True,), (None, 0.5), (2, 0.5, 2.0), (5, 0.0))
@@ -74,9 +75,13 @@ class Description(NamedTuple):
 class Theme:
     """The choices that hold for a whole log. A deploy changes `objects` and `temporary_chance`."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, *, may_be_interactive: bool = False) -> None:
         self._random = random
         pick = random.choice
+        self.is_interactive = may_be_interactive and random.random() < 0.5
+        """Whether the user's class is that of a notebook."""
+        self.class_name = "__main__.Cart" if self.is_interactive else CLASS_NAME
+        self.programs = [program._replace(name=self.class_name) for program in PROGRAMS]
         families = random.sample(sorted(FAMILIES), pick([1, 1, 2]))
         self.kinds = [kind for family in families for kind in FAMILIES[family]]
         if random.random() < 0.4 and "conditions" not in families:
@@ -128,9 +133,11 @@ class Theme:
         if kind in {"Queue", "LifoQueue", "PriorityQueue"}:
             return (pick([0, 0, 1, 2, 3]), pick([True, False]), *pick(_RETRY_OPTIONS))
         if kind == "Object":
-            unchecked = (CLASS_NAME, b"")
-            checked = (CLASS_NAME, b"", pick([1, 1, 2]), pick(PROGRAMS).digest)
-            limiter = (RATE_LIMITER, pack([[pick([1, 2])], {}]), 1, pick(["", TAKES_OVER]))
+            unchecked = (self.class_name, b"")
+            checked = (self.class_name, b"", pick([1, 1, 2]), pick(self.programs).digest)
+            if self.is_interactive and self._random.random() < 0.5:  # only these move an object to another class
+                return checked
+            limiter = (RATE_LIMITER, pack([pick([[1], [2, 5]]), {}]), 1, pick(["", TAKES_OVER]))
             return pick([*[unchecked] * 3, checked, limiter, (CLAIM, b"", 1, ""), (ELECTION, b"", 1, "")])
         if issubclass(KINDS[kind], Container) and self._random.random() < 0.3:
             return ((draw_batch(self._random),),)

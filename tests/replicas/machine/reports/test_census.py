@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.reports.census import NAMED_MAX, SLICE, Census
 from tests.replicas.machine.harness import Bench, Client, bench_of
 
@@ -90,7 +89,7 @@ def stalls(census: Census) -> list[float]:
     [("Lock", (), ()), ("RLock", (), ()), ("ReadWriteLock", (), (True,)), ("BoundedSemaphore", (1,), ())],
 )
 def test_stall_time_grows_while_waiters_time_out(kind, arguments, side, is_seen_waiting) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     ann, bob = bench.open("ann"), bench.open("bob")
     ann.attach(kind, "a", *arguments).acquire(True, 1, *side)
     same = bob.attach(kind, "a", *arguments)
@@ -109,7 +108,7 @@ def test_stall_time_grows_while_waiters_time_out(kind, arguments, side, is_seen_
 
 
 def test_stall_time_grows_while_other_readers_pass_a_hung_one() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     ann, bob = bench.open("ann"), bench.open("bob")
     ann.attach("ReadWriteLock", "a").acquire(True, 1, False)
     same = bob.attach("ReadWriteLock", "a")

@@ -8,8 +8,8 @@ from replicas.machine.reports.contents import ANSWER_BYTES
 from tests.replicas.machine.harness import client_of
 
 
-def test_answer_is_bounded(served_version: int) -> None:
-    client = client_of(served_version)
+def test_answer_is_bounded() -> None:
+    client = client_of()
     jobs = client.attach("Queue", "jobs", 0, False)
     for _ in range(CONTENTS_MAX + 1):
         jobs.put(True, bytes(2000))
@@ -18,8 +18,8 @@ def test_answer_is_bounded(served_version: int) -> None:
     assert sum(len(value) for _, value, _, _ in rows) <= ANSWER_BYTES
 
 
-def test_contents_accepts_any_limit_and_places(served_version: int) -> None:
-    client = client_of(served_version)
+def test_contents_accepts_any_limit_and_places() -> None:
+    client = client_of()
     client.attach("Queue", "jobs", 0, False).put(True, b"item")
     client.attach("Dict", "prices").store(b"sa", b"m1", None)
     client.attach("List", "empty").size()
@@ -30,8 +30,8 @@ def test_contents_accepts_any_limit_and_places(served_version: int) -> None:
     assert machine.describe("contents", ("n", "prices", 9, (b"sa",)))["rows"] == [(b"sa", b"m1", 2, None)]
 
 
-def test_taken_items_are_shown_for_their_session_only(served_version: int) -> None:
-    client = client_of(served_version)
+def test_taken_items_are_shown_for_their_session_only() -> None:
+    client = client_of()
     jobs = client.attach("Queue", "jobs", 0, True)
     describe = client.bench.machine.describe
     (session,) = [row["session"] for row in describe("sessions")]

@@ -8,7 +8,6 @@ import pytest
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import QueryAnswer
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.reports.inspection import WAITERS_MAX
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
@@ -68,7 +67,7 @@ def test_describe_truncates_oversized_labels(bench: Bench) -> None:
 
 @pytest.mark.no_twins
 def test_list_of_many_contended_objects_can_be_read() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     ann = bench.open()
     lock = ann.attach("ReadWriteLock", "busy")
     for thread in range(2 * WAITERS_MAX + 1):

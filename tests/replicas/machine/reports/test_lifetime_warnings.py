@@ -7,7 +7,6 @@ import pytest
 
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.notes import Note
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.reports.lifetime_warnings import warning_for
 from replicas.objects.clock import HostClocks
 from tests.replicas.machine.harness import bench_of
@@ -21,7 +20,7 @@ from tests.replicas.machine.test_lifetimes import Process, paused_with_one_item,
 )
 def test_warning_of_reset(process: str, age_s: int, boot: int, is_warned: bool) -> None:
     """The run finished 105 seconds ago, and was reset 100 seconds ago, when the time was last logged."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     paused_with_one_item(bench)
     wait(bench, 5)
     Process(bench, "second").unnamed()

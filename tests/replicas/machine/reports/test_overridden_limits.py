@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which programs are warned that a resize overrides their limit."""
 
-from dataclasses import replace
-
 import pytest
 
 from dthreading.objects import named
@@ -21,7 +19,6 @@ def warning(bench, kind, arguments, flags=0, lifetime=Lifetime.NAMED):
 @pytest.mark.parametrize(("kind", "name", "rest"), [("Semaphore", "value", ()), ("Queue", "maxsize", (False,))])
 def test_only_an_overridden_limit_is_warned_of(kind, name, rest):
     bench = Bench()
-    bench.machine.limits = replace(bench.machine.limits, machine_version=4)
     limited = bench.open().attach(kind, "api", 2, *rest)
     assert warning(bench, kind, (2, *rest)) is None
     limited.resize(5)

@@ -7,8 +7,8 @@ from threading import BrokenBarrierError
 
 import pytest
 
-from dthreading.wire.versions import ACTING_THREADS_SINCE, MACHINE_VERSION
 from replicas.machine.core import Machine
+from replicas.migration.versions import ACTING_THREADS_SINCE
 from tests.replicas.machine.harness import PARKED, Bench, Handle, bench_of, client_of
 
 
@@ -261,7 +261,7 @@ def test_restored_barrier_knows_who_runs_its_action(bench: Bench) -> None:
 def test_call_that_leaves_during_the_action_has_no_effect_and_is_shown_by_its_public_name(
     operation: str, arguments: tuple[int, ...], title: str
 ) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     runner, late = barriers(bench, 1, 2)
     runner.wait(True)
     pending = late.parked(operation, *arguments)
@@ -281,7 +281,7 @@ def test_barrier_abort_during_the_action_breaks_the_next_round(bench: Bench) -> 
 
 
 def test_failure_of_an_earlier_round_does_not_end_another_threads_action() -> None:
-    barrier = client_of(ACTING_THREADS_SINCE).attach("Barrier", "b", 1)
+    barrier = client_of().attach("Barrier", "b", 1)
     barrier.wait(True, 1)
     next_round = barrier.parked("wait", True, 2)
     barrier.action_done(True)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LockLost, ObjectMismatch
-from dthreading.wire.messages import Call
+from dthreading.wire.messages import Call, Lifetime
 from replicas.machine.log_commands import Delete
 from replicas.objects.base import Blockers
 from tests.replicas.machine.harness import PARKED, Bench, Client
@@ -15,9 +15,9 @@ from tests.replicas.machine.harness import PARKED, Bench, Client
 class Guarded:
     """A client's lock and condition."""
 
-    def __init__(self, client: Client, kind: str = "RLock") -> None:
+    def __init__(self, client: Client, kind: str = "RLock", lifetime: int = Lifetime.NAMED) -> None:
         self.client = client
-        self.lock = client.attach(kind, "l")
+        self.lock = client.attach(kind, "l", lifetime=lifetime)
         self.condition = client.attach("Condition", "c", "n", "l", kind)
 
     def acquire(self, thread: int = 1) -> int:
@@ -87,8 +87,8 @@ def test_condition_wait_and_notify_require_the_lock(ann: Client, bob: Client) ->
         b.release()
 
 
-def test_condition_on_plain_lock_accepts_any_holder(ann: Client, bob: Client) -> None:
-    a, b = Guarded(ann, "Lock"), Guarded(bob, "Lock")
+def test_condition_on_unnamed_lock_accepts_any_holder(ann: Client, bob: Client) -> None:
+    a, b = Guarded(ann, "Lock", Lifetime.AUTOMATIC), Guarded(bob, "Lock", Lifetime.AUTOMATIC)
     b.acquire()
     a.notify()
     waiting = a.wait()

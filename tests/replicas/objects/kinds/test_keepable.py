@@ -8,20 +8,17 @@ import pytest
 from dthreading.errors import LockLost
 from dthreading.wire.kinds.permits import HOLD
 from dthreading.wire.messages import Call, Lifetime, Recall
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands, reads
 from replicas.machine.core import Machine
 from replicas.objects.base import Blockers
-from replicas.objects.machine_limits import Limits
-from tests.replicas.machine.harness import Bench, Client
+from tests.replicas.machine.harness import Bench, Client, new_machine
 
 TOKEN = 77
 
 
 @pytest.fixture
 def bench() -> Bench:
-    machine = Machine()
-    machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())
+    machine = new_machine()
     return Bench(machine)
 
 

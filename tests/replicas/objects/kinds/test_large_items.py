@@ -12,8 +12,8 @@ import pytest
 from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import PART_BYTES
-from dthreading.wire.versions import LARGE_ITEMS_SINCE, MACHINE_VERSION, STRICT_DELIVERIES_SINCE
 from replicas.machine.core import Machine
+from replicas.migration.versions import LARGE_ITEMS_SINCE, STRICT_DELIVERIES_SINCE
 from replicas.objects.kinds import large_items
 from tests.replicas.machine.harness import Handle, bench_of
 from tests.replicas.machine.random_log import check
@@ -27,7 +27,7 @@ def send(queue: Handle, number: int) -> bytes:
 
 
 def test_large_item_is_requeued_until_getter_confirms_it() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     ann, bob, cid = (bench.open().attach("Queue", "q", 0, False) for _ in range(3))
     item_ref = send(ann, 1)
     ann.put(True, item_ref)
@@ -47,7 +47,7 @@ def test_large_item_is_requeued_until_getter_confirms_it() -> None:
 @pytest.mark.parametrize("redelivers", [False, True])
 def test_task_done_skips_item_still_being_fetched(redelivers: bool) -> None:
     """The item is the session's oldest, and the calling thread has taken none, like a callback of a pool."""
-    bench = bench_of(3)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, redelivers)
     queue.put(True, item_ref := send(queue, 1))
     queue.put(True, b"small")
@@ -59,7 +59,7 @@ def test_task_done_skips_item_still_being_fetched(redelivers: bool) -> None:
 
 
 def test_task_done_for_other_session_skips_item_being_fetched() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     ann, bob = (bench.open().attach("Queue", "q", 0, True) for _ in range(2))
     ann.put(True, b"small")
     ann.put(True, item_ref := send(ann, 1))
@@ -69,7 +69,7 @@ def test_task_done_for_other_session_skips_item_being_fetched() -> None:
 
 
 def test_unknown_reference_oversized_part_and_old_version_are_refused() -> None:
-    queue = bench_of(3).open().attach("SimpleQueue", "q")
+    queue = bench_of().open().attach("SimpleQueue", "q")
     with pytest.raises(OutcomeUnknown, match="was not put"):
         queue.put(False, item_ref_of(bytes(16)))
     with pytest.raises(LimitExceeded):
@@ -81,7 +81,7 @@ def test_unknown_reference_oversized_part_and_old_version_are_refused() -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_random_transfers_deliver_each_item_once(seed: int) -> None:
     """Steps of puts and gets are interleaved with session ends, interrupts and snapshots."""
-    rng, bench, redelivers = random.Random(seed), bench_of(3), seed % 2 == 1
+    rng, bench, redelivers = random.Random(seed), bench_of(), seed % 2 == 1
     kind = rng.choice(("Queue", "LifoQueue", "PriorityQueue"))
     users = [bench.open().attach(kind, "q", 2, redelivers) for _ in range(3)]
     item_refs, arrived = [send(users[0], 0)], []
@@ -139,7 +139,7 @@ def test_random_transfers_deliver_each_item_once(seed: int) -> None:
 def test_item_has_at_most_the_largest_size_in_whole_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_items, "PART_BYTES", 4)
     monkeypatch.setattr(large_items, "LARGE_ITEM_BYTES_MAX", 8)
-    jobs, item_ref = bench_of(3).open().attach("Queue", "q", 0, False), item_ref_of(bytes(16))
+    jobs, item_ref = bench_of().open().attach("Queue", "q", 0, False), item_ref_of(bytes(16))
     for index in 0, 1:
         jobs.add_part(item_ref, index, b"part")
     with pytest.raises(LimitExceeded):
@@ -147,7 +147,7 @@ def test_item_has_at_most_the_largest_size_in_whole_parts(monkeypatch: pytest.Mo
 
 
 def test_queue_without_attachments_keeps_the_parts_that_a_session_is_sending() -> None:
-    client = bench_of(3).open()
+    client = bench_of().open()
     jobs = client.attach("Queue", "q", 0, False)
     item_ref = send(jobs, 1)
     jobs.detach()
@@ -155,7 +155,7 @@ def test_queue_without_attachments_keeps_the_parts_that_a_session_is_sending() -
 
 
 def test_task_done_of_another_thread_ends_a_large_item_that_has_arrived() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 0, True)
     for item in send(jobs, 1), b"next":
         jobs.put(True, item)
@@ -167,7 +167,7 @@ def test_task_done_of_another_thread_ends_a_large_item_that_has_arrived() -> Non
 
 
 def test_large_item_is_answered_alone_between_small_ones() -> None:
-    queue = bench_of(4).open().attach("Queue", "q", 0, False)
+    queue = bench_of().open().attach("Queue", "q", 0, False)
     item_ref = send(queue, 1)
     for item in b"a", b"b", item_ref, b"c":
         queue.put(True, item)
@@ -175,7 +175,7 @@ def test_large_item_is_answered_alone_between_small_ones() -> None:
 
 
 def test_item_that_its_getter_has_given_up_outlasts_that_session() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     ann, bob = (bench.open().attach("Queue", "q", 0, False) for _ in range(2))
     ann.put(True, item_ref := send(ann, 1))
     bob.get(False)
@@ -198,7 +198,7 @@ def test_item_that_looks_like_a_reference_is_an_ordinary_one_in_older_logs() -> 
 
 @pytest.mark.parametrize("call", [("get", False), ("get_many", False, 1, 9, 0)], ids=["get", "get_many"])
 def test_undo_of_a_get_returns_a_large_item(call: tuple[object, ...]) -> None:
-    queue = bench_of(4).open().attach("Queue", "q", 0, False)
+    queue = bench_of().open().attach("Queue", "q", 0, False)
     queue.put(True, item_ref := send(queue, 1))
     queue.client.call(queue.number, *call)
     with pytest.raises(RuntimeError, match="withdrawn"):
@@ -207,7 +207,7 @@ def test_undo_of_a_get_returns_a_large_item(call: tuple[object, ...]) -> None:
 
 
 def test_parts_end_with_their_session_although_that_has_put_another_large_item() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False)
     complete, _unfinished = send(queue, 1), send(queue, 2)
     queue.put(True, complete)
@@ -216,7 +216,7 @@ def test_parts_end_with_their_session_although_that_has_put_another_large_item()
 
 
 def test_sender_that_gives_up_leaves_no_parts() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False)
     queue.give_up(send(queue, 1))
     assert bench.object("q").is_initial()
@@ -224,21 +224,21 @@ def test_sender_that_gives_up_leaves_no_parts() -> None:
 
 
 def test_part_is_refused_after_a_shutdown() -> None:
-    queue = bench_of(3).open().attach("Queue", "q", 0, False)
+    queue = bench_of().open().attach("Queue", "q", 0, False)
     queue.shutdown(False)
     with pytest.raises(ShutDown):
         send(queue, 1)
 
 
 def test_reference_without_parts_is_not_put_back() -> None:
-    queue = bench_of(MACHINE_VERSION).open().attach("Queue", "q", 0, False)
+    queue = bench_of().open().attach("Queue", "q", 0, False)
     with pytest.raises(OutcomeUnknown, match="was not put"):
         queue.put_back(1, (item_ref_of(bytes(16)),), (None,))
     assert queue.qsize() == 0
 
 
 def test_reference_is_not_put_back_twice_in_one_call() -> None:
-    queue = bench_of(MACHINE_VERSION).open().attach("Queue", "q", 0, False)
+    queue = bench_of().open().attach("Queue", "q", 0, False)
     item_ref = send(queue, 1)
     with pytest.raises(ValueError, match="only once"):
         queue.put_back(1, (item_ref, b"small", item_ref), (None, None, None))
@@ -255,7 +255,7 @@ def test_repeated_reference_is_put_back_at_an_earlier_version() -> None:
 
 
 def test_only_the_getter_of_an_item_reads_or_confirms_it() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     ann, bob = (bench.open().attach("Queue", "q", 0, False) for _ in range(2))
     item_ref = send(ann, 1)
     with pytest.raises(LockLost):
@@ -268,7 +268,7 @@ def test_only_the_getter_of_an_item_reads_or_confirms_it() -> None:
 
 
 def test_parts_end_with_their_session_after_a_restore() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False)
     send(queue, 1)
     bench.machine = Machine.restore([bench.machine.dump()])
@@ -278,7 +278,7 @@ def test_parts_end_with_their_session_after_a_restore() -> None:
 
 
 def test_queue_that_redelivers_drops_the_copy_of_an_item_that_is_put_back() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, True)
     queue.put(True, item_ref := send(queue, 1))
     queue.arrived(queue.get(False, 1))
@@ -287,7 +287,7 @@ def test_queue_that_redelivers_drops_the_copy_of_an_item_that_is_put_back() -> N
 
 
 def test_item_that_returns_after_an_immediate_shutdown_leaves_no_parts() -> None:
-    bench = bench_of(3)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False)
     queue.put(True, item_ref := send(queue, 1))
     queue.get(False)

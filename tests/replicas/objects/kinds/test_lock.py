@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dthreading.errors import LockLost
+from dthreading.wire.messages import Lifetime
 from tests.histories import histories
 from tests.replicas.machine.harness import PARKED, Bench, Client
 
@@ -60,10 +61,11 @@ def _text_of(action: object) -> str:
     raise AssertionError
 
 
-def test_release_without_fence_works_from_any_session(ann: Client, bob: Client) -> None:
+@pytest.mark.parametrize("lifetime", [Lifetime.AUTOMATIC, Lifetime.PRIVATE])
+def test_release_of_unnamed_lock_works_from_any_session(ann: Client, bob: Client, lifetime: int) -> None:
     """A process that has no record of acquiring the lock sends no fence."""
-    ann.attach("Lock", "a").acquire(True, 1)
-    lock = bob.attach("Lock", "a")
+    ann.attach("Lock", "a", lifetime=lifetime).acquire(True, 1)
+    lock = bob.attach("Lock", "a", lifetime=lifetime)
     lock.release(None)
     assert lock.locked() is False
 
@@ -184,7 +186,7 @@ def test_lock_matches_model(steps: list[tuple[str, int, int]], reentrant: bool) 
                     pending[me] = handle.parked("acquire", True, thread)
                     line.append(me)
             case "release" if me not in pending:
-                if holder is None or (reentrant and holder != me):
+                if holder is None or holder[0] != client or (reentrant and holder != me):
                     with pytest.raises(RuntimeError):
                         handle.release(*((None, thread) if reentrant else (None,)))
                 else:

@@ -7,8 +7,8 @@ import pytest
 
 from dthreading.wire.kinds.permits import HOLD, SIGNAL, UNOWNED
 from dthreading.wire.messages import Call, Withdraw
-from dthreading.wire.versions import PERMITS_SINCE
 from replicas.machine.core import Machine
+from replicas.migration.versions import PERMITS_SINCE
 from tests.replicas.machine.harness import PARKED, Bench, Client, Handle, Pending, bench_of, client_of
 
 THREAD = 7
@@ -16,7 +16,7 @@ THREAD = 7
 
 @pytest.fixture
 def bench() -> Bench:
-    return bench_of(PERMITS_SINCE)
+    return bench_of()
 
 
 def take(semaphore: Handle, n: int, use: int = HOLD) -> object:

@@ -14,17 +14,16 @@ from dthreading.wire.classes.following import DIGEST_BYTES, FOLLOW_PREFIX
 from dthreading.wire.classes.program import CLAIM, ELECTION, RATE_LIMITER, Program
 from dthreading.wire.codec import pack as pack_value
 from dthreading.wire.messages import Reply, Status
-from dthreading.wire.versions import (
-    EQUAL_ARGUMENTS_SINCE,
-    FORMER_CLASSES_SINCE,
-    GUARD_TIMEOUTS_SINCE,
-    MACHINE_VERSION,
-    REVISED_SINCE,
-    TAKERS_SINCE,
-)
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.classes.worker_messages import LEFT, CallOutcome, Change, Tag, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define, Forget
+from replicas.migration.versions import (
+    EQUAL_ARGUMENTS_SINCE,
+    GUARD_TIMEOUTS_SINCE,
+    REVISED_SINCE,
+    TAKERS_SINCE,
+)
 from replicas.objects.class_catalogue import former_namespace
 from replicas.objects.kinds.elections import leader_in
 from replicas.objects.kinds.pickled_state import ROW_BYTES, ROW_ENTRIES
@@ -38,7 +37,7 @@ CLASS = "shop.Cart"
 @pytest.fixture
 def bench() -> Bench:
     """A machine that knows version 2 of the class. No worker runs, so the tests write the `Ran` entries."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
     return bench
 
@@ -316,9 +315,8 @@ def test_worker_is_told_of_a_withdrawn_call(bench: Bench, cart: Handle) -> None:
     assert (bench.object("cart"), Tag.GONE, (cart.client.id, *pending.call)) in bench.last.news
 
 
-@pytest.mark.parametrize("version", [FORMER_CLASSES_SINCE, MACHINE_VERSION])
-def test_new_class_clears_the_error_of_the_former(version: int) -> None:
-    bench = bench_of(version)
+def test_new_class_clears_the_error_of_the_former() -> None:
+    bench = bench_of()
     bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
     call(bench.open().attach("Object", "cart", CLASS, b""))
     ran(bench, change=change((0, 0, b"state")), last_error="its timer failed")

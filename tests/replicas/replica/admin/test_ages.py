@@ -10,7 +10,6 @@ import pytest
 import dthreading.queue
 from dthreading.testing.local import local_group
 from dthreading.wire.messages import Call, Query
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.replica.admin import ages as ages_module
 from replicas.replica.admin.ages import Ages
 from replicas.replica.admin.observer import Observer
@@ -129,7 +128,7 @@ def test_many_queues_take_turns_and_keep_few_samples(group, monkeypatch) -> None
 
 def test_oldest_blocks_are_listed_if_not_all_fit(monkeypatch) -> None:
     monkeypatch.setattr("replicas.replica.admin.observer.WAITERS_MAX", 2)
-    group = Group(version=MACHINE_VERSION)
+    group = Group()
     leader = group.leader()
     sessions = {connection: group.open(leader, connection) for connection in (7, 8)}
     for connection, session in sessions.items():

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.reports.inspection import SHOWN_MAX
 from replicas.replica.admin.losses import LOSSES_MAX, Loss, Losses
 from tests.replicas.machine.harness import Bench, Client, bench_of
@@ -56,7 +55,7 @@ def test_expiry_counts_as_holding_only_if_something_was_held(ann: Client, is_rel
 @pytest.mark.parametrize("kind", [("Lock", "stock"), ("RLock", "stock"), ("Semaphore", "stock", 3)])
 def test_expiry_of_a_keeper_does_not_count_as_holding(kind: tuple) -> None:
     """The workers of a `Pool` are killed just after their last use of a lock, while they still keep it."""
-    ann = bench_of(MACHINE_VERSION).open("ann")
+    ann = bench_of().open("ann")
     assert ann.attach(*kind).keep(77)
     losses = Losses()
     losses.note_expired(*ann.bench.expire(ann).expired)

@@ -8,9 +8,10 @@ from types import SimpleNamespace
 import pytest
 
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import CLASSES_SINCE
+from dthreading.wire.versions import OLDEST_SERVED
 from replicas.machine import log_commands
 from replicas.machine.audit import FORM, HEAD, PART_BYTES
+from replicas.migration.versions import CLASSES_SINCE
 from replicas.objects.base import Replicated
 from replicas.replica.audits import schedule
 from replicas.replica.audits.auditor import ACCOUNT_TIMEOUT_MS, AUDITS_KEPT, compare
@@ -237,15 +238,13 @@ def test_learner_is_audited() -> None:
 
 
 def test_replica_with_other_digest_format_is_not_compared() -> None:
-    """Formats differ during a rolling upgrade."""
+    """Formats differ during a rolling upgrade. If it were compared, this empty account would differ."""
     group = AuditedGroup()
     other = group.leader_id % 3 + 1
-    group.object(other).fence += 1  # type: ignore[attr-defined]
     group.cut |= {(other, number) for number in group.replicas}
     group.use()
     group.pass_ms(AUDIT_MS + 500)
     slot = max(group.replicas[group.leader_id]._auditor._comparisons)
-    group.cut.clear()
     for number in group.replicas:
         if number != other:
             group.replicas[number].on_peer_message(other, AuditDigests(slot, FORM + 1, b""))
@@ -440,7 +439,7 @@ def test_accounts_that_differ_are_not_judged_before_the_replicas_own() -> None:
     assert (auditor.busy, auditor.divergence) == (False, None)
 
 
-@pytest.mark.parametrize(("version", "accounts"), [(CLASSES_SINCE - 1, 6), (CLASSES_SINCE, 0)])
+@pytest.mark.parametrize(("version", "accounts"), [(OLDEST_SERVED, 6), (CLASSES_SINCE, 0)])
 def test_audit_is_skipped_in_the_version_whose_states_may_differ(version: int, accounts: int) -> None:
     group = Group(version=version)
     group.held = {MemberQuery}  # so that it stays at that version

@@ -243,11 +243,11 @@ def test_follower_sends_no_early_reply() -> None:
     [
         (("Lock",), ANN, (99,), Status.ERROR),
         (("Lock",), ANN, (None,), Status.OK),
-        (("Lock",), BOB, (1,), Status.OK),
+        (("Lock",), BOB, (1,), Status.ERROR),
         (("Lock",), ANN, (), Status.ERROR),
         (("RLock",), ANN, (1, 2), Status.ERROR),
         (("Semaphore", 1), ANN, (1,), Status.OK),
-        (("Semaphore", 1), BOB, (1, BOB), Status.OK),
+        (("Semaphore", 1), BOB, (1, BOB), Status.ERROR),
         (("BoundedSemaphore", 1), ANN, (2, ANN), Status.ERROR),
         (("BoundedSemaphore", 1), ANN, (0, ANN), Status.ERROR),
     ],
@@ -277,14 +277,15 @@ def test_notify_gets_early_reply_only_for_lock_holder() -> None:
             who,
             wire.Attach(two.sessions[who], 2, "test", "c", "Condition", ("test", "x", "Lock"), 0, True),
         )
-    assert two.call(BOB, "notify", 1, 1, 1, None, tell=True, handle=2) == [DONE]
+    ((status, _),) = two.call(BOB, "notify", 1, 1, 1, None, tell=True, handle=2)
+    assert status == Status.ERROR
     assert two.call(ANN, "notify", 1, 1, 1, two.fence, tell=True, handle=2) == [EARLY]
 
 
 def test_early_answered_release_can_fail_after_in_flight_release() -> None:
     two = Two()
-    forced = two.words(BOB, "release", None)
-    two.core.on_client_message(BOB, forced, codec.encode(forced))
+    forced = two.words(ANN, "release", None)
+    two.core.on_client_message(ANN, forced, codec.encode(forced))
     assert two.release() == [EARLY, (Status.ERROR, ("runtime", "release unlocked lock", ()))]
 
 

@@ -10,7 +10,6 @@ import pytest
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.transactions import FINISH, PUT
 from dthreading.wire.messages import Attach, Resume
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
 
@@ -23,7 +22,7 @@ REFUSAL = f"total_bytes_max = {TOTAL} is reached by all namespaces together"
 @pytest.fixture
 def two() -> Two:
     """Ann and Bob have the same queue as their first handle."""
-    made = Two(MACHINE_VERSION, total_bytes_max=TOTAL)
+    made = Two(total_bytes_max=TOTAL)
     for connection in (ANN, BOB):
         made.attach(connection, 1, "jobs", "Queue", 0, False)
     return made
@@ -87,7 +86,7 @@ def test_finishing_transaction_may_exceed_total_by_tenth(two: Two, backlog: int,
 
 @pytest.mark.parametrize("quota", ["total_bytes_max", "queued_bytes_per_namespace_max"])
 def test_interrupted_get_puts_its_item_back_at_quota(quota: str) -> None:
-    two = Two(MACHINE_VERSION, **{quota: TOTAL})
+    two = Two(**{quota: TOTAL})
     two.attach(ANN, 1, "jobs", "SimpleQueue")
     for item in (b"first", bytes(TOTAL)):
         two.call(ANN, 1, 1, "put", True, item)

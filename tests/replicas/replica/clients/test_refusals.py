@@ -11,10 +11,9 @@ from dthreading.wire import messages as wire
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deletions import DELETE, NO_HANDLE, Deletion
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX
-from dthreading.wire.versions import MACHINE_VERSION
-from replicas.objects.machine_limits import Limits
 from replicas.replica.clients.client_table import Denial
 from replicas.replica.clients.quota_limits import QuotaLimits
+from tests.replicas.machine.harness import settings_of
 from tests.replicas.replica.harness import TTL_MS, Group
 
 ORDERS = Rights("client", ("test", "orders*"), "the grant 7")
@@ -110,7 +109,7 @@ def test_rights_are_dropped_on_disconnect() -> None:
 
 @pytest.mark.parametrize("field", ["namespace", "name", "forced_by"])
 def test_deletion_with_a_name_that_is_too_long_is_refused_without_an_entry(field: str) -> None:
-    group = Group(1, version=MACHINE_VERSION)
+    group = Group(1)
     session = group.open(group.leader(), CONNECTION)
     for number, length in enumerate((NAME_BYTES_MAX, NAME_BYTES_MAX + 1), 1):
         applied = group.replicas[1].machine.applied
@@ -146,7 +145,7 @@ def test_open_beyond_the_limit_of_sessions_is_refused_and_counted() -> None:
     group = Group(1)
     group.open(group.leader(), 1)
     replica = group.replicas[1]
-    replica.machine.set_limits(Limits(sessions_max=1).to_settings())
+    replica.machine.set_limits(settings_of(sessions_max=1))
     group.send(1, CONNECTION, wire.Open(b"n", TTL_MS, "test", "a test"))
     assert [refusal.code for refusal in refusals(group, CONNECTION)] == ["limit"]
     assert (list(group.disconnected), replica.quotas.refused["sessions_max"]) == ([CONNECTION], 1)
@@ -178,7 +177,7 @@ def test_handles_that_a_quota_has_refused_are_forgotten_oldest_first(monkeypatch
 
 @pytest.mark.parametrize(("operation", "arguments"), [(DELETE, (1, 2)), (DELETE, ()), ("no such operation", ())])
 def test_invalid_call_is_refused_without_an_entry_at_the_newest_version(operation: str, arguments: tuple) -> None:
-    group = Group(1, version=MACHINE_VERSION)
+    group = Group(1)
     session = group.open(group.leader(), CONNECTION)
     applied = group.replicas[1].machine.applied
     group.send(1, CONNECTION, wire.Call(session, 0, 1, NO_HANDLE, operation, arguments, False))
@@ -188,7 +187,7 @@ def test_invalid_call_is_refused_without_an_entry_at_the_newest_version(operatio
 
 def test_refused_deletion_still_acknowledges_previous_item() -> None:
     """Otherwise the item would be requeued when the session ends, and be delivered twice."""
-    group = Group(1, version=MACHINE_VERSION)
+    group = Group(1)
     replica = group.replicas[group.leader()]
     replica.set_client_rights(CONNECTION, ORDERS)
     session = group.open(1, CONNECTION)
@@ -207,7 +206,7 @@ def test_refused_deletion_still_acknowledges_previous_item() -> None:
 
 def test_refused_note_does_not_stand_in_the_way_of_a_deletion() -> None:
     """Neither has a handle."""
-    group = Group(1, version=MACHINE_VERSION)
+    group = Group(1)
     session = group.open(group.leader(), CONNECTION)
     group.replicas[1].clients.link(CONNECTION).forbidden[NO_HANDLE] = Denial("limit", "no room", (NO_HANDLE,))
     group.send(1, CONNECTION, wire.Call(session, 0, 1, NO_HANDLE, DELETE, tuple(Deletion("test", "x")), False))

@@ -11,8 +11,8 @@ from tests.replicas.replica.harness import TTL_MS, Group
 class Clients:
     """A group, and a holder of the lock "x" on connection 7 of its leader."""
 
-    def __init__(self, version: int = 0) -> None:
-        self.group = Group(version=version)
+    def __init__(self) -> None:
+        self.group = Group()
         self.leader = self.group.leader()
         self.core = self.group.replicas[self.leader]
         self.holder = self.opens(7)

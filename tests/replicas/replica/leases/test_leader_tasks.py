@@ -7,7 +7,6 @@ import pytest
 
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from replicas.replica.leases import leader_tasks
@@ -121,7 +120,7 @@ def keepalive_of(client: Client, beat: int = 1) -> PendingKeepalive:
 
 @pytest.mark.parametrize("is_expiring", [False, True])
 def test_first_keepalive_is_acknowledged_after_its_entry_unless_the_session_is_expiring(is_expiring: bool) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     keepalive = keepalive_of(bench.open())
     leadership = new_leader(bench)
     assert not leadership.renew_lease(keepalive)
@@ -133,7 +132,7 @@ def test_first_keepalive_is_acknowledged_after_its_entry_unless_the_session_is_e
 
 def test_keepalives_that_wait_for_their_entry_are_listed_once_and_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader_tasks, "HEARD_AT_ONCE", 2)
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     clients = [bench.open() for _ in range(3)]
     leadership = new_leader(bench)
     for beat in 1, 2:
@@ -147,7 +146,7 @@ def test_keepalives_that_wait_for_their_entry_are_listed_once_and_in_batches(mon
 
 
 def test_session_that_resumes_before_its_expiry_is_applied_gets_a_new_lease() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     client = bench.open()
     leadership = new_leader(bench)
     (expiry,) = leadership.expire_due(TTL_MS, 0)
@@ -163,7 +162,7 @@ def test_session_that_resumes_before_its_expiry_is_applied_gets_a_new_lease() ->
 
 def idle_namespace() -> Bench:
     """Its only session has set an unnamed event, and has ended."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     client = bench.open()
     client.attach("Event", "e", lifetime=wire.Lifetime.AUTOMATIC).set()
     client.close()

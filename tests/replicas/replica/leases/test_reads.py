@@ -10,7 +10,6 @@ import pytest
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.messages import Reply
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import log_commands
 from replicas.paxos import messages as paxos
 from replicas.paxos.values import Ballot
@@ -90,7 +89,7 @@ def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
 
 def test_read_of_newly_kept_lock_waits_for_give_back() -> None:
     """In the replicated state a kept lock is held, even if no thread holds it."""
-    group = Group(version=MACHINE_VERSION)
+    group = Group()
     leader = group.leader()
     session = group.open(leader, 1)
     group.attach(leader, 1, session, "Lock")

@@ -99,8 +99,6 @@ def play_macos():
 
 take_away(ONLY_LINUX)
 hide_proc()
-if "WITHOUT_PSUTIL" in os.environ:
-    sys.modules["psutil"] = None
 if os.environ.get("PLAYED_SYSTEM") == "Windows":
     play_windows()  # `sys.platform` is unchanged, or the standard library would import Windows-only modules
 else:

@@ -235,13 +235,7 @@ ROWS = [
     ),
     Row("ReadWriteLock", dthreading.ReadWriteLock, sides_locked, side_uses(block, zero), hold=lambda x: x.writer),
     Row("Condition", dthreading.Condition, locked, [*CONDITION, LOCKED], hold=itself),
-    Row(
-        "Semaphore",
-        dthreading.Semaphore,
-        free_permits,
-        [*SEMAPHORE, Use(lambda x: x.release(2), leaves=3, is_alone=True)],
-        hold=itself,
-    ),
+    Row("Semaphore", dthreading.Semaphore, free_permits, SEMAPHORE, hold=itself),
     Row(
         "BoundedSemaphore",
         dthreading.BoundedSemaphore,

@@ -107,6 +107,9 @@ def queue_uses(order, block, item_of, empty):
         Use(lambda x: block(x.tasks(5), fail), given=put_two, raises=KeyError),
         Use(lambda x: (x.qsize(), x.empty(), x.full(), x.maxsize), given=put_two, returns=(2, False, True, 2)),
         Use(lambda x: x.resize(3)),
+        Use(lambda x: x.state("unknown"), given=put_one),
+        Use(lambda x: x.cancel("unknown"), given=put_one, returns=False),
+        Use(lambda x: x.attempt(), raises=RuntimeError),
         Use(lambda x: x.peek(5), given=put_two, returns=order),
         Use(lambda x: x.clear(), given=put_two, returns=2, leaves=(0, 0), partly=[(1, 1)]),
         Use(lambda x: x.shutdown(immediate=True), given=put_two, leaves=(0, 0), is_alone=True),
@@ -130,11 +133,12 @@ def task_row(cls, order):
     return Row(f"asyncio.{cls.__name__}", cls, counts_of_tasks, uses, arguments=[2], is_async=True, hooks=Unique)
 
 
-def failing_uses(block, item_of):
+def failing_uses(block, item_of, raise_in):
     """The uses of a queue with `max_deliveries=1`, whose state includes the size of `failed`."""
     return [
         Use(lambda x: block(x.task(), fail), given=put_one, raises=KeyError, leaves=(0, 0, 1)),
         Use(lambda x: item_of(x.task()), given=put_one, returns=1, leaves=(0, 0, 0), partly=[(0, 0, 1)]),
+        Use(lambda x: raise_in(x.task(), queue.Fail("no")), given=put_with_id, leaves=(0, 0, 1)),
         Use(lambda x: x.failed.qsize(), returns=0),
         Use(lambda x: x.retry_failed(), given=put_failed, returns=1, leaves=(1, 1, 0)),
         Use(lambda x: x.peek_failed(), given=put_failed, returns=[(1, "", None, "")]),
@@ -156,6 +160,55 @@ def delaying_uses(block, empty):
 
 def put_soon(jobs):
     return jobs.put(1, delay=BRIEF_S)
+
+
+def put_with_id(jobs):
+    return jobs.put(1, id="a")
+
+
+def put_in_lane(jobs):
+    return jobs.put_many([1, 2], lane="a")
+
+
+def raise_in(task, verdict):
+    with task:
+        raise verdict
+
+
+async def async_raise_in(task, verdict):
+    async with task:
+        await asyncio.sleep(0)
+        raise verdict
+
+
+def attempt_in(jobs):
+    with jobs.task():
+        return jobs.attempt() in {1, 2}  # an interrupted block has used up a delivery
+
+
+async def async_attempt_in(jobs):
+    async with jobs.task():
+        return await jobs.attempt() in {1, 2}
+
+
+def label_uses(block, item_of, raise_in, attempt_in):
+    """The uses of ids, lanes and `Postpone`, for a queue with room for two items."""
+    return [
+        Use(put_with_id, returns=True, leaves=(1, 1)),
+        Use(lambda x: x.put(2, id="a"), given=put_with_id, returns=False),
+        Use(lambda x: x.put(2, id="a", replace=True, delay=YEAR_S), given=put_with_id, returns=True, leaves=(0, 1)),
+        Use(put_with_id, given=put_two, meanwhile=lambda x: x.get(), returns=True, leaves=(2, 3), partly=[(1, 2)]),
+        Use(lambda x: x.put(1, lane=""), raises=ValueError),
+        Use(put_in_lane, leaves=(2, 2), partly=[(1, 1)]),
+        Use(lambda x: x.cancel("a"), given=put_with_id, returns=True, leaves=(0, 0)),
+        Use(lambda x: x.state("a"), given=put_with_id, returns="waiting"),
+        Use(lambda x: x.get(), given=put_with_id, returns=1, leaves=(0, 1), stopped=UNDONE),
+        Use(lambda x: x.get(), given=put_in_lane, raises=ValueError),
+        Use(lambda x: item_of(x.tasks(5)), given=put_in_lane, returns=[1], leaves=(1, 1)),
+        Use(lambda x: block(x.task(), fail), given=put_in_lane, raises=KeyError),
+        Use(lambda x: raise_in(x.task(), queue.Postpone(YEAR_S)), given=put_in_lane, leaves=(1, 2)),
+        Use(attempt_in, given=put_in_lane, returns=True, leaves=(1, 1)),
+    ]
 
 
 def task_from_row(label, module, counts, block, item_of, empty, **options):
@@ -189,6 +242,15 @@ ROWS = [
         keywords={"retry_delay": YEAR_S},
         is_async=True,
     ),
+    Row("Queue.labels", queue.Queue, counts, label_uses(block, item_of, raise_in, attempt_in), arguments=[2]),
+    Row(
+        "asyncio.Queue.labels",
+        asyncio.Queue,
+        counts_of_tasks,
+        label_uses(async_block, awaited_item_of, async_raise_in, async_attempt_in),
+        arguments=[2],
+        is_async=True,
+    ),
     thread_row(queue.Queue, [1, 2]),
     thread_row(queue.LifoQueue, [2, 1]),
     thread_row(queue.PriorityQueue, [1, 2]),
@@ -196,7 +258,7 @@ ROWS = [
         "Queue.failed",
         queue.Queue,
         lambda x: (*counts(x), x.failed.qsize()),
-        failing_uses(block, item_of),
+        failing_uses(block, item_of, raise_in),
         keywords={"max_deliveries": 1},
     ),
     Row(
@@ -222,7 +284,7 @@ ROWS = [
         "asyncio.Queue.failed",
         asyncio.Queue,
         lambda x: (*counts_of_tasks(x), x.failed.qsize()),
-        failing_uses(async_block, awaited_item_of),
+        failing_uses(async_block, awaited_item_of, async_raise_in),
         keywords={"max_deliveries": 1},
         is_async=True,
     ),

@@ -78,6 +78,7 @@ def dict_uses(commit, do_job, full):
 
     return [
         Use(count_and_put, leaves=(1, 1, {"a": 1})),
+        Use(lambda x: commit(x, lambda t: t.put(x.jobs, 2, id="a", lane="b")), leaves=(1, 1, {})),
         Use(lambda x: x.transaction().committed, returns=False),
         Use(lambda x: count_and_put(x, timeout=BRIEF_S), given=put_job, raises=full),
         Use(

@@ -58,3 +58,13 @@ def test_copy_that_is_still_held_warns_at_exit():
     job.log.append(1)
     with pytest.warns(RuntimeWarning, match="the Job"):
         copies.check(exiting=True)
+
+
+def test_copy_that_is_still_held_when_it_is_evicted_does_not_warn(group, recwarn):
+    shared = Dict({key: deque() for key in range(copies.WATCHED_MAX + 1)}, name="jobs")
+    held = []
+    for key in range(copies.WATCHED_MAX + 1):
+        held.append(shared[key])
+        held[-1].append(1)
+    shared.update(dict(enumerate(held)))
+    assert not recwarn.list

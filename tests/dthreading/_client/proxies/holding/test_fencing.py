@@ -140,7 +140,7 @@ def test_producer_goes_on_with_its_next_permit(group, other, items):
     room = dthreading.Semaphore(2, name="room")
     room.acquire()
     with other:
-        dthreading.Semaphore(2, name="room").release()
+        dthreading.Semaphore(2, name="room", owned=False).release()
     group.lose(group.own)
     room.acquire()
     items.put(1)

@@ -6,7 +6,7 @@ import functools
 import pytest
 
 from dthreading.objects import caller, left, named, replicated, when
-from dthreading.objects.ready import RateLimiter
+from dthreading.objects.ready import Election, RateLimiter
 from dthreading.testing.history import History
 from dthreading.testing.history.models.replicated import name_of
 
@@ -111,6 +111,57 @@ def test_left_method_runs_for_lost_session(seats, lost):
     history.session_lost(lost)
     history.call("B", "book", 1, gives=0)
     assert history.is_valid() is (lost == "A")
+
+
+@replicated
+class Lookalike:
+    """Has the names of an election, but the group never raises its count."""
+
+    def __init__(self):
+        self._who, self._fence = "", 0
+
+    def lead(self, name=None):
+        self._fence += 1
+        return self._fence
+
+
+@pytest.mark.parametrize("fence", [6, 7, 8, 2**52])
+def test_fences_of_election_may_skip_but_must_grow(history_of, fence):
+    history = history_of("Object", name_of(Election))
+    history.call("A", "lead", "ann", gives=7)
+    history.call("A", "resign")
+    history.call("B", "lead", "bob", gives=fence)
+    assert history.is_valid() is (fence > 7)
+
+
+def test_higher_fence_does_not_excuse_second_leader(history_of):
+    history = history_of("Object", name_of(Election))
+    history.call("A", "lead", "ann", gives=7)
+    history.call("B", "lead", "bob", gives=90)
+    assert not history.is_valid()
+
+
+@pytest.mark.parametrize("fence", [7, 8])
+def test_leader_keeps_its_fence(history_of, fence):
+    history = history_of("Object", name_of(Election))
+    history.call("A", "lead", "ann", gives=7)
+    history.call("B", "leader", gives=("ann", fence))
+    assert history.is_valid() is (fence == 7)
+
+
+@pytest.mark.parametrize("later", [7, 8])
+def test_leader_shows_fence_that_lead_has_not_returned(history_of, later):
+    history = history_of("Object", name_of(Election))
+    history.begin("A", "lead", "ann")
+    history.call("B", "leader", gives=("ann", 7))
+    history.call("B", "leader", gives=("ann", later))
+    assert history.is_valid() is (later == 7)
+
+
+def test_count_of_other_class_may_not_skip(history_of):
+    history = history_of("Object", name_of(Lookalike))
+    history.call("A", "lead", "ann", gives=7)
+    assert not history.is_valid()
 
 
 def test_class_with_timer_is_refused():

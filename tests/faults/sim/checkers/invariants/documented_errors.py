@@ -15,6 +15,7 @@ from pathlib import Path
 from threading import BrokenBarrierError
 from typing import Final
 
+from dthreading._client.calls import runtime
 from dthreading._client.settings.config import PATIENCE_S
 from dthreading.errors import DThreadingError, GroupUnreachable, LockLost, OutcomeUnknown
 from tests.faults.sim.clients.processes import Process
@@ -27,6 +28,9 @@ HEAD: Final = "| call | what the caller gets |"
 
 SLACK_S: Final = 0.05
 """The allowed delay between a timeout and the thread's next line, not counting pauses of its process."""
+
+ACQUIRE: Final = "`acquire` of a lock or semaphore"
+"""With a timeout, it waits for a silent group for a lease, and then raises GroupUnreachable."""
 
 
 @functools.cache
@@ -54,15 +58,19 @@ def heard(process: Process, call: str, *, within_s: float | None = None, waits: 
 
     """
     began, lost, still_s = process.now(), process.known_losses, process.stood_still_s
+    lease_s = runtime.client().settings.lease if call == ACQUIRE and within_s is not None else 0.0
     try:
         yield
     except (DThreadingError, BrokenBarrierError) as error:
+        if lease_s and process.now() - began >= lease_s - SLACK_S:
+            waits = False
         _check_result(process, call, error, lost, waits=waits)
         raise
     finally:
         if within_s is not None and process.stood_still_s == still_s:
             took_s = process.now() - began
-            assert took_s <= within_s + PATIENCE_S + SLACK_S, (
+            parked_by_s = max(within_s + PATIENCE_S, lease_s) if lease_s else within_s
+            assert took_s <= parked_by_s + PATIENCE_S + SLACK_S, (
                 f"{process.name} waited {took_s:.3f} s for {call}, and its limit was {within_s} s"
             )
 

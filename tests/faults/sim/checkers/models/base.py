@@ -97,6 +97,12 @@ class Model:
         self.attached = 0
         self.given: list[int] = []
         """The limits that a semaphore or queue has had, besides its first."""
+        self.programs: dict[tuple[int, int], dict[int, Any]] = {}
+        """By session and handle, the arguments that each attachment gives, by their position."""
+        self.goes_by_programs = False
+        """Whether each call has the limit of its own program, because these have differed since the last `resize`."""
+        self.known_limits: set[int] = set()
+        """The limits that it had or was given while programs differed."""
         self.gone = False
         """Whether it was deleted. Sessions may still be attached to it."""
         self.lines: list[list[Waiting]] = []
@@ -109,7 +115,7 @@ class Model:
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
         """Run a call, and return its answer or WAITS, or raise `Raises`."""
         if caller.operation in self.reads:
-            return self.view()[self.reads.index(caller.operation)]
+            return self.view_of(caller.session)[self.reads.index(caller.operation)]
         method: Callable[..., Any] = getattr(self, f"do_{caller.operation}")
         return method(caller, *arguments)
 
@@ -199,6 +205,10 @@ class Model:
         """Return the results of the read-only operations."""
         return ()
 
+    def view_of(self, session: int) -> tuple[Any, ...]:
+        """Return the `view` that this session has, which depends on its limit."""
+        return self.view()
+
     @staticmethod
     def canonical(answer: Any) -> Any:
         """Return the answer to a read as `view` has it, if the same result has several encodings."""
@@ -206,7 +216,11 @@ class Model:
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
         """Return the `view` of the replicas' object."""
-        return tuple([getattr(shown, read)(None) for read in self.reads])
+        return self.shown_to(shown, session=0)
+
+    def shown_to(self, shown: Any, session: int) -> tuple[Any, ...]:
+        """Return the `view_of` that session of the replicas' object."""
+        return tuple([getattr(shown, read)(Caller(session, 0, 0, read)) for read in self.reads])
 
     def admits(self, arguments: tuple[Any, ...]) -> bool:
         """Return whether an attachment with these arguments matches this object."""
@@ -223,7 +237,11 @@ class Model:
         flags = self._flags(attach.handle)
         own, others = all_arguments(self.arguments), all_arguments(attach.arguments)
         edited = [own[at] if flags & handles.left_out(at) else other for at, other in enumerate(others)]
-        edited[0] = own[0] if edited[0] in self.given else edited[0]
+        is_deployed = self.reference.machine_version >= 12
+        if (is_deployed and self.fits_with(edited[0])) or self._is_overridden(edited[0]):
+            edited[0] = own[0]
+        if is_deployed and flags & handles.EDITS:
+            edited[RETRY_OPTIONS[0] :] = own[RETRY_OPTIONS[0] :]  # only takes and puts change them
         at_once = attach.lifetime == Lifetime.AUTOMATIC and not flags & handles.TEMPORARY
         for at in RETRY_OPTIONS:
             if edited[at] != own[at] and self.is_outdated(at, edited[at], attach.session):
@@ -243,11 +261,74 @@ class Model:
             if edited[0] != own[0]:
                 self.reference.seen.append("limit taken over")
                 self.taken_over(edited[0])
-                self.given = [edited[0]]
+                self._forget_resizes(edited[0])
             self.set_arguments(edited)
             if edited[0] != own[0]:
                 self.limit_changed(edited[0])
         return True
+
+    # --- the limits and options of each program, from machine version 12 on
+
+    def _is_overridden(self, limit: int) -> bool:
+        return not self.goes_by_programs and limit in {self.arguments[0], *self.given, *self.known_limits}
+
+    def _forget_resizes(self, limit: int) -> None:
+        if self.reference.machine_version >= 12:
+            self.goes_by_programs = True
+            self.known_limits |= {self.arguments[0], *self.given}
+        self.given = [limit]
+
+    def fits_with(self, limit: int) -> bool:
+        """Return whether a program with that limit can run beside the present ones."""
+        return True
+
+    def size_of(self, limit: int) -> float:
+        """Return how much that limit admits."""
+        return limit
+
+    def program_came(self, attach: Attach) -> None:
+        """Handle an accepted attachment."""
+        if not self.has_limit or not attach.arguments:
+            return
+        flags, arguments = self._flags(attach.handle), enumerate(all_arguments(attach.arguments))
+        gives = {at: value for at, value in arguments if not flags & handles.left_out(at)}
+        self.programs[attach.session, attach.handle] = gives
+        if self.reference.machine_version < 12:
+            return
+        if self.goes_by_programs or (0 in gives and not self._is_overridden(gives[0])):
+            self._follow_programs()
+
+    def program_left(self, session: int, handle: int) -> None:
+        """Handle the end of an attachment."""
+        if self.programs.pop((session, handle), None) and self.goes_by_programs and not self.gone:
+            self._follow_programs()
+
+    def programs_keep_arguments(self) -> None:
+        """Handle the upgrade to machine version 12, before which all programs had the arguments in force."""
+        if not self.programs:
+            return
+        in_force = [self.given[-1] if self.given else self.arguments[0], *all_arguments(self.arguments)[1:]]
+        self.programs = {key: {at: in_force[at] for at in gives} for key, gives in self.programs.items()}
+
+    def _follow_programs(self) -> None:
+        self.reference.touched.add(self.key)
+        running = {gives[0] for gives in self.programs.values() if 0 in gives and self.fits_with(gives[0])}
+        highest = max(running, key=self.size_of, default=self.arguments[0])
+        self.reference.seen += ["limits: programs with different ones ran"] * (len(running) > 1)
+        self._forget_resizes(highest)
+        self.known_limits |= running
+        self.arguments = (highest, *self.arguments[1:])
+        self.limit_changed(highest)
+
+    def given_by(self, session: int, position: int, default: Any) -> Any:
+        """Return what the session's latest attachment with that argument gives."""
+        own = sorted(key for key, gives in self.programs.items() if key[0] == session and position in gives)
+        return self.programs[own[-1]][position] if own else default
+
+    def limit_of(self, session: int, in_force: int) -> int:
+        """Return the limit for that session's calls."""
+        own: int = self.given_by(session, 0, in_force)
+        return own if self.goes_by_programs and self.fits_with(own) else in_force
 
     def set_arguments(self, arguments: list[Any]) -> None:
         """Adopt these arguments, without the Nones at their end."""
@@ -280,6 +361,7 @@ class Model:
     def do_resize(self, caller: Caller, limit: int) -> None:
         """Change the limit of a semaphore or queue."""
         self.given = [*[other for other in self.given if other != limit][-15:], limit]
+        self.goes_by_programs = False
         self.limit_changed(limit)
 
     def taken_over(self, limit: int) -> None:
@@ -310,10 +392,33 @@ class Keepable(Model):
             return self.park(caller, self.waiting, 0, arguments)
         return super().call(caller, arguments)
 
+    @property
+    def is_strict(self) -> bool:
+        """Whether a process must hold it to release it."""
+        return self.reference.machine_version >= 12 and (self.lifetime == Lifetime.NAMED or self.is_temporary)
+
     def is_known_to(self, session: int) -> bool:
         """Return whether no other session is attached to it."""
         others = [known for id, known in self.reference.sessions.items() if id != session]
         return not self.pins and not any(self in known.handles.values() for known in others)
+
+    def keeper_is_stopped(self, session: int, unused: tuple[int, ...]) -> None:
+        """Free it if its token is among the `unused`. Otherwise it counts as held for the calls that do not wait."""
+        for token in unused:
+            self.call(Caller(session, 0, 0, "give_back"), (token, 0))
+        if not self.is_local:
+            self.reference.seen.append("taken back: a kept lock")
+            return
+        for waiting in [*filter(self.is_attempt, self.waiting)]:
+            waiting.leave()
+            self.reference.seen.append("attempt at the lock of a stopped keeper")
+            self.told(waiting, waiting.caller.operation == "locked")
+
+    @staticmethod
+    def is_attempt(deferred: Waiting) -> bool:
+        """Return whether a deferred call only asks whether it is free."""
+        operation = deferred.caller.operation
+        return operation == "locked" or (operation.startswith("acquire") and deferred.data[0] is False)
 
     def deferred(self) -> list[Waiting]:
         """Remove and return all waiters."""

@@ -9,7 +9,14 @@ from itertools import accumulate, dropwhile
 from typing import Any
 
 from dthreading.wire.kinds import transactions as verbs
-from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_numbers, unpack_strings
+from dthreading.wire.kinds.containers import (
+    WITHOUT_TTL,
+    identity_of,
+    pack_numbers,
+    pack_strings,
+    unpack_numbers,
+    unpack_strings,
+)
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.messages import Status
 from dthreading.wire.values import decode_item, encode_item
@@ -68,9 +75,6 @@ class Dict(Transactional):
         return found and found.row(with_value)
 
     def do_values_at(self, _: Caller, batch: bytes) -> tuple[bytes | None, ...]:
-        if self.reference.machine_version < 6:
-            self.reference.seen.append("container: too old to read many keys")
-            raise Raises("type")
         self.reference.seen.append("container: many keys were read through the log")
         values = [found and found.value for found in map(self._find, unpack_strings(batch, len(batch)))]
         totals = accumulate(len(value or b"") for value in values)
@@ -96,6 +100,13 @@ class Dict(Transactional):
 
     def do_store(self, _: Caller, place: bytes | int, value: bytes, expected: int | None) -> Any:
         found = self._find(place)
+        if expected == WITHOUT_TTL and self.reference.machine_version >= 12:
+            if found and (found.ttl_us, found.due_us) != (None, None):
+                self.reference.seen.append("container: an assignment met a time to live")
+                return None, found.row(with_value=False)
+            if not value:
+                return True, found and found.row(with_value=False)
+            expected = None
         is_missing = found is None and (self.is_sequence or isinstance(place, int))
         if is_missing or expected not in {None, self._version_of(place)}:
             self.reference.seen.append("container: a write came too late")

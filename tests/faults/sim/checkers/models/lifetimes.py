@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING
 
 from dthreading.wire.handles import TEMPORARY, flags_of
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.notes import Note, note_in
+from dthreading.wire.notes import Note, is_leaving_note, is_test_run, note_in
 from replicas.machine import lifetimes
 from replicas.objects import owners
 from tests.faults.sim.checkers.models.base import Model, Raises
+from tests.faults.sim.checkers.models.containers import Dict
 from tests.faults.sim.checkers.models.queues import SimpleQueue
 
 if TYPE_CHECKING:
@@ -94,8 +95,22 @@ class Lifetimes:
             self._join(session, run)
             self.programs.setdefault(run, set()).update(filter(None, [note.program]))
 
+    def _leave(self, session: int, attach: Attach) -> None:
+        run, known = f"{attach.namespace}\0{attach.name}", self._reference.sessions[session]
+        found, owned = self._reference.objects.get((attach.namespace, attach.name)), self._objects(run)
+        if run not in self.joined.get(session, ()) or known.handle_top > attach.arguments[0]:
+            return
+        if any(one is not found or not one.is_temporary for one in owned) or found in known.handles.values():
+            return
+        self.joined[session].remove(run)
+        self._reference.seen.append("runs: a borrower has left one")
+        if self.is_idle(run) and len(self.programs.get(run, ())) <= 1 and not self.kept.get(owned[0]):
+            self.end(run)
+
     def noted(self, session: int, attach: Attach) -> None:
         """Apply a note."""
+        if is_leaving_note(attach) and self._reference.machine_version >= 12:
+            self._leave(session, attach)
         note, objects = note_in(attach), self._reference.objects
         if note is None:
             return
@@ -118,7 +133,6 @@ class Lifetimes:
             found = objects.get((attach.namespace, attach.name))
             if found is not None and found not in self.run and not found.attached and not found.kept():
                 self.made(found)
-                self._reference.seen += ["runs: an object passed from its namespace to one"] * (found in self.run)
         elif note.owner and (found := objects.get((attach.namespace, attach.name))) is not None:
             self._join(session, f"\0\0{note.owner}")
             self.kept.setdefault(found, set()).add(f"\0\0{note.owner}")
@@ -143,6 +157,22 @@ class Lifetimes:
         if self._reference.machine_version < 6 or not isinstance(model, SimpleQueue) or model.over:
             return False
         return any((model.items, model.tail, model.delayed, model.handed, model.at_work))
+
+    def would_lose_data(self, attach: Attach, model: Model) -> bool:
+        """Return whether the attachment is refused, because it would make permanent data temporary."""
+        is_permanent = model.lifetime == Lifetime.NAMED or (is_test_run(attach.namespace) and not model.is_temporary)
+        is_conversion = flags_of(attach.handle) & TEMPORARY and is_permanent
+        if self._reference.machine_version < 12 or not is_conversion:
+            return False
+        if isinstance(model, SimpleQueue):
+            return any((model.items, model.tail, model.delayed, model.handed, model.at_work))
+        return bool(model.entries) if isinstance(model, Dict) else model.kind == "Object" and not model.initial()
+
+    def stores(self, handle: int, model: Model) -> None:
+        """Refuse to store in a temporary object through a handle that has not asked for one."""
+        if self._reference.machine_version >= 12 and model.is_temporary and not flags_of(handle) & TEMPORARY:
+            self._reference.seen.append("nothing was stored in a temporary object")
+            raise Raises("mismatch")
 
     def asked_temporary(self, model: Model) -> None:
         """Make an object temporary, unless it is a permanent queue with items."""

@@ -57,7 +57,7 @@ class Lock(Keepable):
 
     def do_release(self, caller: Caller, fence: int | None) -> None:
         self.same(fence)
-        if self.holder is None:
+        if self.holder is None or (self.is_strict and self.holder[0] != caller.session):
             raise Raises("runtime")
         self.pass_on()
 
@@ -79,8 +79,8 @@ class Lock(Keepable):
             raise Raises("lock_lost")
 
     def owned(self, session: int, thread: int) -> bool:
-        """Return whether a Condition considers it owned. A Lock is owned when any thread holds it."""
-        return self.depth > 0
+        """Return whether a Condition considers it owned. Any thread will do, but with a name only of that session."""
+        return self.holder is not None and self.depth > 0 and (self.holder[0] == session or not self.is_strict)
 
     def pass_on(self) -> None:
         """Free the lock, and grant it to the first waiter if there is one."""
@@ -186,7 +186,7 @@ class Condition(Model):
 
     kind = "Condition"
     reads = ("waiters",)
-    followed = frozenset({"wait"})
+    followed = frozenset({"wait", "resume_wait"})
 
     def made(self) -> None:
         self.waiting = self.line()
@@ -197,6 +197,8 @@ class Condition(Model):
         """The waiters in either queue that were not notified."""
         self.unheard: dict[tuple[int, int], bool] = {}
         """The (session, call slot) of "notified" answers that may not have been delivered."""
+        self.taken: dict[tuple[int, int], tuple[int, bool]] = {}
+        """By session and call slot, the depth of a wait that has lost its place, and whether it was notified."""
 
     def kept(self) -> bool:
         return super().kept() or self.pins > 0
@@ -211,6 +213,29 @@ class Condition(Model):
         self.locks[self.waiting[-1]] = lock
         lock.pass_on()
         return parked
+
+    def do_resume_wait(self, caller: Caller, handle: int, thread: int, depth: int, is_notified: bool) -> Any:
+        lock = self.reference.meant(caller.session, handle)
+        assert isinstance(lock, Lock)
+        assert self.taken.pop((caller.session, caller.call_slot)) == (depth, is_notified), "it resumes another wait"
+        self.reference.seen.append("taken back: a Condition's wait")
+        lock.pins += 1
+        self.pins += 1
+        parked = self.park(caller, self.waiting, thread, depth)
+        waiting = self.waiting[-1]
+        self.unnotified += [] if is_notified else [waiting]
+        self.locks[waiting] = lock
+        self.timed_out(waiting)
+        return parked
+
+    def taken_back(self, caller: Caller, value: Any) -> None:
+        lock = self.reference.objects[self.arguments[:2]]
+        assert isinstance(lock, Lock)
+        self.reference.touched.add(lock.key)
+        self.taken[caller.session, caller.call_slot] = lock.depth, value[0]
+        self.heard(caller)
+        self.notify(int(value[0]))
+        lock.pass_on()
 
     def do_notify(self, caller: Caller, handle: int, thread: int, n: int, fence: int | None) -> None:
         self._lock(caller, handle, thread, fence)
@@ -266,6 +291,7 @@ class Condition(Model):
 
     def left(self, waiting: Waiting, line: list[Waiting]) -> None:
         self._unpin(waiting)
+        self.taken[waiting.caller.session, waiting.caller.call_slot] = waiting.data, waiting not in self.unnotified
         if waiting in self.unnotified:
             self.unnotified.remove(waiting)
         else:

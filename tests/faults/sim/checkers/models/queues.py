@@ -4,8 +4,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Any, ClassVar
 
 from dthreading.wire.kinds import transactions as verbs
@@ -13,6 +14,7 @@ from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from dthreading.wire.kinds.deliveries import retry_delay_us
 from replicas.objects.kinds.queues import stores
 from tests.faults.sim.checkers.models.base import RETRY_OPTIONS, WAITS, Caller, Raises, Waiting, all_arguments
+from tests.faults.sim.checkers.models.labels import Label, Labels
 from tests.faults.sim.checkers.models.transactions import Steps, Transactional
 
 
@@ -83,6 +85,9 @@ class SimpleQueue(Transactional):
         """How often each item was requeued, by the number of its put."""
         self.priorities: dict[int, Any] = {}
         """The priorities that another queue's failed items had, by the number of their put."""
+        self.labels = Labels(self)
+        self.former_labels: dict[int, Label] = {}
+        """The labels that another queue's failed items had, by the number of their put."""
         self.handed: list[Handed] = []
         self.at_work: dict[int, int] = {}
         """For each session, the tasks that were delivered but are not done. Without redelivery, nothing else is kept.
@@ -116,7 +121,39 @@ class SimpleQueue(Transactional):
 
     def replaced(self, position: int, value: float | None, session: int) -> None:
         self.former[position, value] = Replacement(session, set(self.reference.sessions))
-        self.had_old_users |= self.is_relied_on(position)
+        if self.reference.machine_version >= 12:
+            self.had_old_users |= self._is_given(position, value)
+        else:
+            self.had_old_users |= self.is_relied_on(position)
+
+    def _is_given(self, position: int, value: float | None) -> bool:
+        return any(gives.get(position, ...) == value for gives in self.programs.values())
+
+    def _use_options(self, session: int, *, takes: bool) -> None:
+        """Adopt the retry options of a session that takes or puts."""
+        if not self.counts or self.reference.machine_version < 12:
+            return
+        arguments = all_arguments(self.arguments)
+        for at in RETRY_OPTIONS:
+            wanted = self.given_by(session, at, arguments[at])
+            if wanted == arguments[at]:
+                continue
+            if self.is_outdated(at, wanted, session):
+                self.reference.seen.append("retry option: an old process was ignored")
+            elif not takes and self._is_given(at, arguments[at]):
+                self.reference.seen.append("retry option: a put left the value of a running process")
+            else:
+                self.reference.seen.append(f"retry option: changed by a {'take' if takes else 'put'}")
+                self.replaced(at, arguments[at], session)
+                arguments[at] = wanted
+        self.set_arguments(arguments)
+
+    def size_of(self, limit: int) -> float:
+        return limit if limit > 0 else math.inf
+
+    def left(self, waiting: Waiting, line: list[Waiting]) -> None:
+        if self.goes_by_programs and line is self.putters:
+            self._let_in()
 
     def edited(self) -> None:
         self.redelivers, max_deliveries = all_arguments(self.arguments)[1:3]
@@ -158,7 +195,7 @@ class SimpleQueue(Transactional):
         return len(self.items) + len(self.tail)
 
     def _occupied(self) -> int:
-        return self._size() + len(self.delayed)
+        return self._size() + len(self.labels.held) + len(self.delayed)
 
     def _next_items(self, most: int) -> list[Any]:
         if self.items:
@@ -170,9 +207,10 @@ class SimpleQueue(Transactional):
     def do_put(
         self, caller: Caller, blocking: bool, item: bytes, priority: Any = None, thread: int = 0, delay_us: int = 0
     ) -> Any:
+        self._use_options(caller.session, takes=False)
         if self.over:
             raise Raises("shutdown")
-        if self._is_full():
+        if self._is_full(caller.session):
             if not blocking:
                 raise Raises("full")
             return self.park(caller, self.putters, thread, (priority, item, delay_us))
@@ -194,12 +232,14 @@ class SimpleQueue(Transactional):
         priorities: Any,
         thread: int,
         delay_us: int = 0,
+        label: Label | None = None,
     ) -> Any:
         items = cut(bodies, sizes_of(sizes))
-        left = list(zip(priorities or [None] * len(items), items, [delay_us] * len(items), strict=True))
+        left = [(*put, delay_us, label) for put in zip(priorities or [None] * len(items), items, strict=True)]
+        self._use_options(caller.session, takes=False)
         if self.over:
             return (0, "shutdown")
-        self._all_in(left)
+        self._all_in(left, caller.session)
         if left and blocking:
             return self.park(caller, self.putters, thread, (len(items), left))
         return (len(items) - len(left), "full" if left else "")
@@ -210,6 +250,11 @@ class SimpleQueue(Transactional):
         return self.do_get_many(caller, blocking, thread, 1, 0)
 
     def do_get_many(self, caller: Caller, blocking: bool, thread: int, most: int, block: int) -> Any:
+        if caller.operation != "get_in_block" or self._size() or not self._has_ended_for(caller):
+            self._use_options(caller.session, takes=True)
+        if self._needs_task(block):
+            self.reference.seen.append("labels: a get was refused")
+            raise Raises("value")
         if self._size():
             answer = self._hand(caller, thread, block, self._next_items(most))
             self._let_in()
@@ -233,6 +278,8 @@ class SimpleQueue(Transactional):
                 queues.append(self.reference.meant(caller.session, handle))
             except Raises:
                 return b"", b"", index
+        for queue in queues:
+            queue._use_options(caller.session, takes=True)
         waiting = WaitingAtSeveral(caller, self, self.getters, thread, (1, block), queues=queues, in_block=in_block)
         source = next((queue for queue in queues if queue._size()), None)
         if waiting.has_ended():
@@ -268,19 +315,25 @@ class SimpleQueue(Transactional):
             self.refused(waiting, "shutdown")
 
     def do_clear(self, caller: Caller) -> int:
+        count = self._discard()
+        self._let_in()
+        self._fewer(count)
+        self._end_getters()
+        return count
+
+    def _discard(self) -> int:
         count = self._occupied()
         self.delayed.clear()
         self.items.clear()
         self.tail.clear()
-        self._let_in()
-        self._fewer(count)
-        self._end_getters()
+        self.labels.clear()
         return count
 
     def do_retry_failed(self, caller: Caller, most: int) -> int:
         """Only for as many items as the replicas move at once."""
         if self.over:
             raise Raises("shutdown")
+        self._use_options(caller.session, takes=False)
         namespace, name = self.key
         failed = self.reference.objects.get(key := (namespace, f"{name}.failed"))
         if not isinstance(failed, Queue):
@@ -289,8 +342,11 @@ class SimpleQueue(Transactional):
         if self.reference.machine_version >= 6:
             self._restore_options(failed.failed_under)
         count = len(failed.items) if most < 0 else min(most, len(failed.items))
-        for _, number, body in failed._next_items(count):
-            self._store(failed.priorities.get(number), body)  # a program may have put it there itself
+        for item in failed._next_items(count):
+            _, number, body = item
+            failed.labels.ended([item])
+            # A program may have put it there itself.
+            self._store(failed.priorities.get(number), body, label=failed.former_labels.get(number))
         self._serve()
         failed._fewer(count)
         return count
@@ -312,6 +368,7 @@ class SimpleQueue(Transactional):
                 back.append((priority, self.puts, item))
         self._perhaps_nothing(caller.session)
         self._back(back)
+        self._settle()
 
     def do_task_done(self, caller: Caller, thread: int = 0, taken_in: int = 0) -> None:
         self.do_tasks_done(caller, thread, taken_in, 1)
@@ -322,19 +379,39 @@ class SimpleQueue(Transactional):
             raise Raises("value")
         for _ in range(n):
             self._done(taker, thread)
+        self._settle()
         self._fewer(n)
 
-    def do_end_block(self, caller: Caller, block: int, taken_in: int, is_done: bool) -> None:
+    def do_end_block(
+        self, caller: Caller, block: int, taken_in: int, is_done: bool, *, postponed_us: int = 0, is_final: bool = False
+    ) -> None:
         taker = self._taker(caller, taken_in)
         own = [handed for handed in self.handed if (handed.session, handed.block) == (taker, block)]
         self.handed = [handed for handed in self.handed if handed not in own]
+        items = [handed.item for handed in own]
         if is_done:
+            self.labels.ended(items)
             self._fewer(len(own))
+        elif postponed_us:
+            self._back(items, postponed_us=postponed_us)
         else:
             self._count_returns(own)
-            self._back([handed.item for handed in own], own)
+            self._back(items, own, is_final=is_final)
         self._perhaps_nothing(taker)
+        self._settle()
         self._end_getters()
+
+    def do_postpone_block(self, caller: Caller, block: int, taken_in: int, delay_us: int) -> None:
+        self.reference.seen.append("labels: a block was postponed")
+        self.do_end_block(caller, block, taken_in, False, postponed_us=delay_us)
+
+    def do_reject_block(self, caller: Caller, block: int, taken_in: int, reason: str) -> None:
+        self.reference.seen.append("labels: a block has failed for good")
+        self.do_end_block(caller, block, taken_in, False, is_final=True)
+
+    def do_attempt(self, caller: Caller, block: int) -> int:
+        own = [handed for handed in self.handed if (handed.session, handed.block) == (caller.session, block)]
+        return max((1 + self.returns.get(handed.item[1], 0) for handed in own), default=0)
 
     def _taker(self, caller: Caller, taken_in: int) -> int:
         taker = taken_in or caller.session
@@ -355,65 +432,157 @@ class SimpleQueue(Transactional):
         self.over = True
         if immediate:
             self.dropped = True
-            count = self._occupied()
-            self.delayed.clear()
-            self.items.clear()
-            self.tail.clear()
-            self._fewer(count)
+            self._fewer(self._discard())
         self._end_getters()
         while (waiting := self.first(self.putters)) is not None:
             self._turn_away(waiting, "shutdown")
 
     def do_set_maxsize(self, caller: Caller, n: int) -> None:
-        self.maxsize = n
+        self.maxsize, self.goes_by_programs = n, False
         self._let_in()
 
     def limit_changed(self, limit: int) -> None:
         self.maxsize = limit
         self._let_in()
 
+    # --- ids and lanes
+
+    def do_put_labelled(self, caller: Caller, *arguments: Any) -> Any:
+        blocking, item, priority, thread, delay_us, (item_id, lane, limit, replaces) = arguments
+        if self.over:
+            raise Raises("shutdown")
+        if not replaces and self.labels.state(item_id):
+            self.reference.seen.append("labels: a duplicate was refused")
+            return False
+        if self._is_full(caller.session) and not self.labels.pending(item_id):
+            if not blocking:
+                raise Raises("full")
+            self.reference.seen.append("labels: a put has waited for room")
+            return self.park(caller, self.putters, thread, arguments)
+        self._use_options(caller.session, takes=False)
+        self._replace(priority, item, delay_us, Label(item_id, lane, limit))
+        self._settle()
+        return True
+
+    def do_put_many_labelled(
+        self, caller: Caller, blocking: bool, sizes: bytes, bodies: bytes, thread: int, delay_us: int, label: Any
+    ) -> Any:
+        self.reference.seen.append("labels: a batch was put into a lane")
+        return self.do_put_many(caller, blocking, sizes, bodies, None, thread, delay_us, Label(*label[:3]))
+
+    def _replace(self, priority: Any, item: bytes, delay_us: int, label: Label) -> None:
+        """Store an item in place of any waiting, delayed or failed one with its id."""
+        self._remove_failed(label.id)
+        if delay_us or not self.labels.replace_in_place(label, priority, item):
+            self.unfinished -= self.labels.remove(label.id)
+            self._store(priority, item, delay_us, label)
+
+    def do_cancel_item(self, caller: Caller, item_id: bytes) -> bool:
+        if not self.labels.remove(item_id):
+            return self._remove_failed(item_id)
+        self.reference.seen.append("labels: an item was cancelled")
+        self._settle()
+        self._fewer(1)
+        return True
+
+    def do_item_state(self, caller: Caller | None, item_id: bytes) -> str | None:
+        return self.labels.state(item_id) or ("failed" if self._failed_with(item_id) else None)
+
+    def _failed_with(self, item_id: bytes) -> Queue | None:
+        """Return the queue of failed items, if it has one with that id."""
+        namespace, name = self.key
+        failed = self.reference.objects.get((namespace, f"{name}.failed"))
+        return failed if isinstance(failed, Queue) and failed.labels.pending(item_id) else None
+
+    def _remove_failed(self, item_id: bytes) -> bool:
+        failed = self._failed_with(item_id)
+        if failed is not None:
+            self.reference.seen.append("labels: a failed item was removed by its id")
+            self.reference.touched.add(failed.key)
+            failed.labels.remove(item_id)
+            failed._fewer(1)
+        return failed is not None
+
+    def _needs_task(self, block: int) -> bool:
+        return not block and not self.redelivers and self.labels.has_lanes()
+
+    def _settle(self) -> None:
+        """Let waiters go on, since an item may have got its turn."""
+        if self.labels.is_used:
+            self._serve()
+            self._let_in()
+            self._end_getters()
+
     # --- transactions
 
     def check(self, session: int, steps: Steps) -> None:
         blocks = [handed.block for handed in self.handed if handed.session == session]
-        for step in steps:
+        for position, step in enumerate(steps):
             match step:
                 case verbs.PUT, *_ if self.over:
                     raise Raises("shutdown")
+                case verbs.PUT, _, _, _, (item_id, _, _, False) if self._is_taken(item_id, session, steps[:position]):
+                    self.saw("an id was taken")
+                    raise Raises("conflict")
                 case verbs.FINISH, block if block not in blocks:
                     self.saw("its block was lost")
                     raise Raises("lock_lost")
 
-    def line_for(self, steps: Steps) -> list[Waiting] | None:
-        puts = any(verb == verbs.PUT for verb, *_ in steps)
-        return self.putters if puts and self._is_full() else None
+    def _is_taken(self, item_id: bytes, session: int, earlier: Steps) -> bool:
+        """Return whether an id is in use after those steps of a transaction."""
+        if item_id and (self.labels.pending(item_id) or item_id in map(_id_of, earlier)):
+            return True
+        finished = [
+            one.item[1] for one in self.handed if one.session == session and (verbs.FINISH, one.block) in earlier
+        ]
+        return self.labels.running(item_id) not in {None, *finished}
+
+    def line_for(self, session: int, steps: Steps) -> list[Waiting] | None:
+        puts = any(step[0] == verbs.PUT and not self.labels.pending(_id_of(step)) for step in steps)
+        return self.putters if puts and self._is_full(session) else None
 
     def commit(self, caller: Caller, steps: Steps) -> None:
         puts = [operands for verb, *operands in steps if verb == verbs.PUT]
-        delays = [delay_us for *_, delay_us in puts]
-        for item, priority, delay_us in sorted(puts, key=lambda put: delays.index(put[-1])):  # a batch for each delay
-            self._store(priority, item, delay_us)
+        if puts:
+            self._use_options(caller.session, takes=False)
+        for is_labelled, run in groupby(puts, key=lambda put: len(put) > 3):
+            if is_labelled:
+                for item, priority, delay_us, label in run:
+                    self._replace(priority, item, delay_us, Label(*label[:3]))
+            else:
+                self._store_batches(list(run))
         self._serve()
         for _, block in [step for step in steps if step[0] == verbs.FINISH]:
             self.do_end_block(caller, block, 0, True)
+        self._settle()
+
+    def _store_batches(self, puts: list[list[Any]]) -> None:
+        delays = [delay_us for *_, delay_us in puts]
+        for item, priority, delay_us in sorted(puts, key=lambda put: delays.index(put[-1])):  # a batch for each delay
+            self._store(priority, item, delay_us)
 
     # --- in and out
 
-    def _is_full(self) -> bool:
-        return 0 < self.maxsize <= self._occupied()
+    def _is_full(self, session: int) -> bool:
+        return 0 < self.limit_of(session, self.maxsize) <= self._occupied()
 
     def _in(self, priority: Any, item: bytes, delay_us: int = 0) -> None:
         self._store(priority, item, delay_us)
         self._serve()
 
-    def _store(self, priority: Any, item: bytes, delay_us: int = 0) -> None:
+    def _store(self, priority: Any, item: bytes, delay_us: int = 0, label: Label | None = None) -> None:
         self.puts += 1
         if self.counts:
             self.unfinished += 1
+        stored = (priority, self.puts, item)
+        if label:
+            self.labels.add(stored, label)
         if delay_us:
-            self.delayed.append(Delayed((priority, self.puts, item), delay_us))
+            self.delayed.append(Delayed(stored, delay_us))
+        elif label:
+            self.labels.arrive(stored)
         else:
-            self.place((priority, self.puts, item))
+            self.place(stored)
 
     def time_passed(self) -> None:
         now_us = self.reference.now_us
@@ -432,17 +601,18 @@ class SimpleQueue(Transactional):
             return
         self.reference.touched.add(self.key)
         self.delayed = [one for one in self.delayed if one not in due]
+        retries = []
         for one in due:
-            if one.item[1] not in self.returns:
-                self.place(one.item)
-        self._make_ready([one.item for one in due if one.item[1] in self.returns])
+            if not self.labels.take_due(one.item):
+                (retries.append if one.item[1] in self.returns else self.place)(one.item)
+        self._make_ready(retries)
         self._end_getters()
         self._let_in()
 
-    def _all_in(self, left: list[tuple[Any, bytes, int]]) -> None:
+    def _all_in(self, left: list[tuple[Any, bytes, int, Label | None]], session: int) -> None:
         """Store as many items as fit, serving getters to make room for more."""
-        while left and not self._is_full():
-            while left and not self._is_full():
+        while left and not self._is_full(session):
+            while left and not self._is_full(session):
                 self._store(*left.pop(0))
             self._serve()
 
@@ -450,8 +620,12 @@ class SimpleQueue(Transactional):
         """Divide the available items equally among the waiting getters."""
         while self._size() and self.getters:
             share = math.ceil(self._size() / len(self.getters))
-            most, _ = self.getters[0].data
-            self._give(self._next_items(min(most, share)))
+            most, block = self.getters[0].data
+            if self._needs_task(block):
+                self.reference.seen.append("labels: a lane has ended the wait of a get")
+                self.refused(self.first(self.getters), "value")  # type: ignore[arg-type]
+            else:
+                self._give(self._next_items(min(most, share)))
 
     def _give(self, items: list[Any]) -> None:
         waiting = self.getters[0]
@@ -464,10 +638,11 @@ class SimpleQueue(Transactional):
         self.told(waiting, answer)
 
     def _let_in(self) -> None:
-        while not self._is_full() and self.putters:
+        while self.putters and not self._is_full(self.putters[0].caller.session):
             waiting = self.putters[0]
             if waiting.caller.operation == verbs.TRANSACT:
                 self.saw("it has waited for room")
+            if waiting.caller.operation in {verbs.TRANSACT, "put_labelled"}:
                 waiting.leave()
                 self.replay([waiting])
                 continue
@@ -477,7 +652,7 @@ class SimpleQueue(Transactional):
                 self.told(waiting, self._receipt(waiting.data[0]) if "offer" in waiting.caller.operation else None)
                 continue
             count, left = waiting.data
-            self._all_in(left)
+            self._all_in(left, waiting.caller.session)
             if not left:
                 waiting.leave()
                 self.told(waiting, (count, ""))
@@ -500,6 +675,7 @@ class SimpleQueue(Transactional):
             self.handed.append(Handed(caller.session, caller.call_slot, thread, item, block=block))
             if not (self.redelivers or block):
                 self.returns.pop(item[1], None)
+            self.labels.delivered(item, is_kept=bool(self.redelivers or block))
         self.reference.has(caller.session, self)
         bodies = [body for _, _, body in items]
         return joined(bodies) if caller.operation != "get" else bodies[0]
@@ -510,14 +686,32 @@ class SimpleQueue(Transactional):
             while (waiting := self.first(self.joiners)) is not None:
                 self.told(waiting, True)
 
-    def _back(self, items: list[Any], counted: Sequence[Handed] = ()) -> None:
+    def _without_replaced(self, items: list[Any]) -> list[Any]:
+        others = []
+        for item in items:
+            if self.labels.is_replaced(item):
+                self.reference.seen.append("labels: a replaced item has not come back")
+                self.labels.ended([item])
+                self._fewer(1)
+            else:
+                self.labels.restore(item)
+                others.append(item)
+        return others
+
+    def _back(
+        self, items: list[Any], counted: Sequence[Handed] = (), *, postponed_us: int = 0, is_final: bool = False
+    ) -> None:
         if self.dropped:
+            self.labels.ended(items)
             self._fewer(len(items))
             return
+        items = self._without_replaced(items)
         ready, failed = [], []
         for item in items:
             returns = self.returns.get(item[1], 0)
-            if 0 < self.max_deliveries <= returns:
+            if postponed_us:
+                self.delayed.append(Delayed(item, postponed_us))
+            elif is_final or 0 < self.max_deliveries <= returns:
                 failed.append(item)
             elif any(self.arguments[3:4]) and any(handed.item is item for handed in counted):
                 self.delayed.append(Delayed(item, retry_delay_us(item[1], returns, *self.arguments[3:])))
@@ -525,10 +719,12 @@ class SimpleQueue(Transactional):
                 ready.append(item)
         if failed:
             self._fail(failed)
+        self.labels.rest(items)
         self._make_ready(ready)
 
     def _make_ready(self, items: list[Any]) -> None:
         """Requeue items that have come back. A `max_deliveries` that was lowered during their delay fails none."""
+        items = self.labels.resume(items)
         head = [item for item in items if self.returns.get(item[1], 0) < 3]
         if head != items and self._keeps_priorities():
             self.reference.seen.append("priorities: an item has kept its priority")
@@ -559,9 +755,13 @@ class SimpleQueue(Transactional):
         failed = reference.objects[key]
         if reference.machine_version >= 5:
             failed.failed_under = self.arguments
-        for priority, _, body in items:
+        for priority, number, body in items:
             failed.priorities[failed.puts + 1] = priority
-            failed._in(None, body)
+            if label := self.labels.of.get(number):
+                failed.former_labels[failed.puts + 1] = label
+            failed._store(None, body, label=label and Label(label.id))
+            failed._serve()
+        self.labels.ended(items)
         self._fewer(len(items))
 
     # --- what was handed out
@@ -580,6 +780,7 @@ class SimpleQueue(Transactional):
         if self.redelivers:
             for handed in (of_thread or mine)[:1]:
                 self.handed.remove(handed)
+                self.labels.ended([handed.item])
         else:
             for handed in of_thread:
                 self._arrived(handed)  # finishing an item confirms its delivery
@@ -630,6 +831,7 @@ class SimpleQueue(Transactional):
             self.handed.remove(handed)
         self._perhaps_nothing(caller.session)
         self._back([handed.item for handed in back])
+        self._settle()
 
     def ended(self, session: int) -> None:
         # Other sessions may have finished its tasks, so no more can be requeued or lost than are outstanding.
@@ -639,7 +841,9 @@ class SimpleQueue(Transactional):
         plain = [handed for handed in own if not handed.block]
         done = plain[: max(0, len(plain) - in_hands)] if self.redelivers else []
         self._count_returns([handed for handed in own if handed.heard])
+        self.labels.ended([handed.item for handed in done])
         self._back([handed.item for handed in own if handed not in done], [handed for handed in own if handed.heard])
+        self._settle()
         lost = min(self.at_work.pop(session, 0), max(0, in_hands - len(plain)))
         if lost:
             self.lost |= not self.joiners and self.reference.machine_version >= 5
@@ -649,11 +853,13 @@ class SimpleQueue(Transactional):
 
     def timed_out(self, waiting: Waiting) -> None:
         line = waiting.line
+        assert line is not None
         waiting.leave()
         if line is self.joiners:
             self.told(waiting, False)
         else:
             self._turn_away(waiting, "empty" if line is self.getters else "full")
+        self.left(waiting, line)
 
     def initial(self) -> bool:
         nobody = not self._occupied() and not self.handed and not self.at_work
@@ -661,7 +867,35 @@ class SimpleQueue(Transactional):
         return nobody and as_made and not self.unfinished and not self.over and not self.had_old_users
 
     def view(self) -> tuple[Any, ...]:
-        return (self._size(), (self._occupied(), self.maxsize, self.unfinished, self.over))
+        return self._view_with(self.maxsize)
+
+    def view_of(self, session: int) -> tuple[Any, ...]:
+        return self._view_with(self.limit_of(session, self.maxsize))
+
+    def _view_with(self, maxsize: int) -> tuple[Any, ...]:
+        self.labels.check()
+        state = (self._occupied(), maxsize, self.unfinished, self.over)
+        return (self._size() + len(self.labels.held), state, self._looked_up(self.do_item_state, self.do_attempt))
+
+    def shown_to(self, shown: Any, session: int) -> tuple[Any, ...]:
+        looked_up = self._looked_up(shown.item_state, shown.attempt) if self.counts else {}
+        return (*super().shown_to(shown, session), looked_up)
+
+    def _looked_up(self, item_state: Callable[..., Any], attempt: Callable[..., int]) -> dict[tuple[Any, ...], Any]:
+        """Return what these two reads answer for each id that the queue has had, and for each open block."""
+        answers: dict[tuple[Any, ...], Any] = {
+            ("item_state", one): item_state(None, one) for one in self.labels.known_ids
+        }
+        for handed in self.handed:
+            if handed.block and self.reference.machine_version >= 12:
+                caller = Caller(handed.session, 0, 0, "attempt")
+                answers["attempt", handed.session, handed.block] = attempt(caller, handed.block)
+        return answers
+
+
+def _id_of(step: tuple[Any, ...]) -> bytes:
+    """Return the id that a step of a transaction puts; b"" if it puts none."""
+    return step[4][0] if len(step) > 4 else b""
 
 
 class Queue(SimpleQueue):

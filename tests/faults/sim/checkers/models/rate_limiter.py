@@ -2,8 +2,8 @@
 """The model of a `RateLimiter`, which shares no code with that class.
 
 It checks each grant: the limit holds by the group's clock, and no caller has waited longer. It cannot check a refusal,
-since the worker may not have heard yet that an earlier waiter has left. But it knows the limit in force exactly, and so
-which amounts are too large, and which programs may attach.
+since the worker may not have heard yet that an earlier waiter has left. But it knows the limit of each call exactly,
+and so which amounts are too large.
 """
 
 from __future__ import annotations
@@ -12,15 +12,14 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
 
-from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER, Program
-from dthreading.wire.messages import Status
-from dthreading.wire.versions import SPENDING_SINCE
+from dthreading.wire.classes.program import RATE_LIMITER, Program
+from dthreading.wire.messages import Attach, Status
 from replicas.classes.class_loader import LoadedProgram
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
 from replicas.classes.worker_messages import CallOutcome, Change, unpack
 from replicas.machine import log_commands
-from tests.faults.sim.checkers.models.base import Caller, Raises, Waiting
+from tests.faults.sim.checkers.models.base import Caller, Waiting
 from tests.faults.sim.checkers.models.user_classes import Object
 from tests.faults.sim.classes import DATA
 
@@ -51,15 +50,34 @@ class Limiter(Object):
         assert arguments[0] == RATE_LIMITER
 
     def admits(self, arguments: tuple[Any, ...]) -> bool:
-        limit = _limit_in(arguments)
-        if limit in {_limit_in(self.arguments), *self.given}:
-            return True
-        if self.attached and arguments[-1] != TAKES_OVER:
-            return False
-        self.reference.seen.append(f"limiter: taken over {'in use' if self.attached else 'while unused'}")
-        self.reference.touched.add(self.key)
-        self.arguments, self.limit, self.given, self.state = arguments, limit, [], (self.reference.slot,)
         return True
+
+    def program_came(self, attach: Attach) -> None:
+        limit = _limit_in(attach.arguments)
+        self.programs[attach.session, attach.handle] = {0: limit}
+        self._note_limits({limit})
+
+    def program_left(self, session: int, handle: int) -> None:
+        del self.programs[session, handle]
+
+    def _note_limits(self, limits: set[int]) -> None:
+        """Let each call go by its own limit, unless the object has seen all of these."""
+        known = {_limit_in(self.arguments), *self.given, *self.known_limits}
+        if limits <= known:
+            return
+        self.known_limits = known | limits
+        if self.given and not self.goes_by_programs:
+            self.reference.seen.append("limiter: a new limit ended a resize")
+            self.reference.touched.add(self.key)
+            self.limit = max(gives[0] for gives in self.programs.values())
+            self.arguments = (RATE_LIMITER, DATA.dumps([[self.limit, PERIOD_S], {}]), *self.arguments[2:])
+            self.given, self.state = [self.limit], (self.reference.slot,)
+        self.goes_by_programs = True
+
+    def _limit_for(self, waiting: Waiting) -> int:
+        limit = self.limit_of(waiting.caller.session, self.limit)
+        self.reference.seen += ["limiter: a call had its own limit"] * (limit != self.limit)
+        return limit
 
     def limit_changed(self, limit: int) -> None:
         self.limit = limit
@@ -67,11 +85,11 @@ class Limiter(Object):
 
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
         if caller.operation == "reset":
-            self.grants, self.limit, self.given = [], _limit_in(self.arguments), []
+            self.grants, self.limit, self.given, self.known_limits = [], _limit_in(self.arguments), [], set()
+            self.goes_by_programs = False
+            self._note_limits({gives[0] for gives in self.programs.values()})
         if caller.operation != "can_spend":
             return super().call(caller, arguments)
-        if self.reference.machine_version < SPENDING_SINCE:
-            raise Raises("type")
         return True
 
     def ran(self, entry: log_commands.Ran) -> None:
@@ -88,8 +106,9 @@ class Limiter(Object):
 
     def _step(self, waiting: Waiting, step: int, value: Any) -> None:
         name, values, *_ = waiting.data
-        if name.endswith("spend") and values[0] > self.limit:
-            assert step == CallOutcome.ANSWERED, f"{values[0]} may wait, although the limit is {self.limit}"
+        limit = self._limit_for(waiting)
+        if name.endswith("spend") and values[0] > limit:
+            assert step == CallOutcome.ANSWERED, f"{values[0]} may wait, although the limit is {limit}"
             assert value[0] == "ValueError", f"the limit is exceeded by an amount of {values[0]}"
             self.reference.seen += ["limiter: a waiter's amount became too large"] * self.starts_timeout(waiting)
             waiting.leave()
@@ -99,7 +118,7 @@ class Limiter(Object):
             self._wait(waiting)
             return
         assert step == CallOutcome.ANSWERED, value
-        assert type(value) is bytes, f"{name}{values} has raised {value}, although the limit is {self.limit}"
+        assert type(value) is bytes, f"{name}{values} has raised {value}, although the limit is {limit}"
         result = DATA.loads(value)
         if name == "settle":
             assert result == self._settle(*values)
@@ -124,8 +143,8 @@ class Limiter(Object):
         first = next(filter(self.starts_timeout, self.waiting), waiting)
         assert first is waiting, f"{waiting.caller} has overtaken {first.caller}"
         self.grants.append(_Grant(self.now_ms / 1000 + PERIOD_S, amount, receipt))
-        assert sum(grant.amount for grant in self.grants) <= self.limit, "the limit is exceeded"
-        if amount == self.limit and self.starts_timeout(waiting):
+        assert sum(grant.amount for grant in self.grants) <= self._limit_for(waiting), "the limit is exceeded"
+        if amount == self._limit_for(waiting) and self.starts_timeout(waiting):
             self.reference.seen.append("limiter: a waiter got the whole limit")
 
     def _settle(self, receipt: float, amount: int) -> bool:
@@ -140,15 +159,14 @@ class Limiter(Object):
         return tuple([grant.amount for grant in self.grants])
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
-        """Return the stored amounts that the next leader would count. In an older group, it may be of release 0.5.0."""
+        """Return the stored amounts that the next leader would count."""
         if not shown.pickled.image:
             return ()
         image = Image(_loaded())
         image.load(shown.pickled.image, shown.pickled.tables)
         limiter = image.user_object
         stored = [(ends, 1) for ends in limiter._ends]
-        if self.reference.machine_version >= SPENDING_SINCE:
-            stored += [(receipt + PERIOD_S, amount) for receipt, amount in (limiter._amounts or {}).items()]
+        stored += [(receipt + PERIOD_S, amount) for receipt, amount in (limiter._amounts or {}).items()]
         return tuple([amount for ends, amount in stored if ends > self.now_ms / 1000])
 
 

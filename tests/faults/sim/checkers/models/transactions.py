@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from dthreading.wire.codec import unpack
-from dthreading.wire.kinds.transactions import DIFFERS, EXPECT, OMITTED, UNUSABLE, WAIT_AT, unpack_numbers
+from dthreading.wire.kinds.transactions import DIFFERS, EXPECT, FINISH, OMITTED, SET, UNUSABLE, WAIT_AT, unpack_numbers
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
 
 Steps = list[tuple[Any, ...]]
@@ -36,7 +36,7 @@ class Transactional(Model):
         """Park the transaction if this is a container and one of its objects is busy. Return whether it waits."""
         return False
 
-    def line_for(self, steps: Steps) -> list[Waiting] | None:
+    def line_for(self, session: int, steps: Steps) -> list[Waiting] | None:
         """Return where to wait for room, if the steps need room and there is none."""
         return None
 
@@ -50,6 +50,9 @@ class Transactional(Model):
                 return UNUSABLE, index
         if self.waits_for_busy(caller, arguments, models):
             return WAITS
+        for index, verb, *operands in unpack(packed):
+            if verb not in {EXPECT, FINISH} and (verb, operands[1:2]) != (SET, [None]):
+                self.reference.lifetimes.stores(unpack_numbers(handles)[index], models[index])
         if differences := _differences(models, unpack(packed)):
             self.saw("an expectation was not met")
             return DIFFERS, differences
@@ -59,13 +62,13 @@ class Transactional(Model):
             if verb != EXPECT and not model.is_busy():
                 parts[model].append((verb, *operands))
                 model.check(caller.session, parts[model])
-        if (line := self.line_for(parts[self])) is not None:
+        if (line := self.line_for(caller.session, parts[self])) is not None:
             return blocking and self.park(caller, line, thread, arguments)
         for index, (model, steps) in enumerate(parts.items()):
             if model.is_busy():
                 self.saw("another container was busy")
                 return WAIT_AT, index
-            if model.line_for(steps) is not None and index not in unpack_numbers(had_room):
+            if model.line_for(caller.session, steps) is not None and index not in unpack_numbers(had_room):
                 self.saw("another queue was full")
                 return WAIT_AT, index
         for model, steps in parts.items():

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
 from dthreading.wire.classes import marks
+from dthreading.wire.classes.call_marks import without_checks
 from dthreading.wire.classes.following import digest_of
 from dthreading.wire.classes.options import without_version
 from dthreading.wire.messages import Status
@@ -96,6 +97,7 @@ class Object(Model):
             self.park(caller, self.waiting, data=[name, DATA.loads(data), seen, False])
             return WAITS
         name, data, *waits = arguments
+        name = without_checks(name)
         self.park(caller, self.waiting, data=[name, DATA.loads(data), waits != [False], False])
         return WAITS
 

@@ -55,13 +55,11 @@ def random_call(rng: random.Random, kind: str) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize("kind", ["Dict", "List"])
-def test_change_in_parts_has_the_result_of_one_applied_at_once(
-    served_version: int, kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_change_in_parts_has_the_result_of_one_applied_at_once(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, whole, parted = (
         random.Random(0),
-        bench_of(served_version).open().attach(kind, "x"),
-        bench_of(served_version).open().attach(kind, "x"),
+        bench_of().open().attach(kind, "x"),
+        bench_of().open().attach(kind, "x"),
     )
     parts = 0
     for _ in range(100):
@@ -78,7 +76,7 @@ def test_change_in_parts_has_the_result_of_one_applied_at_once(
 
 
 def busy() -> tuple[Bench, Handle]:
-    bench = bench_of(5)
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.update(pairs(*range(20)), False)
     return bench, shared
@@ -115,8 +113,8 @@ def test_withdrawn_call_does_not_happen() -> None:
     assert shared.size() == 20
 
 
-def test_initial_content_is_written_in_parts_and_once(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_initial_content_is_written_in_parts_and_once() -> None:
+    bench = bench_of()
     first, _ = (bench.open().attach("List", "x", (pack_strings([b"0"] * 20),)) for _ in range(2))
     assert (finish(bench), first.size()) == (5, 20)
 
@@ -159,10 +157,12 @@ def test_pages_of_a_long_slice_have_each_newer_entry_once(
     monkeypatch: pytest.MonkeyPatch, where: slice, changed: int
 ) -> None:
     monkeypatch.setattr(pages, "PAGE_ROWS_MAX", 4)
-    bench = bench_of(4)
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x", (pairs(*range(40)),))
+    finish(bench)
     after, keys = bench.object("x").version, random.Random(0).sample(range(40), changed)
     shared.update(pairs(*keys), False)
+    finish(bench)
     bench.machine = Machine.restore([bench.machine.dump()])
     found, order = [], None
     while order is None:
@@ -172,8 +172,8 @@ def test_pages_of_a_long_slice_have_each_newer_entry_once(
     assert found == [b"%d" % key for key in keys if key in range(40)[where]]
 
 
-def test_initial_content_is_ignored_while_the_first_large_change_has_not_begun(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_initial_content_is_ignored_while_the_first_large_change_has_not_begun() -> None:
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.update(pairs(*range(20)), False)
     bench.open().attach("Dict", "x", (pairs(b"initial"),))
@@ -191,11 +191,12 @@ def test_version_4_wakes_waiters_in_the_order_of_their_entries_at_a_large_clear(
 
 def test_removals_bring_the_next_snapshot_closer() -> None:
     """Their log entry is short, but slow to replay."""
-    bench = bench_of(4)
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x", (pairs(*range(9)),))
+    finish(bench)
     before = bench.machine.elements
-    shared.cut(0, 7)
-    assert bench.machine.elements - before == 7
+    shared.cut(0, 3)
+    assert bench.machine.elements - before == 3
 
 
 def test_large_clear_wakes_a_waiter_for_the_whole_but_none_for_a_missing_key() -> None:

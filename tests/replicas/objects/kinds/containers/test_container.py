@@ -30,7 +30,7 @@ def test_kind_is_unknown_in_older_machine_version() -> None:
 
 @pytest.mark.parametrize(("initial", "stays"), [((), False), (((pack_strings([b"key", b"value"]),),), True)])
 def test_emptied_container_is_dropped_unless_it_had_initial_content(initial: tuple[Any, ...], stays: bool) -> None:
-    ann = client_of(4)
+    ann = client_of()
     shared = ann.attach("Dict", "x", *initial)
     shared.store(b"key", b"other", None)
     shared.cut(None, None)
@@ -39,7 +39,7 @@ def test_emptied_container_is_dropped_unless_it_had_initial_content(initial: tup
 
 
 def test_versions_do_not_repeat_after_container_is_dropped() -> None:
-    ann, versions = client_of(4), []
+    ann, versions = client_of(), []
     for _ in range(2):
         shared = ann.attach("Dict", "x")
         versions.append(shared.store(b"key", b"value", None)[1][-1])
@@ -49,7 +49,7 @@ def test_versions_do_not_repeat_after_container_is_dropped() -> None:
 
 
 def test_late_initial_content_wakes_waiter() -> None:
-    ann = client_of(4)
+    ann = client_of()
     waiting = ann.attach("Dict", "x").parked("changed", b"key", 0, 1)
     ann.attach("Dict", "x", (pack_strings([b"key", b"value"]),))
     assert waiting.outcome() is True
@@ -73,7 +73,7 @@ def test_refused_write_changes_nothing(
     monkeypatch: pytest.MonkeyPatch, kind: str, operation: str, arguments: tuple[Any, ...], error: type[Exception]
 ) -> None:
     monkeypatch.setattr(container_batches, "ENTRIES_MAX", 3)
-    shared = client_of(4).attach(kind, "x", (pack_strings([b"key", b"value"]),))
+    shared = client_of().attach(kind, "x", (pack_strings([b"key", b"value"]),))
     before = shared.rows(None, None, 0, True)
     with pytest.raises(error):
         getattr(shared, operation)(*arguments)
@@ -82,13 +82,13 @@ def test_refused_write_changes_nothing(
 
 def test_page_ends_at_its_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "PAGE_BYTES_MAX", 300)
-    shared = client_of(4).attach("List", "x", (pack_strings([bytes(100)] * 3),))
+    shared = client_of().attach("List", "x", (pack_strings([bytes(100)] * 3),))
     *_, strings, order = shared.rows(None, None, 0, True)
     assert (len(unpack_strings(strings, 6)), order) == (4, None)
 
 
 def test_snapshot_keeps_large_values_parts_and_waiters() -> None:
-    ann = client_of(4)
+    ann = client_of()
     shared = ann.attach("Dict", "x")
     shared.store(b"large", value := bytes(range(256)) * (PART_BYTES // 100), None)
     shared.stage(ITEM_REF, 0, b"part")
@@ -105,7 +105,7 @@ def test_snapshot_keeps_large_values_parts_and_waiters() -> None:
 
 
 def test_parts_end_with_their_session() -> None:
-    ann = client_of(4)
+    ann = client_of()
     ann.attach("Dict", "x").stage(ITEM_REF, 0, b"part")
     with pytest.raises(OutcomeUnknown):
         (bob := ann.bench.open()).attach("Dict", "x").store(b"key", ITEM_REF, None)
@@ -128,7 +128,7 @@ def test_byte_quota_refuses_writes_and_initial_content_but_not_removal() -> None
 
 
 def test_value_that_follows_a_large_one_is_restored_without_its_pieces() -> None:
-    ann = client_of(4)
+    ann = client_of()
     shared = ann.attach("List", "x", (pack_strings([bytes(PART_BYTES + 1), b"small"]),))
     ann.bench.machine = Machine.restore([ann.bench.machine.dump()])
     assert shared.entry(1, True)[1] == b"small"

@@ -18,12 +18,10 @@ from dthreading.wire.kinds.containers import (
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import DELAY_US_MAX, KEY_BYTES_MAX
 from dthreading.wire.values import decode_item, encode_item
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.kinds.containers import batches, container, entries, pages
 from replicas.objects.kinds.containers.entries import ENTRY_BYTES
-from replicas.objects.machine_limits import Limits
-from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
+from tests.replicas.machine.harness import Bench, Client, Handle, bench_of, settings_of
 from tests.replicas.machine.random_log import check
 from tests.replicas.machine.restored_twin import different_fields
 from tests.replicas.objects.kinds.containers.test_entries import at, pairs
@@ -34,7 +32,7 @@ MISSING = 0
 
 @pytest.fixture
 def bench() -> Bench:
-    return bench_of(MACHINE_VERSION)
+    return bench_of()
 
 
 @pytest.fixture
@@ -242,7 +240,7 @@ def test_sequence_refuses_the_operations_of_keys(sequence: Handle, call: tuple[A
 def test_store_is_refused_above_the_limits_of_bytes_and_entries(
     bench: Bench, mapping: Handle, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bench.machine.set_limits(Limits(machine_version=MACHINE_VERSION, item_bytes_max=1024).to_settings())
+    bench.machine.set_limits(settings_of(item_bytes_max=1024))
     with pytest.raises(LimitExceeded, match="item_bytes_max"):
         mapping.store(b"a", bytes(1025), None)
     for module in container, batches:

@@ -15,9 +15,10 @@ from dthreading.wire.codec import pack
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.kinds.transactions import APPEND, SET, WAIT_AT, pack_numbers
-from dthreading.wire.versions import FAIR_TRANSACTIONS_SINCE
+from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine import alarms, log_commands
 from replicas.machine.core import Machine
+from replicas.migration.versions import FAIR_TRANSACTIONS_SINCE
 from replicas.objects.kinds.containers import batches
 from replicas.objects.kinds.containers.turns import TICK_MS
 from tests.replicas.machine.harness import PARKED, Bench, Pending, bench_of
@@ -63,7 +64,7 @@ def tick(bench: Bench, times: int = 1, step_us: int = 1) -> None:
         at(bench, bench.machine.clock.now_us + step_us)
 
 
-def behind_turn(version: int = FAIR_TRANSACTIONS_SINCE) -> tuple[Bench, Program, Pending]:
+def behind_turn(version: int = MACHINE_VERSION) -> tuple[Bench, Program, Pending]:
     """Returns a transaction over all containers, which have entries, and of which only "b" is busy."""
     bench = bench_of(version)
     program = Program(bench)
@@ -140,7 +141,7 @@ class Simulation:
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        self.bench = bench_of(FAIR_TRANSACTIONS_SINCE)
+        self.bench = bench_of()
         self.programs = [Program(self.bench) for _ in range(4)]
         self.waiting: list[Issued] = []
         """In the order of arrival."""
@@ -236,7 +237,7 @@ def test_large_change_stays_behind_a_waiting_transaction_while_entries_expire() 
 
 
 def test_time_entry_runs_only_some_of_many_deferred_calls() -> None:
-    bench = bench_of(FAIR_TRANSACTIONS_SINCE)
+    bench = bench_of()
     program = Program(bench)
     program.call("a", "whole_turn", 1000, 0)
     writes = [program.call("a", "store", b"%d" % number, b"x", None) for number in range(4)]
@@ -271,7 +272,7 @@ def test_slice_with_a_step_of_zero_is_refused_beside_a_waiting_transaction() -> 
 
 
 def test_transaction_counts_for_the_container_that_was_called_although_another_has_checked_it() -> None:
-    bench = bench_of(FAIR_TRANSACTIONS_SINCE)
+    bench = bench_of()
     program = Program(bench)
     for name in "ab":
         program.call(name, "whole_turn", 1000, 0)

@@ -26,8 +26,8 @@ def pairs(*keys: int | bytes) -> bytes:
 
 
 @pytest.fixture
-def shared(served_version: int) -> Handle:
-    return bench_of(served_version).open().attach("Dict", "x")
+def shared() -> Handle:
+    return bench_of().open().attach("Dict", "x")
 
 
 def test_time_to_live_begins_at_the_next_reading_of_the_clock_and_survives_snapshots(shared: Handle) -> None:
@@ -105,10 +105,8 @@ def test_increment_leaves_anything_but_a_plain_number_to_the_client(shared: Hand
         ("List", ("revise", pairs(1), None), TypeError),
     ],
 )
-def test_bad_arguments_are_refused(
-    served_version: int, kind: str, call: tuple[Any, ...], error: type[Exception]
-) -> None:
-    shared = bench_of(served_version).open().attach(kind, "x")
+def test_bad_arguments_are_refused(kind: str, call: tuple[Any, ...], error: type[Exception]) -> None:
+    shared = bench_of().open().attach(kind, "x")
     with pytest.raises(error):
         getattr(shared, call[0])(*call[1:])
     assert shared.size() == 0

@@ -4,12 +4,11 @@
 import pytest
 
 from dthreading.wire.kinds.containers import READ_AHEAD_BYTES_MAX, READ_AHEAD_ENTRIES_MAX, pack_strings
-from dthreading.wire.versions import READ_AHEAD_SINCE
 from tests.replicas.machine.harness import bench_of
 
 
 def filled(keys, value=b"value"):
-    mapping = bench_of(READ_AHEAD_SINCE).open().attach("Dict", "d")
+    mapping = bench_of().open().attach("Dict", "d")
     mapping.update(pack_strings([string for key in keys for string in (key, value)]), False)
     return mapping
 
@@ -36,5 +35,5 @@ def test_size_of_the_answer_is_limited():
 
 
 def test_sequence_has_no_entries_to_read_ahead():
-    sequence = bench_of(READ_AHEAD_SINCE).open().attach("List", "l", (pack_strings([b"a", b"b"]),))
+    sequence = bench_of().open().attach("List", "l", (pack_strings([b"a", b"b"]),))
     assert sequence.entries_after(sequence.entry(0, False)[0], 9) == ()

@@ -10,7 +10,6 @@ import pytest
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.messages import Call
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.kinds.containers.turns import KEY_TURN_TICKS, TICK_MS
 from tests.replicas.machine.harness import Bench, bench_of
@@ -24,8 +23,8 @@ def tick(bench: Bench, times: int) -> None:
 
 
 @pytest.mark.parametrize("ending", ["write", "end_turn", "time"])
-def test_turn_for_a_key_passes_to_one_rival_in_order(served_version: int, ending: str) -> None:
-    bench = bench_of(served_version)
+def test_turn_for_a_key_passes_to_one_rival_in_order(ending: str) -> None:
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     assert shared.key_turn(b"key", 1) == shared.key_turn(b"other", 1) == (False, None)
     second, third = shared.parked("key_turn", b"key", 2), shared.parked("key_turn", b"key", 3)
@@ -43,8 +42,8 @@ def test_turn_for_a_key_passes_to_one_rival_in_order(served_version: int, ending
 
 
 @pytest.mark.parametrize("ending", ["write", "end_turn", "time", "session"])
-def test_turn_for_the_whole_defers_other_writes_but_no_reads(served_version: int, ending: str) -> None:
-    bench = bench_of(served_version)
+def test_turn_for_the_whole_defers_other_writes_but_no_reads(ending: str) -> None:
+    bench = bench_of()
     sorter, writer = (bench.open().attach("List", "x") for _ in range(2))
     assert sorter.whole_turn(1000, 1) is True
     append = writer.parked("update", pack_strings([b"last"]), False)
@@ -62,11 +61,9 @@ def test_turn_for_the_whole_defers_other_writes_but_no_reads(served_version: int
     assert not any(session.holdings for session in bench.machine.sessions.values())
 
 
-def test_large_clear_passes_turns_on_alike_after_a_snapshot(
-    served_version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_large_clear_passes_turns_on_alike_after_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replicas.objects.kinds.containers.batches.AT_ONCE", 1)
-    bench = bench_of(served_version)
+    bench = bench_of()
     leaver, shared = (bench.open().attach("Dict", "x") for _ in range(2))
     versions = {key: shared.store(key, b"value", None)[1][3] for key in (b"a", b"b")}
     leaver.parked("changed", b"a", versions[b"a"], 1)
@@ -84,8 +81,8 @@ def test_large_clear_passes_turns_on_alike_after_a_snapshot(
     assert list(restored.turns) == turns
 
 
-def test_leader_may_delay_only_a_request_for_a_turn_that_is_taken(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_leader_may_delay_only_a_request_for_a_turn_that_is_taken() -> None:
+    bench = bench_of()
     bench.open().attach("Dict", "x").key_turn(b"key", 1)
     (session,) = bench.machine.sessions.values()
     (handle,) = session.handles
@@ -100,8 +97,8 @@ def test_leader_may_delay_only_a_request_for_a_turn_that_is_taken(served_version
     assert not would_park("key_turn", 1, 2)
 
 
-def test_turn_for_the_whole_ends_with_its_session_although_that_has_dropped_a_large_value(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_turn_for_the_whole_ends_with_its_session_although_that_has_dropped_a_large_value() -> None:
+    bench = bench_of()
     shared, other = (bench.open().attach("Dict", "x") for _ in range(2))
     shared.stage(item_ref_of(bytes(16)), 0, b"part")
     shared.whole_turn(60_000, 1)
@@ -123,7 +120,7 @@ def test_turn_for_the_whole_ends_with_its_session_although_that_has_dropped_a_la
     ids=["splice", "thin", "revise", "discard"],
 )
 def test_turn_for_the_whole_defers_a_write_that_expects_no_version_or_another(kind: str, call: tuple[Any, ...]) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     rewriter, writer = (bench.open().attach(kind, "x") for _ in range(2))
     rewriter.whole_turn(1000, 1)
     unconditional, outdated = writer.parked(*call, None), writer.parked(*call, 99)
@@ -132,8 +129,8 @@ def test_turn_for_the_whole_defers_a_write_that_expects_no_version_or_another(ki
     assert (unconditional.outcome(), outdated.outcome()) == (True, False)
 
 
-def test_turn_for_a_key_times_out_after_a_deferred_call_has_removed_the_last_time_to_live(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_turn_for_a_key_times_out_after_a_deferred_call_has_removed_the_last_time_to_live() -> None:
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.store_for(b"brief", 60_000_000, b"value", None)
     shared.key_turn(b"key", 1)
@@ -147,23 +144,23 @@ def test_turn_for_a_key_times_out_after_a_deferred_call_has_removed_the_last_tim
     assert not rival.waits
 
 
-def test_turn_for_the_whole_defers_a_write_whose_last_argument_only_equals_the_version(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_turn_for_the_whole_defers_a_write_whose_last_argument_only_equals_the_version() -> None:
+    bench = bench_of()
     rewriter, writer = (bench.open().attach("Dict", "x") for _ in range(2))
     rewriter.whole_turn(1000, 1)
     assert writer.parked("store", b"key", b"value", bench.object("x").version).waits
 
 
-def test_turn_for_the_whole_ends_with_a_write_that_changes_nothing(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_turn_for_the_whole_ends_with_a_write_that_changes_nothing() -> None:
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.whole_turn(1000, 1)
     assert shared.discard(pack_strings([b"missing", b""]), bench.object("x").version)
     assert not bench.object("x").is_busy
 
 
-def test_turn_for_the_whole_defers_writes_if_it_begins_before_the_tick_of_an_earlier_turn(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_turn_for_the_whole_defers_writes_if_it_begins_before_the_tick_of_an_earlier_turn() -> None:
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.whole_turn(1000, 1)
     at(bench, 1)
@@ -173,17 +170,17 @@ def test_turn_for_the_whole_defers_writes_if_it_begins_before_the_tick_of_an_ear
     assert shared.parked("store", b"key", b"value", None).waits
 
 
-def test_restored_container_knows_the_sessions_whose_end_concerns_it(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_restored_container_knows_the_sessions_whose_end_concerns_it() -> None:
+    bench = bench_of()
     sender, rewriter = (bench.open().attach("Dict", "x") for _ in range(2))
     sender.stage(item_ref_of(bytes(16)), 0, b"part")
     rewriter.whole_turn(1000, 1)
     assert Machine.restore([bench.machine.dump()]).find("n", "x").holders() == (sender.client.id, rewriter.client.id)
 
 
-def test_turn_for_the_whole_ends_when_an_entry_expires(served_version: int) -> None:
+def test_turn_for_the_whole_ends_when_an_entry_expires() -> None:
     """The version has changed, so the write of its holder would fail."""
-    bench = bench_of(served_version)
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.store_for(b"brief", 10, b"value", None)
     shared.whole_turn(1000, 1)
@@ -193,8 +190,8 @@ def test_turn_for_the_whole_ends_when_an_entry_expires(served_version: int) -> N
     assert not waiting.waits
 
 
-def test_turn_is_not_shortened_by_other_timed_work(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_turn_is_not_shortened_by_other_timed_work() -> None:
+    bench = bench_of()
     shared = bench.open().attach("Dict", "x")
     shared.key_turn(b"key", 1)
     rival = shared.parked("key_turn", b"key", 2)

@@ -14,6 +14,7 @@ import pytest
 from dthreading.wire.codec import pack_state, unpack_state
 from replicas.objects.kinds.queues import sorted_store
 from replicas.objects.kinds.queues.entries import PACKED_BYTES_MAX, QueueEntry, Run
+from replicas.objects.kinds.queues.sorted_store import Sorted, _in_order
 from replicas.objects.kinds.queues.stores import Store
 
 
@@ -92,10 +93,18 @@ def from_runs(store: Store) -> Store:
     return again
 
 
+def old_rows(store: Store) -> list[Any]:
+    """The rows of a snapshot of an older machine version: each entry, and if sorted, whether it begins a block."""
+    if isinstance(store, Sorted):
+        blocks = map(_in_order, store._capture_blocks())
+        return [(entry.row(), position == 0) for block in blocks for position, entry in enumerate(block)]
+    return list(store.dump_rows())
+
+
 def from_rows(store: Store) -> Store:
     """The store after a restart from a snapshot of an older machine version."""
     again = type(store)()
-    for row in store.dump_rows():
+    for row in old_rows(store):
         again.load_row(unpack_state(pack_state(row)))
     return again
 
@@ -131,7 +140,7 @@ def compare(store: Store, model: ListModel, seed: int, priority_of: Callable[[ra
                 priority, serial, _, _ = wanted = rng.choice(made)
                 assert store.take_out(priority, serial) == model.take_out(wanted)
             case 4:
-                images += [(store.dump_rows(), model.rows()), (store.dump_runs(), list(from_rows(store).dump_runs()))]
+                images += [(old_rows(store), model.rows()), (store.dump_runs(), list(from_rows(store).dump_runs()))]
             case 5 if rng.random() < 0.3:
                 store = rng.choice([from_runs, from_rows])(store)
                 model.blocks = [[(*entry[:3], 0) for entry in block] for block in model.blocks]
@@ -142,7 +151,7 @@ def compare(store: Store, model: ListModel, seed: int, priority_of: Callable[[ra
             case _:
                 _add_to_both(store, model, [new_entry() for _ in range(rng.choice([1] * 9 + [4]))])
         assert len(store) == sum(map(len, model.blocks))
-    for image, expected in [*images, (store.dump_rows(), model.rows())]:
+    for image, expected in [*images, (old_rows(store), model.rows())]:
         assert list(map(pack_state, image)) == list(map(pack_state, expected))
 
 

@@ -44,8 +44,8 @@ def take(jobs: Handle, block: int = 0) -> str:
 
 
 @pytest.mark.parametrize(("kind", "order"), [*zip(KINDS, ["dbca", "acbd", "abcd"], strict=True)])
-def test_due_items_enter_as_if_they_were_put_then(served_version: int, kind: str, order: str) -> None:
-    bench = bench_of(served_version)
+def test_due_items_enter_as_if_they_were_put_then(kind: str, order: str) -> None:
+    bench = bench_of()
     jobs = bench.open().attach(kind, "q", 0, False)
     jobs.put_later(False, b"a", b"a", THREAD, 20)
     put(jobs, "bc", 10)
@@ -60,8 +60,8 @@ def test_due_items_enter_as_if_they_were_put_then(served_version: int, kind: str
     assert not bench.machine.clock.alarms.due
 
 
-def test_delayed_items_count_for_maxsize_and_join(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_delayed_items_count_for_maxsize_and_join() -> None:
+    bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 2, False)
     assert put(jobs, "abc", 10) == (2, "full")
     with pytest.raises(queue.Full):
@@ -76,8 +76,8 @@ def test_delayed_items_count_for_maxsize_and_join(served_version: int) -> None:
     assert batch.withdraw() == (1, "full")
 
 
-def test_shutdown_lets_delayed_items_finish(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_shutdown_lets_delayed_items_finish() -> None:
+    bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 0, False)
     put(jobs, "a", 10)
     first = jobs.parked("get", True)
@@ -90,8 +90,8 @@ def test_shutdown_lets_delayed_items_finish(served_version: int) -> None:
         second.outcome()
 
 
-def test_immediate_shutdown_discards_delayed_items(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_immediate_shutdown_discards_delayed_items() -> None:
+    bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 0, False)
     put(jobs, "ab", 10)
     jobs.shutdown(True)
@@ -100,8 +100,8 @@ def test_immediate_shutdown_discards_delayed_items(served_version: int) -> None:
 
 
 @pytest.mark.parametrize("elapsed_us", [9, 10], ids=["delayed", "due"])
-def test_withdrawn_offer_is_taken_out(served_version: int, elapsed_us: int) -> None:
-    bench = bench_of(served_version)
+def test_withdrawn_offer_is_taken_out(elapsed_us: int) -> None:
+    bench = bench_of()
     client = bench.open()
     jobs = client.attach("Queue", "q", 0, False)
     jobs.offer_later(b"a", None, THREAD, 10)
@@ -113,8 +113,8 @@ def test_withdrawn_offer_is_taken_out(served_version: int, elapsed_us: int) -> N
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_items_that_fall_due_together_are_handled_in_parts(served_version: int, kind: str) -> None:
-    bench = bench_of(served_version)
+def test_items_that_fall_due_together_are_handled_in_parts(kind: str) -> None:
+    bench = bench_of()
     jobs, sizes = bench.open().attach(kind, "q", 0, False), [0]
     items = [b"%d" % n for n in range(BATCH_ITEMS_MAX)]
     jobs.put_many_later(False, *joined(items), tuple(range(len(items))), THREAD, 1)
@@ -126,8 +126,8 @@ def test_items_that_fall_due_together_are_handled_in_parts(served_version: int, 
     assert jobs.get_many(False, THREAD, len(items), 0) == joined(items[:: -1 if kind == "LifoQueue" else 1])
 
 
-def test_due_item_that_cannot_be_compared_goes_to_the_tail(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_due_item_that_cannot_be_compared_goes_to_the_tail() -> None:
+    bench = bench_of()
     jobs = bench.open().attach("PriorityQueue", "q", 0, False)
     put(jobs, "a", 1)
     jobs.put(False, b"b", 7)
@@ -137,8 +137,8 @@ def test_due_item_that_cannot_be_compared_goes_to_the_tail(served_version: int) 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_retry_delay_doubles_up_to_its_maximum(served_version: int, kind: str) -> None:
-    bench = bench_of(served_version)
+def test_retry_delay_doubles_up_to_its_maximum(kind: str) -> None:
+    bench = bench_of()
     jobs = bench.open().attach(kind, "q", 0, False, 5, 1.0, 5.0)
     jobs.put(False, b"a", 1)
     for seconds in (1, 2, 4, 5, None):
@@ -152,8 +152,8 @@ def test_retry_delay_doubles_up_to_its_maximum(served_version: int, kind: str) -
     assert (jobs.state()[0], bench.object("q.failed").contents.size) == (0, 1)
 
 
-def test_only_counted_returns_are_delayed(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_only_counted_returns_are_delayed() -> None:
+    bench = bench_of()
     worker, jobs = bench.open(), bench.open().attach("Queue", "q", 0, True, None, 1.0)
     own = worker.attach("Queue", "q", 0, True, None, 1.0)
     large = item_ref_of(bytes(16))
@@ -178,8 +178,8 @@ def test_retry_delay_has_jitter_and_limits() -> None:
 
 
 @pytest.mark.parametrize("delay_us", [0, -1, DELAY_US_MAX + 1])
-def test_invalid_delay_is_refused(served_version: int, delay_us: int) -> None:
-    jobs = bench_of(served_version).open().attach("Queue", "q", 0, False)
+def test_invalid_delay_is_refused(delay_us: int) -> None:
+    jobs = bench_of().open().attach("Queue", "q", 0, False)
     with pytest.raises(ValueError, match="a delay is"):
         put(jobs, "a", delay_us)
     with pytest.raises(ValueError, match="a delay is"):
@@ -195,8 +195,8 @@ def test_invalid_arguments_are_refused(version: int, options: tuple[Any, ...]) -
         bench_of(version).open().attach("Queue", "q", 0, False, *options).qsize()
 
 
-def test_due_item_that_cannot_be_compared_with_an_earlier_one_goes_to_the_tail(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_due_item_that_cannot_be_compared_with_an_earlier_one_goes_to_the_tail() -> None:
+    bench = bench_of()
     jobs = bench.open().attach("PriorityQueue", "q", 0, False)
     jobs.put_many_later(False, *joined([b"2", b"1", b"a"]), (2, 1, "a"), THREAD, SECOND)
     advance(bench)
@@ -205,18 +205,18 @@ def test_due_item_that_cannot_be_compared_with_an_earlier_one_goes_to_the_tail(s
 
 
 @pytest.mark.parametrize("most", [1, 3, 9])
-def test_peek_shows_the_first_delayed_items_to_fall_due(served_version: int, most: int) -> None:
-    bench = bench_of(served_version)
+def test_peek_shows_the_first_delayed_items_to_fall_due(most: int) -> None:
+    bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 0, False)
     for letters, delay_us in ("cd", 20), ("ab", 10):
         put(jobs, letters, delay_us)
     advance(bench, SECOND)
     timed = [(SECOND + 10, b"a"), (SECOND + 10, b"b"), (SECOND + 20, b"c"), (SECOND + 20, b"d")]
-    assert bench.object("q").contents.delayed.peek(most) == timed[:most]
+    assert [(due_us, item) for due_us, _, item in bench.object("q").contents.delayed.peek(most)] == timed[:most]
 
 
-def test_delayed_put_is_not_handed_to_a_waiting_getter(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_delayed_put_is_not_handed_to_a_waiting_getter() -> None:
+    bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 0, False)
     getting = jobs.parked("get", True)
     jobs.put_later(False, b"a", None, THREAD, 10)
@@ -226,11 +226,9 @@ def test_delayed_put_is_not_handed_to_a_waiting_getter(served_version: int) -> N
     assert getting.outcome() == b"a"
 
 
-def test_batches_that_fall_due_together_share_the_work_of_one_entry(
-    served_version: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_batches_that_fall_due_together_share_the_work_of_one_entry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replicas.machine.alarms.WORK_AT_ONCE", 4)
-    bench = bench_of(served_version)
+    bench = bench_of()
     jobs = bench.open().attach("Queue", "q", 0, False)
     for letters in "abc", "def", "ghi":
         put(jobs, letters, 10)
@@ -240,5 +238,5 @@ def test_batches_that_fall_due_together_share_the_work_of_one_entry(
         assert take(jobs) == expected
 
 
-def test_longest_delay_is_accepted(served_version: int) -> None:
-    assert put(bench_of(served_version).open().attach("Queue", "q", 0, False), "a", DELAY_US_MAX) == (1, "")
+def test_longest_delay_is_accepted() -> None:
+    assert put(bench_of().open().attach("Queue", "q", 0, False), "a", DELAY_US_MAX) == (1, "")

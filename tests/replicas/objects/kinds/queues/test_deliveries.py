@@ -6,7 +6,6 @@ from __future__ import annotations
 import pytest
 
 from dthreading.errors import LockLost, TasksLost
-from dthreading.wire.versions import NOTES_SINCE
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import PARKED, Bench, Client, bench_of
 from tests.replicas.objects.kinds.harness import drain, put, queue_of
@@ -232,7 +231,7 @@ def test_item_that_may_be_redelivered_counts_as_stored_until_its_task_is_done(be
 
 
 def test_snapshot_keeps_the_limits_of_resizes_and_the_lost_tasks_for_the_next_join() -> None:
-    bench = bench_of(NOTES_SINCE)
+    bench = bench_of()
     queue, worker = queue_of(bench.open()), queue_of(bench.open())
     queue.resize(5)
     put(queue, "a")

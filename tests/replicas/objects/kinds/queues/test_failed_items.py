@@ -13,8 +13,8 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.versions import FAILURES_SINCE, MACHINE_VERSION
 from replicas.machine.core import Machine
+from replicas.migration.versions import FAILURES_SINCE
 from replicas.objects.clock import WORK_AT_ONCE, Time
 from replicas.objects.machine_limits import Limits
 from replicas.replica.admin.operator_commands import plan_delete
@@ -38,16 +38,16 @@ def fail_many(bench: Bench, count: int) -> Handle:
     return queue
 
 
-def test_failure_gets_its_time_from_the_next_reading_of_the_clock(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_failure_gets_its_time_from_the_next_reading_of_the_clock() -> None:
+    bench = bench_of()
     fail_many(bench, 1)
     assert bench.object("q.failed").peek(None, 0, 9) == ((b"0", 1, ("why", 0, "worker")),)
     read_clock(bench)
     assert bench.object("q.failed").peek(None, 0, 9) == ((b"0", 1, ("why", WALL_US, "worker")),)
 
 
-def test_rows_restore_failures_and_a_retry_in_progress(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_rows_restore_failures_and_a_retry_in_progress() -> None:
+    bench = bench_of()
     fail_many(bench, WORK_AT_ONCE + 1).parked("retry_failed", -1)
     for original in (bench.object("q"), bench.object("q.failed")):
         copy = type(original)(bench.machine, *original.arguments)
@@ -59,8 +59,8 @@ def test_rows_restore_failures_and_a_retry_in_progress(served_version: int) -> N
 
 
 @pytest.mark.parametrize("dies", [False, True])
-def test_long_retry_moves_in_parts_and_outlasts_its_caller(served_version: int, dies: bool) -> None:
-    bench, count = bench_of(served_version), WORK_AT_ONCE + 5
+def test_long_retry_moves_in_parts_and_outlasts_its_caller(dies: bool) -> None:
+    bench, count = bench_of(), WORK_AT_ONCE + 5
     queue, caller = fail_many(bench, count), bench.open()
     retry = caller.attach("Queue", "q", 0, False, 1).parked("retry_failed", -1)
     assert (queue.qsize(), bench.object("q.failed").contents.size) == (WORK_AT_ONCE, 5)
@@ -73,8 +73,8 @@ def test_long_retry_moves_in_parts_and_outlasts_its_caller(served_version: int, 
     check(bench.machine)
 
 
-def test_shutdown_ends_long_retry(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_shutdown_ends_long_retry() -> None:
+    bench = bench_of()
     queue = fail_many(bench, WORK_AT_ONCE + 5)
     retry = queue.parked("retry_failed", -1)
     queue.shutdown(False)
@@ -82,8 +82,8 @@ def test_shutdown_ends_long_retry(served_version: int) -> None:
     assert (retry.outcome(), bench.object("q.failed").contents.size) == (WORK_AT_ONCE, 5)
 
 
-def test_clear_keeps_the_bytes_of_blocks_and_waiting_putters(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_clear_keeps_the_bytes_of_blocks_and_waiting_putters() -> None:
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 1, False)
     put(queue, "a")
     queue.get_many(False, THREAD, 1, BLOCK)
@@ -96,8 +96,8 @@ def test_clear_keeps_the_bytes_of_blocks_and_waiting_putters(served_version: int
 
 
 @pytest.mark.parametrize("is_arrived", [False, True])
-def test_getter_waits_after_shutdown_for_the_item_of_a_dying_worker(served_version: int, is_arrived: bool) -> None:
-    bench = bench_of(served_version)
+def test_getter_waits_after_shutdown_for_the_item_of_a_dying_worker(is_arrived: bool) -> None:
+    bench = bench_of()
     dying = bench.open()
     first, second, third = [client.attach("Queue", "q", 0, False) for client in (dying, bench.open(), bench.open())]
     put(first, "a")
@@ -137,18 +137,16 @@ def test_waiting_batch_takes_turns(version: int, order: bytes) -> None:
 
 @pytest.mark.parametrize("other", [("Event", "q.failed"), ("LifoQueue", "q.failed", 0, False)])
 @pytest.mark.parametrize("is_queue_first", [False, True])
-def test_name_of_failed_items_is_refused_to_the_second_object(
-    served_version: int, other: tuple[Any, ...], is_queue_first: bool
-) -> None:
-    client = bench_of(served_version).open()
+def test_name_of_failed_items_is_refused_to_the_second_object(other: tuple[Any, ...], is_queue_first: bool) -> None:
+    client = bench_of().open()
     objects = [other, ("Queue", "q", 0, False, 2)]
     _, second = [client.attach(*one) for one in (reversed(objects) if is_queue_first else objects)]
     with pytest.raises(ObjectMismatch, match=f"both this {other[0]} and the failed items of 'q'"):
         second.clear()
 
 
-def test_max_deliveries_is_refused_if_the_name_of_failed_items_would_be_too_long(served_version: int) -> None:
-    bench = bench_of(served_version)
+def test_max_deliveries_is_refused_if_the_name_of_failed_items_would_be_too_long() -> None:
+    bench = bench_of()
     name = "q" * bench.machine.limits.name_bytes_max
     with pytest.raises(LimitExceeded, match=r"with '\.failed' added.*name_bytes_max"):
         bench.open().attach("Queue", name, 0, False, 1).qsize()
@@ -156,18 +154,16 @@ def test_max_deliveries_is_refused_if_the_name_of_failed_items_would_be_too_long
 
 
 @pytest.mark.parametrize(("most", "deleted"), [((1,), ["q", "q.failed"]), ((), ["q"])])
-def test_delete_takes_along_the_failed_items_but_no_queue_that_only_has_their_name(
-    served_version: int, most: Any, deleted: Any
-) -> None:
-    bench = bench_of(served_version)
+def test_delete_takes_along_the_failed_items_but_no_queue_that_only_has_their_name(most: Any, deleted: Any) -> None:
+    bench = bench_of()
     for arguments in (("q", 0, False, *most), ("q.failed", 0, False)):
         bench.open().attach("Queue", *arguments)
     assert [command.name for command in plan_delete(bench.object("q").namespace, "q", bench.machine)] == deleted
 
 
-def test_client_of_previous_release_does_not_wait_for_its_own_block_after_shutdown(served_version: int) -> None:
+def test_client_of_previous_release_does_not_wait_for_its_own_block_after_shutdown() -> None:
     """It sends a plain `get` from inside the block. Another client of that release still waits for the block."""
-    bench = bench_of(served_version)
+    bench = bench_of()
     worker, other = (bench.open().attach("Queue", "q", 0, False) for _ in range(2))
     put(worker, "a")
     worker.get_many(False, THREAD, 1, BLOCK)
@@ -192,7 +188,7 @@ def items_in(queue: Handle) -> list[bytes]:
 
 @pytest.mark.usefixtures("small_parts")
 def test_long_retry_of_only_some_items_is_answered() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = fail_many(bench, 5)
     retry = queue.parked("retry_failed", 3)
     read_clock(bench)
@@ -201,7 +197,7 @@ def test_long_retry_of_only_some_items_is_answered() -> None:
 
 @pytest.mark.parametrize(("most", "moved"), [(0, 0), (1, 1), (9, 2), (-1, 2)])
 def test_retry_moves_at_most_the_requested_number_of_items(most: int, moved: int) -> None:
-    queue = fail_many(bench_of(MACHINE_VERSION), 2)
+    queue = fail_many(bench_of(), 2)
     assert (queue.retry_failed(most), queue.qsize()) == (moved, moved)
 
 
@@ -209,7 +205,7 @@ def test_retry_moves_at_most_the_requested_number_of_items(most: int, moved: int
 @pytest.mark.parametrize("taken", [0, 1, 4])
 def test_long_retries_share_the_items_and_count_only_those_that_moved(taken: int) -> None:
     """A getter of the failed queue takes some first."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue, failed = fail_many(bench, 8), bench.open().attach("Queue", "q.failed", 0, False)
     retries = [queue.parked("retry_failed", 5), queue.parked("retry_failed", -1)]
     for _ in range(taken):
@@ -221,14 +217,14 @@ def test_long_retries_share_the_items_and_count_only_those_that_moved(taken: int
 
 
 def test_retry_is_refused_after_a_shutdown() -> None:
-    queue = fail_many(bench_of(MACHINE_VERSION), 1)
+    queue = fail_many(bench_of(), 1)
     queue.shutdown(False)
     with pytest.raises(ShutDown):
         queue.retry_failed(-1)
 
 
 def test_retry_serves_a_waiting_getter_and_ends_the_tasks_of_the_failed_queue() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue, failed = fail_many(bench, 1), bench.open().attach("Queue", "q.failed", 0, False)
     assert queue.join() is True
     getting, joining = queue.parked("get", True), failed.parked("join")
@@ -240,7 +236,7 @@ def test_retry_serves_a_waiting_getter_and_ends_the_tasks_of_the_failed_queue() 
 
 
 def test_retry_restores_priorities_and_puts_items_without_one_last() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = bench.open().attach("PriorityQueue", "q", 0, False, 1)
     queue.put(True, b"second", 2)
     queue.get_many(False, THREAD, 1, BLOCK)
@@ -253,7 +249,7 @@ def test_retry_restores_priorities_and_puts_items_without_one_last() -> None:
 
 
 def test_only_the_items_that_have_used_up_their_deliveries_fail() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False, 2)
     put(queue, "ab")
     for most in 1, 2:
@@ -266,7 +262,7 @@ def test_only_the_items_that_have_used_up_their_deliveries_fail() -> None:
 
 
 def test_clear_keeps_the_delivery_count_of_an_item_that_a_worker_has() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False, 2)
     put(queue, "a")
     for _ in range(2):
@@ -277,7 +273,7 @@ def test_clear_keeps_the_delivery_count_of_an_item_that_a_worker_has() -> None:
 
 
 def test_clear_keeps_the_failure_of_an_item_that_a_worker_has() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     fail_many(bench, 2)
     failed = bench.open().attach("Queue", "q.failed", 0, False)
     failed.get_many(False, THREAD, 1, BLOCK)
@@ -287,7 +283,7 @@ def test_clear_keeps_the_failure_of_an_item_that_a_worker_has() -> None:
 
 
 def test_failure_keeps_its_time_when_another_item_fails() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     fail_many(bench, 1)
     read_clock(bench)
     fail_many(bench, 1)
@@ -296,7 +292,7 @@ def test_failure_keeps_its_time_when_another_item_fails() -> None:
 
 
 def test_large_item_keeps_its_parts_when_it_fails_and_is_retried() -> None:
-    bench, item_ref = bench_of(MACHINE_VERSION), item_ref_of(b"1" * 16)
+    bench, item_ref = bench_of(), item_ref_of(b"1" * 16)
     queue = bench.open().attach("Queue", "q", 0, False, 1)
     failed = bench.open().attach("Queue", "q.failed", 0, False)
     queue.add_part(item_ref, 0, b"part")
@@ -314,7 +310,7 @@ def test_large_item_keeps_its_parts_when_it_fails_and_is_retried() -> None:
 
 
 def test_item_stays_in_its_queue_if_the_queue_of_failed_items_is_in_quarantine() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     jobs = fail_many(bench, 1)
     bench.mark_broken("q.failed")
     jobs.put(False, b"item")
@@ -326,7 +322,7 @@ def test_item_stays_in_its_queue_if_the_queue_of_failed_items_is_in_quarantine()
 
 @pytest.mark.parametrize(("shortage", "count"), [(0, 2), (1, 1)])
 def test_peek_leaves_room_for_the_texts_of_failures(monkeypatch: pytest.MonkeyPatch, shortage: int, count: int) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     fail_many(bench, 3)
     item_bytes = len(b"0") + 4 * len("why" + "worker")  # a character has up to four bytes
     monkeypatch.setattr("replicas.objects.kinds.queues.contents.BATCH_BYTES_MAX", 2 * item_bytes - shortage)
@@ -334,11 +330,11 @@ def test_peek_leaves_room_for_the_texts_of_failures(monkeypatch: pytest.MonkeyPa
 
 
 def test_retry_without_failed_items_moves_none() -> None:
-    assert bench_of(MACHINE_VERSION).open().attach("Queue", "q", 0, False, 1).retry_failed(-1) == 0
+    assert bench_of().open().attach("Queue", "q", 0, False, 1).retry_failed(-1) == 0
 
 
 def test_item_that_has_failed_in_a_plain_queue_is_retried_last_in_a_priority_queue() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     fail_many(bench, 1).client.close()
     queue = bench.open().attach("PriorityQueue", "q", 0, False, 1)
     assert queue.retry_failed(-1) == 1
@@ -347,7 +343,7 @@ def test_item_that_has_failed_in_a_plain_queue_is_retried_last_in_a_priority_que
 
 
 def test_get_of_a_failed_item_forgets_its_failure() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     fail_many(bench, 1)
     assert bench.open().attach("Queue", "q.failed", 0, False).get(False) == b"0"
     assert not bench.object("q.failed").contents.history.failures
@@ -355,12 +351,12 @@ def test_get_of_a_failed_item_forgets_its_failure() -> None:
 
 def test_name_of_failed_items_may_have_the_greatest_length() -> None:
     name = "q" * (NAME_BYTES_MAX - len(".failed"))
-    assert bench_of(MACHINE_VERSION).open().attach("Queue", name, 0, False, 1).qsize() == 0
+    assert bench_of().open().attach("Queue", name, 0, False, 1).qsize() == 0
 
 
 def test_item_stays_in_its_queue_if_another_kind_has_the_name_of_failed_items() -> None:
     """Machine version 4 does not reserve that name."""
-    bench = bench_of(4)
+    bench = bench_of(FAILURES_SINCE - 1)
     bench.open().attach("Lock", "q.failed")
     queue = bench.open().attach("Queue", "q", 0, False, 1)
     put(queue, "a")
@@ -377,7 +373,7 @@ def test_name_of_failed_items_is_reserved_from_the_version_that_records_failures
 
 
 def test_failed_items_of_a_private_queue_last_as_long_as_that_queue() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False, 1, lifetime=Lifetime.PRIVATE)
     put(queue, "ab")
     queue.get_many(False, THREAD, 2, BLOCK)
@@ -391,7 +387,7 @@ def test_failed_items_of_a_private_queue_last_as_long_as_that_queue() -> None:
 
 @pytest.mark.usefixtures("small_parts")
 def test_long_retry_goes_on_although_its_queue_is_empty_and_unused() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = fail_many(bench, 3)
     queue.parked("retry_failed", -1)
     queue.clear()
@@ -401,7 +397,7 @@ def test_long_retry_goes_on_although_its_queue_is_empty_and_unused() -> None:
 
 
 def test_snapshot_keeps_the_kind_and_options_of_the_queue_in_which_items_have_failed() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     fail_many(bench, 1)
     restored = Machine.restore([bench.machine.dump()])
     assert restored.find("n", "q.failed").contents.origin == ("Queue", (0, False, 1))
@@ -410,7 +406,7 @@ def test_snapshot_keeps_the_kind_and_options_of_the_queue_in_which_items_have_fa
 @pytest.mark.usefixtures("small_parts")
 def test_long_retry_goes_on_at_each_reading_of_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replicas.machine.alarms.WORK_AT_ONCE", 2)
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = fail_many(bench, 6)
     read_clock(bench)
     retry = queue.parked("retry_failed", -1)
@@ -420,7 +416,7 @@ def test_long_retry_goes_on_at_each_reading_of_the_clock(monkeypatch: pytest.Mon
 
 
 def test_failed_item_that_goes_to_a_waiting_getter_leaves_no_record() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     waiting = bench.open().attach("Queue", "q.failed", 0, False).parked("get", True)
     fail_many(bench, 1)
     assert (waiting.outcome(), bench.object("q.failed").contents.history.failures) == (b"0", {})
@@ -428,7 +424,7 @@ def test_failed_item_that_goes_to_a_waiting_getter_leaves_no_record() -> None:
 
 @pytest.mark.parametrize("exists", [False, True])
 def test_failed_items_of_a_temporary_queue_are_temporary_unless_their_queue_exists(exists: bool) -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     if exists:
         bench.open().attach("Queue", "x.failed", 0, False)
     queue = attach(bench.open(), TEMPORARY, "Queue", 0, False, 1)
@@ -439,7 +435,7 @@ def test_failed_items_of_a_temporary_queue_are_temporary_unless_their_queue_exis
 
 
 def test_private_queue_with_a_limit_of_deliveries_is_dropped_with_its_items() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     queue = bench.open().attach("Queue", "q", 0, False, 1, lifetime=Lifetime.PRIVATE)
     put(queue, "a")
     queue.detach()
@@ -447,7 +443,7 @@ def test_private_queue_with_a_limit_of_deliveries_is_dropped_with_its_items() ->
 
 
 def test_queue_without_a_limit_of_deliveries_reserves_no_name() -> None:
-    client = bench_of(MACHINE_VERSION).open()
+    client = bench_of().open()
     client.attach("Queue", "q", 0, False)
     assert client.attach("Lock", "q.failed").locked() is False
 

@@ -9,7 +9,6 @@ import pytest
 
 from dthreading.errors import ShutDown
 from dthreading.wire.handles import EDITS
-from dthreading.wire.versions import FAILURES_SINCE, MACHINE_VERSION
 from replicas.objects.kinds.queues.getters import Getters
 from tests.replicas.machine.harness import bench_of
 from tests.replicas.objects.test_resizable_arguments import attach
@@ -20,7 +19,7 @@ WORKERS = 50
 @pytest.mark.no_twins
 @pytest.mark.parametrize("is_done", [True, False])
 def test_end_of_block_does_not_visit_every_getter(is_done: bool) -> None:
-    queue = attach(bench_of(MACHINE_VERSION).open(), EDITS, "Queue", 0, False)
+    queue = attach(bench_of().open(), EDITS, "Queue", 0, False)
     for block in range(1, WORKERS + 1):
         queue.put(False, b"job")
         queue.get_many(False, block, 1, block)
@@ -39,7 +38,7 @@ def test_end_of_block_does_not_visit_every_getter(is_done: bool) -> None:
 
 
 def test_getter_of_release_0_3_is_refused_when_its_session_gets_a_block() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     first, second = (bench.open().attach("Queue", "x", 0, False) for _ in range(2))
     first.put(False, b"job")
     first.get_many(False, 1, 1, 1)
@@ -53,7 +52,7 @@ def test_getter_of_release_0_3_is_refused_when_its_session_gets_a_block() -> Non
 
 
 def test_getter_inside_block_is_refused_when_delayed_items_are_gone() -> None:
-    queue = attach(bench_of(MACHINE_VERSION).open(), EDITS, "Queue", 0, False, None, 60.0)
+    queue = attach(bench_of().open(), EDITS, "Queue", 0, False, None, 60.0)
     for block in (1, 2):
         queue.put(False, b"job")
         queue.get_many(False, block, 1, block)
@@ -65,7 +64,7 @@ def test_getter_inside_block_is_refused_when_delayed_items_are_gone() -> None:
 
 
 def test_getter_inside_block_is_refused_at_a_shutdown_although_another_block_has_ended_before() -> None:
-    queue = attach(bench_of(MACHINE_VERSION).open(), EDITS, "Queue", 0, False)
+    queue = attach(bench_of().open(), EDITS, "Queue", 0, False)
     for block in (1, 2):
         queue.put(False, b"job")
         queue.get_many(False, block, 1, block)
@@ -76,10 +75,9 @@ def test_getter_inside_block_is_refused_at_a_shutdown_although_another_block_has
         inside.outcome()
 
 
-@pytest.mark.parametrize("version", [FAILURES_SINCE, MACHINE_VERSION])
-def test_getter_waits_for_an_open_block_until_the_shutdown_is_immediate(version: int) -> None:
+def test_getter_waits_for_an_open_block_until_the_shutdown_is_immediate() -> None:
     """Its own session, of release 0.3.0, has a task but no block."""
-    bench = bench_of(version)
+    bench = bench_of()
     worker, other = (bench.open().attach("Queue", "x", 0, False) for _ in range(2))
     for _ in range(2):
         worker.put(False, b"job")

@@ -9,7 +9,7 @@ from dthreading.wire.handles import EDITS, next_handle
 from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
 from dthreading.wire.messages import Attach
-from dthreading.wire.versions import KEPT_PRIORITIES_SINCE
+from replicas.migration.versions import KEPT_PRIORITIES_SINCE
 from replicas.objects.clock import WORK_AT_ONCE
 from replicas.objects.kinds.queues.entries import UNKNOWN_PRIORITY, QueueEntry
 from replicas.objects.kinds.queues.ready_items import SORTED_WEIGHT, ReadyItems
@@ -72,9 +72,12 @@ def test_upgrade_leaves_a_queue_without_retry_delay_alone() -> None:
 
 
 def test_new_retry_delay_gives_items_at_the_tail_their_priorities() -> None:
-    bench = bench_of(KEPT_PRIORITIES_SINCE)
+    bench = bench_of()
     jobs = queue_after_failures(bench, None)
-    bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "q", "PriorityQueue", (0, False, None, 1.0), 0, True))
+    new = Handle(bench.open(), next_handle(0, EDITS))
+    bench.do(Attach(new.client.id, new.number, "n", "q", "PriorityQueue", (0, False, None, 1.0), 0, True))
+    assert new.get(False) == b"z"
+    jobs.put(False, b"z", 5)
     advance(bench)
     assert order(jobs) == "uz"
 

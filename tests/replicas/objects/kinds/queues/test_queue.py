@@ -22,6 +22,7 @@ from replicas.objects.kinds.queues.sorted_store import BLOCK_MAX, Sorted
 from tests.histories import histories
 from tests.replicas.machine.harness import PARKED, Bench, Client
 from tests.replicas.objects.kinds.harness import drain, put, queue_of
+from tests.replicas.objects.kinds.queues.store_models import old_rows
 
 
 def test_fifo_lifo_and_priority_order(ann: Client) -> None:
@@ -209,11 +210,11 @@ def test_sorted_store_matches_heapq(priorities: list[Any]) -> None:
                 assert store.pop() == heapq.heappop(heap)
             continue
         entry = QueueEntry(priority, serial, b"")
-        before = list(store.dump_rows())
+        before = old_rows(store)
         try:
             store.append(entry)
         except TypeError:
-            assert list(store.dump_rows()) == before
+            assert old_rows(store) == before
         else:
             heapq.heappush(heap, entry)
     while heap:
@@ -228,12 +229,12 @@ def test_sorted_store_keeps_order_across_blocks() -> None:
     for serial, number in enumerate(numbers):
         store.append(QueueEntry(number, serial, b"", 0))
     assert len(store) == 10_007
-    rows = list(store.dump_rows())
+    rows = old_rows(store)
     assert sum(begins for _, begins in rows) > 10_007 // BLOCK_MAX
     again = Sorted()
     for row in rows:
         again.load_row(row)
-    assert list(again.dump_rows()) == rows
+    assert old_rows(again) == rows
     back = [store.pop() for _ in range(5000)]
     store.put_back(back)
     assert [store.pop()[0] for _ in range(10_007)] == sorted(numbers) == [again.pop()[0] for _ in range(10_007)]
@@ -323,7 +324,7 @@ def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: i
             bench.machine = Machine.restore([bench.machine.dump()])
         assert keeper.qsize() == len(items)
     getters.clear()
-    assert [entry[2] for entry in bench.object("q").contents.ready.store.dump_rows()] == list(items)
+    assert [entry[2] for entry in old_rows(bench.object("q").contents.ready.store)] == list(items)
 
 
 def test_withdrawn_join_answers_false(ann: Client) -> None:

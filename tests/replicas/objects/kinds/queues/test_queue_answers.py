@@ -12,7 +12,6 @@ from dthreading.queue import Empty
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.kinds.transactions import pack_numbers
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.base import Blockers
 from replicas.objects.kinds.queues import contents, several_queues
@@ -27,7 +26,7 @@ ITEM_REF = item_ref_of(bytes(16))
 
 @pytest.fixture
 def bench() -> Bench:
-    return bench_of(MACHINE_VERSION)
+    return bench_of()
 
 
 @pytest.mark.parametrize(

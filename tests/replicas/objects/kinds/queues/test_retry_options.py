@@ -3,21 +3,40 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from queue import Empty
+
 import pytest
 
 from dthreading.errors import ObjectMismatch
+from dthreading.wire.codec import pack
 from dthreading.wire.handles import EDITS, left_out, next_handle
-from dthreading.wire.messages import Attach, Call, Detach, Lifetime
+from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.transactions import PUT, pack_numbers
+from dthreading.wire.messages import Attach, Call, Lifetime
 from dthreading.wire.notes import Note
-from dthreading.wire.versions import EMBEDDED_VERSION, MACHINE_VERSION, RETRY_OPTIONS_SINCE
+from dthreading.wire.versions import MACHINE_VERSION, OLDEST_SERVED
 from replicas.machine.core import Machine
 from replicas.machine.lifetimes import needs_time
 from replicas.objects.clock import SOON, Time
 from replicas.objects.kinds.queues import retry_options
-from tests.replicas.machine.harness import Bench, Handle, bench_of
-from tests.replicas.replica.harness import Group
+from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
 
 BY_NAME = EDITS | sum(map(left_out, range(5)))
+
+
+def take(queue: Handle) -> None:
+    """Does a job, if there is one."""
+    with suppress(Empty):
+        queue.get(False)
+        queue.task_done()
+
+
+def attach(client: Client, *arguments: object) -> Handle:
+    """Opens the queue without a note, so that the start of the process is unknown."""
+    queue = Handle(client, next_handle(client.bench.machine.sessions[client.id].handle_top, EDITS))
+    client.bench.do(Attach(client.id, queue.number, "n", "x", "Queue", arguments, 0, True))
+    return queue
 
 
 class Deployment:
@@ -28,8 +47,10 @@ class Deployment:
         self.now_s = 0
         self.began_s: dict[str, int] = {}
 
-    def open(self, process: str, *options: object, flags: int = EDITS, lifetime: int = Lifetime.NAMED) -> Handle:
-        """Opens the queue in a new session of that process."""
+    def open(
+        self, process: str, *options: object, flags: int = EDITS, lifetime: int = Lifetime.NAMED, takes: bool = True
+    ) -> Handle:
+        """Opens the queue in a new session of that process, which then takes a job or only reads."""
         self.now_s += 2
         client, handle = self.bench.open(process), next_handle(0, flags)
         age_s = self.now_s - self.began_s.setdefault(process, self.now_s - 1)
@@ -39,10 +60,12 @@ class Deployment:
                 self._log_time()
             self.bench.do(command)
             self.bench.machine = Machine.restore([self.bench.machine.dump()])
-        if self.bench.machine.clock.alarms.earliest == SOON:
-            self._log_time()
         queue = Handle(client, handle)
         queue.qsize()
+        if takes:
+            take(queue)
+        if self.bench.machine.clock.alarms.earliest == SOON:
+            self._log_time()
         return queue
 
     def _log_time(self) -> None:
@@ -55,8 +78,9 @@ class Deployment:
 
 @pytest.mark.parametrize("how", [{}, {"flags": 0, "lifetime": Lifetime.AUTOMATIC}], ids=["named", "unnamed"])
 @pytest.mark.parametrize(("old", "new"), [((3,), (5,)), ((3,), ()), ((), (3,)), ((3, 1.0), (3, 2.0, 9.0))])
-def test_new_release_changes_them_and_old_process_does_not_change_them_back(old, new, how) -> None:
-    deployment = Deployment()
+@pytest.mark.parametrize("version", [OLDEST_SERVED, MACHINE_VERSION])
+def test_new_release_changes_them_and_old_process_does_not_change_them_back(old, new, how, version) -> None:
+    deployment = Deployment(version)
     first = deployment.open("old", *old, **how)
     deployment.open("new", *new, **how).put(False, b"job")
     assert (first.qsize(), deployment.in_force) == (1, new)
@@ -85,9 +109,7 @@ def test_session_can_undo_its_own_change() -> None:
     deployment = Deployment()
     deployment.open("old", 3)
     new = deployment.open("new", 5)
-    deployment.bench.do(
-        Attach(new.client.id, next_handle(new.number, EDITS), "n", "x", "Queue", (0, False, 3), 0, True)
-    )
+    take(attach(new.client, 0, False, 3))
     assert deployment.in_force == (3,)
 
 
@@ -134,38 +156,12 @@ def test_retry_does_not_restore_a_limit_that_was_removed() -> None:
     assert deployment.in_force == ()
 
 
-@pytest.mark.parametrize(
-    ("is_in_use", "flags", "given", "in_force"),
-    [
-        pytest.param(True, EDITS, (5,), 5, id="rolling deploy"),
-        pytest.param(False, BY_NAME, (), 1, id="retry into a dropped queue"),
-        pytest.param(True, BY_NAME, (), 1, id="retry into a queue in use"),
-        pytest.param(False, EDITS, (5,), 5, id="deploy after a stop"),
-    ],
-)
-def test_embedded_group_of_version_5_gets_the_new_rules_at_its_start(is_in_use, flags, given, in_force) -> None:
-    group = Group(1, version=5, on_demand=True)
-    session, handle = group.open(group.leader(), 1), next_handle(1, flags)
-    group.attach(1, 1, session, "Queue", 0, False, 1)
-    calls = [("put", (False, b"job")), ("get_many", (False, 1, 1, 7)), ("fail_block", (7, 0, "why"))]
-    for number, call in enumerate(calls, 1):
-        group.send(1, 1, Call(session, 0, number, 1, *call, False))
-    if not is_in_use:
-        group.send(1, 1, Detach(session, 1))
-    group.send(1, 1, Attach(session, handle, "test", "x", "Queue", (0, False, *given), 0, True))
-    group.send(1, 1, Call(session, 1, 1, handle, "retry_failed", (-1,), False))
-    group.pass_ms(100)
-    machine = group.replicas[1].machine
-    assert machine.limits.machine_version == EMBEDDED_VERSION
-    assert machine.find("test", "x").arguments == (0, False, in_force)
-
-
 def test_change_is_logged_once() -> None:
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     notices = []
     for max_deliveries, client in [(given, bench.open("web")) for given in (3, 5, 5, 3)]:
-        attach = Attach(client.id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, max_deliveries), 0, True)
-        notices += bench.do(attach).notices
+        queue = attach(client, 0, False, max_deliveries)
+        notices += bench.do(Call(client.id, 0, 1, queue.number, "get", (False,), False)).notices
     assert notices == ["Queue 'x' of 'n' now has max_deliveries=5 (was 3), as given by 'web'"]
 
 
@@ -190,18 +186,17 @@ def test_older_client_does_not_change_them_for_a_named_queue() -> None:
 
 def test_new_session_does_not_change_them_back_before_the_clock_has_moved() -> None:
     """Until then, the replicas cannot tell whether its process is older than the change."""
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     for max_deliveries in 3, 5, 3:
-        bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, max_deliveries), 0, True))
+        take(attach(bench.open(), 0, False, max_deliveries))
     assert bench.object("x").arguments == (0, False, 5)
 
 
 def test_later_session_whose_process_has_no_recorded_start_changes_them_back() -> None:
-    deployment = Deployment(RETRY_OPTIONS_SINCE)
+    deployment = Deployment()
     deployment.open("old", 3)
     deployment.open("new", 5)
-    bench = deployment.bench
-    bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, 3), 0, True))
+    take(attach(deployment.bench.open(), 0, False, 3))
     assert deployment.in_force == (3,)
 
 
@@ -220,8 +215,8 @@ def test_option_changes_to_a_value_that_maxsize_once_had() -> None:
     assert deployment.in_force == (5,)
 
 
-def test_maxsize_does_not_change_along_with_them_while_it_is_in_use() -> None:
-    bench = bench_of(MACHINE_VERSION)
+def test_maxsize_does_not_change_along_with_them_while_it_is_in_use_at_version_11() -> None:
+    bench = bench_of(OLDEST_SERVED)
     for arguments in (1, False, 3), (2, False, 5):
         bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", arguments, 0, True))
     assert bench.object("x").arguments == (1, False, 3)
@@ -232,7 +227,7 @@ def test_session_from_before_the_change_does_not_change_them_back_although_its_s
     early = deployment.bench.open()
     deployment.open("old", 3)
     deployment.open("new", 5)
-    deployment.bench.do(Attach(early.id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, 3), 0, True))
+    take(attach(early, 0, False, 3))
     assert deployment.in_force == (5,)
 
 
@@ -296,3 +291,62 @@ def test_queue_in_quarantine_keeps_them() -> None:
     bench.mark_broken("x")
     bench.do(Attach(bench.open().id, next_handle(0, EDITS), "n", "x", "Queue", (0, False, 5), 0, True))
     assert deployment.in_force == (3,)
+
+
+TAKES = {
+    "get": lambda queue: queue.get(False),
+    "get_many": lambda queue: queue.get_many(False, 1, 5, 0),
+    "get_in_block": lambda queue: queue.get_in_block(False, 1, 1, 7),
+    "get_first": lambda queue: queue.get_first(pack_numbers([queue.number]), False, 1, 7, False),
+}
+PUTS = {
+    "put": lambda queue: queue.put(False, b"job"),
+    "offer": lambda queue: queue.offer(b"job", None, 1),
+    "put_many": lambda queue: queue.put_many(False, *joined([b"job"]), None, 1),
+    "put_later": lambda queue: queue.put_later(False, b"job", None, 1, 5),
+    "put_many_later": lambda queue: queue.put_many_later(False, *joined([b"job"]), None, 1, 5),
+    "retry_failed": lambda queue: queue.retry_failed(-1),
+    "transact": lambda queue: queue.transact(
+        pack_numbers([queue.number]), pack([(0, PUT, b"job", None, 0)]), b"", False, 1
+    ),
+}
+
+
+@pytest.mark.parametrize("how", [{}, {"flags": 0, "lifetime": Lifetime.AUTOMATIC}], ids=["named", "unnamed"])
+def test_opening_and_reading_change_nothing(how) -> None:
+    deployment = Deployment()
+    worker = deployment.open("worker", 5, **how)
+    worker.put(False, b"job")
+    monitor = deployment.open("monitor", 1, 2.0, takes=False, **how)
+    worker.detach()
+    assert (monitor.state()[0], len(monitor.peek(0, 1)), deployment.in_force) == (1, 1, (5,))
+
+
+@pytest.mark.parametrize("way", TAKES)
+def test_take_applies_them_although_a_running_process_gives_others(way: str) -> None:
+    deployment = Deployment()
+    deployment.open("monitor", 1, takes=False).put(False, b"job")
+    TAKES[way](deployment.open("worker", 5, takes=False))
+    assert deployment.in_force == (5,)
+
+
+@pytest.mark.parametrize("way", PUTS)
+def test_put_applies_one_only_while_no_running_process_gives_the_present_value(way: str) -> None:
+    deployment = Deployment()
+    worker = deployment.open("worker", 5, flags=BY_NAME - left_out(2))
+    producer = deployment.open("producer", 1, 2.0, takes=False)
+    PUTS[way](producer)
+    assert deployment.in_force == (5, 2.0)
+    worker.client.close()
+    PUTS[way](producer)
+    assert deployment.in_force == (1, 2.0)
+
+
+def test_old_worker_does_not_undo_a_put_that_was_made_in_its_absence() -> None:
+    deployment = Deployment()
+    old = deployment.open("old", 3)
+    new = deployment.open("new", 5, takes=False)
+    deployment.bench.expire(old.client)
+    new.put(False, b"job")
+    deployment.open("old", 3)
+    assert deployment.in_force == (5,)

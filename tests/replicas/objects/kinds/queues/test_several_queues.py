@@ -14,9 +14,9 @@ from dthreading.wire.kinds.batches import joined
 from dthreading.wire.kinds.several_queues import QUEUES_MAX
 from dthreading.wire.kinds.transactions import pack_numbers
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.versions import SEVERAL_QUEUES_SINCE
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
+from replicas.migration.versions import SEVERAL_QUEUES_SINCE
 from tests.replicas.machine.harness import Handle, Pending, bench_of
 
 THREAD, BLOCK = 1, 9
@@ -24,7 +24,7 @@ THREAD, BLOCK = 1, 9
 
 @pytest.fixture
 def bench():
-    return bench_of(SEVERAL_QUEUES_SINCE)
+    return bench_of()
 
 
 def attach(client, name, arguments=(0, False), namespace="n", kind="Queue"):

@@ -12,13 +12,12 @@ import pytest
 from dthreading.wire.codec import pack, pack_state
 from dthreading.wire.limits import ELEMENTS_MAX
 from dthreading.wire.values import encode_item, priority_of
-from dthreading.wire.versions import MACHINE_VERSION
 from replicas.machine.core import Machine
 from replicas.objects.kinds.queues import packed_block, sorted_store
 from replicas.objects.kinds.queues.entries import PACKED_BYTES_MAX, ROW_BYTES_MAX, QueueEntry, RunRow
 from replicas.objects.kinds.queues.sorted_store import Sorted
 from tests.replicas.machine.harness import bench_of
-from tests.replicas.objects.kinds.queues.store_models import SortedModel, compare, from_runs
+from tests.replicas.objects.kinds.queues.store_models import SortedModel, compare, from_runs, old_rows
 
 
 def one_shape(rng: random.Random) -> Any:
@@ -78,7 +77,7 @@ def test_item_that_is_its_own_priority_is_stored_once() -> None:
 )
 def test_runs_restore_entries_and_blocks(count: int, size: int) -> None:
     store = filled(count, size)
-    assert list(from_runs(store).dump_rows()) == list(store.dump_rows())
+    assert old_rows(from_runs(store)) == old_rows(store)
 
 
 def test_rows_hold_many_small_items_and_few_large_ones() -> None:
@@ -90,7 +89,7 @@ def test_runs_of_long_priorities_can_be_loaded() -> None:
     """Together they have more elements than one record may."""
     store = Sorted()
     store.extend(QueueEntry((0,) * ELEMENTS_MAX, serial, b"", 0) for serial in range(20))
-    assert list(from_runs(store).dump_rows()) == list(store.dump_rows())
+    assert old_rows(from_runs(store)) == old_rows(store)
 
 
 def test_run_of_small_entries_can_be_loaded() -> None:
@@ -110,7 +109,7 @@ def test_put_back_unpacks_no_inner_block(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_large_priorities_are_split_over_rows_of_limited_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("replicas.objects.kinds.queues.sorted_store.ROW_BYTES_MAX", 1000)
-    bench = bench_of(MACHINE_VERSION)
+    bench = bench_of()
     jobs = bench.open().attach("PriorityQueue", "q", 0, False)
     for letter in "abcdef":
         jobs.put(False, letter.encode(), letter * (1500 if letter == "c" else 400))

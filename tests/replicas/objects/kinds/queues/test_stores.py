@@ -11,7 +11,7 @@ from dthreading.wire.codec import pack_state
 from replicas.objects.kinds.queues import stores
 from replicas.objects.kinds.queues.entries import ROW_BYTES_MAX, ROW_ENTRIES_MAX, QueueEntry, Run
 from replicas.objects.kinds.queues.stores import RUN_ENTRIES, Fifo, Lifo
-from tests.replicas.objects.kinds.queues.store_models import ListModel, compare, from_runs
+from tests.replicas.objects.kinds.queues.store_models import ListModel, compare, from_runs, old_rows
 
 
 def filled(sizes: list[int]) -> Fifo:
@@ -53,7 +53,7 @@ def test_fifo_packs_single_items() -> None:
 @pytest.mark.parametrize("sizes", [[], [0], [10] * 3000, [0, 5, ROW_BYTES_MAX + 1, 7, *[2000] * 1100, 0]], ids=len)
 def test_runs_restore_entries(sizes: list[int]) -> None:
     store = filled(sizes)
-    assert list(from_runs(store).dump_rows()) == list(store.dump_rows())
+    assert old_rows(from_runs(store)) == old_rows(store)
 
 
 def test_runs_hold_many_small_items_and_few_large_ones() -> None:

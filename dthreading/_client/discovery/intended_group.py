@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Refuses a named or unnamed object if the process seems to be meant for another group or namespace than it has.
+
+It would otherwise take a lock of its own, which excludes nobody. Private objects are not refused, since only the
+program's own processes can reach them, in whichever group.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from typing import Final
+
+from dthreading._client.discovery import embedded
+from dthreading._client.settings import client_file, config, environment_check, projects, used_servers
+from dthreading._system.advice import assignment, command_line
+from dthreading._system.platforms import IS_POSIX
+from dthreading._system.spellings import unquoted
+from dthreading._system.text import is_numeric
+from dthreading.errors import WrongGroup
+from dthreading.wire.auth.handshake import is_loopback
+from dthreading.wire.sockets.unix_sockets import AF_UNIX, connect
+
+__all__ = ["bind", "check", "check_namespace"]
+
+PROBE_S: Final = 1.0
+"""How long a connection to a server on this machine may take. Only one with a full backlog does not answer at once."""
+
+_THIS_MACHINE: Final = frozenset({"localhost", "0.0.0.0", "::"})  # noqa: S104 - nothing listens here
+
+_NAME_SERVERS: Final = f"Name the servers in {config.SERVERS_VARIABLE} or with `{command_line('use', 'SERVERS')}`"
+_EMBEDDED: Final = assignment(config.VARIABLES["embedded"], "true")
+
+_checked: config.Settings | None = None
+"""The bound settings, once they have passed `check`."""
+
+
+def bind() -> config.Settings:
+    """As `config.bind_to_group`, for the use of a named or unnamed object. It records the use of servers.
+
+    Raises:
+        WrongGroup: as for `check`. The call then binds nothing, so that `configure` can still apply the cure.
+
+    """
+    global _checked  # noqa: PLW0603 - the process has one group of its own
+    settings = config.current()
+    if settings is not _checked:
+        check(settings)
+        settings = _checked = config.bind_to_group()
+        if settings.servers and not any(map(embedded.is_at, settings.servers)):
+            used_servers.record(projects.program(), settings.servers, settings.namespace)
+    return settings
+
+
+def check(settings: config.Settings) -> None:
+    """Raises WrongGroup if there is a sign that the process's own group or namespace is not the intended one."""
+    check_namespace(settings)
+    if settings.embedded and settings.allows_embedded is not None:
+        return
+    _check_ignored_files(settings)
+    if not settings.embedded:
+        return
+    if sign := _sign_of_servers(settings):
+        raise WrongGroup(f"no servers are set, but {sign}. {_NAME_SERVERS}. For the embedded group, set {_EMBEDDED}")
+    if sign := embedded.sign_of_other_machine():
+        raise WrongGroup(
+            f"{sign}. To share one group, run a server and set {config.SERVERS_VARIABLE}. If you want a separate group"
+            f" here, set {_EMBEDDED}"
+        )
+
+
+def check_namespace(settings: config.Settings) -> None:
+    """Raises WrongGroup if the variable has a namespace in quotes, as a file for `docker --env-file` leaves them.
+
+    The quotes cannot be dropped: running programs and stored objects may have that very namespace.
+    """
+    namespace, variable = settings.namespace, config.VARIABLES["namespace"]
+    if namespace != unquoted(namespace) and config.values()["namespace"].source == variable:
+        raise WrongGroup(
+            f"{variable} is {namespace!r}, which is another namespace than {unquoted(namespace)!r}: remove the quotes"
+            " or spaces. If your data is in that very namespace, unset the variable, and give it as `namespace` in"
+            " client.toml"
+        )
+
+
+def _check_ignored_files(settings: config.Settings) -> None:
+    """Refuses a script that may be a program, if it lacks its group or namespace because it is taken for a test."""
+    script, paths = client_file.ignored_in_doubt()
+    for path in paths:
+        ignored = client_file.read(path)
+        if ("servers" in ignored and not settings.servers) or ("namespace" in ignored and not settings.namespace):
+            raise WrongGroup(
+                f"{script!r} looks like a file of tests, so it would ignore the servers and namespace in {path}. If it"
+                f" is a program, set {assignment(client_file.FILE_VARIABLE, path)}; if not, set"
+                f" {assignment(client_file.FILE_VARIABLE, os.devnull)}"
+            )
+
+
+def _sign_of_servers(settings: config.Settings) -> str:
+    """Why a process without servers seems to be meant for some; "" if it does not."""
+    if settings.secret or settings.certificates:
+        credential = "a secret" if settings.secret else "a certificate"
+        return f"this process was given {credential}, which only servers use"
+    if variable := environment_check.misspelt_servers():
+        return f"the unknown variable {variable} is set"
+    project = projects.program()
+    servers = used_servers.of_project(project, settings.namespace)
+    if any(map(_may_run, servers)):
+        return (
+            f"programs of the project {project} have used {','.join(servers)}, and would share nothing with this one"
+            f" (`{command_line('use --undo')}` forgets that)"
+        )
+    return ""
+
+
+def _may_run(server: str) -> bool:
+    """False only for an address of this machine at which nothing listens. No other machine is contacted."""
+    if server.startswith("unix:"):
+        return IS_POSIX and _listens(AF_UNIX, server.removeprefix("unix:"))
+    host, _, port = server.rpartition(":")
+    host = host.strip("[]").lower()
+    if not port.isdecimal():  # the DNS name of a group
+        return True
+    if host in _THIS_MACHINE:
+        return _listens(socket.AF_INET, ("127.0.0.1", int(port))) or _listens(socket.AF_INET6, ("::1", int(port)))
+    if is_numeric(host) and is_loopback(host):
+        return _listens(socket.AF_INET6 if ":" in host else socket.AF_INET, (host, int(port)))
+    return True
+
+
+def _listens(family: int, address: tuple[str, int] | str) -> bool:
+    try:
+        with socket.socket(family, socket.SOCK_STREAM) as probe:
+            probe.settimeout(PROBE_S)
+            connect(probe, address)
+    except OSError as error:
+        # Windows takes two seconds to refuse a connection, so a timeout shows nothing there.
+        return isinstance(error, TimeoutError | BlockingIOError) and IS_POSIX
+    return True

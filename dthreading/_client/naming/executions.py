@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gives the variables of a file the same names each time that one process executes the file.
+
+That happens at a reload, when a script is also imported, and at each click in Streamlit. Its locks, semaphores above 0,
+containers and replicated objects are then the same objects. The other kinds are *signals* between the threads of one
+execution, and two executions would take each other's items and wake-ups. So each makes its own `SignalCopy`.
+"""
+
+from types import CodeType, FrameType
+from typing import Any, Final
+
+from dthreading._system.os_calls import urandom
+
+__all__ = ["UNIQUE_BYTES", "Execution", "SignalCopy", "execution_of"]
+
+UNIQUE_BYTES: Final = 16
+"""The size of the random part of a private name."""
+
+_ENTRY: Final = "__dthreading_execution__"
+"""A module's latest `Execution` is kept in its globals under this key. Ids of frames and dicts are soon reused."""
+
+
+class Execution:
+    """What one execution of a module's code has assigned so far."""
+
+    def __init__(self, code: CodeType) -> None:
+        self.code = code
+        self.assignments: dict[tuple[int, int], Any] = {}
+        """The instructions that have assigned objects, by code id and offset; for a list or dict, its `LockTable`."""
+        self._counts: dict[str, int] = {}
+
+    def attribute_for(self, variable: str) -> str:
+        """Counts an assignment, and returns its name: the variable, with a number from the second time on."""
+        count = self._counts[variable] = self._counts.get(variable, 0) + 1
+        return variable if count == 1 else f"{variable}#{count}"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return tuple, ()  # tools pickle a module's variables, and this one means nothing in another process
+
+
+def execution_of(frame: FrameType, *, is_new: bool = False) -> Execution:
+    """The execution to which the frame of a module or class body belongs.
+
+    A reload keeps the globals, and has new code. If even the code is the same, the caller notices that an assignment is
+    repeated, and passes `is_new`.
+    """
+    while frame.f_code.co_name != "<module>" and frame.f_back is not None:
+        frame = frame.f_back
+    execution = frame.f_globals.get(_ENTRY)
+    if is_new or not isinstance(execution, Execution) or execution.code is not frame.f_code:
+        execution = frame.f_globals[_ENTRY] = Execution(frame.f_code)
+    return execution
+
+
+_first_used: Final[dict[tuple[str, str], str]] = {}
+"""The `unique` of the copy that has the name, by file and attribute. `setdefault` tests and adds in one step."""
+
+
+class SignalCopy:
+    """One execution's object for a signal. The copy that is used first gets the name, and the others are private.
+
+    The first that is made would be the wrong one: a worker of uvicorn runs the script, and then serves from its import.
+    This is a `names.LateKey`.
+    """
+
+    def __init__(self, file: str, attribute: str) -> None:
+        self._variable = file, attribute
+        self.unique = urandom(UNIQUE_BYTES).hex()
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether any copy has been used."""
+        return self._variable in _first_used
+
+    def key(self) -> str | None:
+        """Counts as a use. Returns None if another copy was used before."""
+        return "" if _first_used.setdefault(self._variable, self.unique) == self.unique else None

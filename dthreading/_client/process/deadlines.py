@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading.deadline`: one limit for all calls in a block. `calls.overdue` says what happens to a call at it.
+
+The limit is a context variable, so it also applies to the tasks that the block starts, until the block ends.
+"""
+
+from __future__ import annotations
+
+import _thread
+import functools
+import math
+import os
+from contextvars import ContextVar
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from dthreading._system.os_calls import NEVER, monotonic
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["Limit", "advance", "at_most", "carried", "current_limit", "deadline", "has_passed", "now", "restart"]
+
+T = TypeVar("T")
+
+_ahead_s = 0.0
+"""How far tests have advanced the clocks of in-process groups."""
+
+
+def now() -> float:
+    """The clock of deadlines."""
+    return monotonic() + _ahead_s
+
+
+def advance(seconds: float) -> None:
+    """Brings all open deadlines that much closer, for `testing.local`."""
+    global _ahead_s  # noqa: PLW0603 - the process has one such clock
+    _ahead_s += seconds
+
+
+class Limit:
+    """One `deadline` block. `seconds` is None for a block that lifts the enclosing ones."""
+
+    __slots__ = ("_has_ended", "_outer", "_seconds", "_until", "has_used_grace")
+
+    def __init__(self, seconds: float | None) -> None:
+        self._seconds = seconds
+        self._outer: Limit | None = None
+        self._until: float | None = None
+        """None until the block is entered."""
+        self._has_ended = False
+        self.has_used_grace = False
+        """Whether a release has waited in vain after the deadline, so that further ones do not wait."""
+
+    def __enter__(self) -> None:
+        if self._until is not None:
+            raise RuntimeError("this deadline was used before: call deadline() for each block")
+        self._until = NEVER if self._seconds is None else now() + self._seconds
+        if (outer := current_limit()) is not None:
+            self._outer = outer.innermost_open()  # or tasks that start each other would build an endless chain
+        _limit.set(None if self._seconds is None else self)
+
+    def __exit__(self, *_: object) -> None:
+        self._has_ended = True
+        if current_limit() in {self, None}:  # a generator's block may end inside a later one
+            _limit.set(self._outer)
+
+    async def __aenter__(self) -> None:
+        self.__enter__()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.__exit__()
+
+    def innermost_open(self) -> Limit | None:
+        """The first of this block and the enclosing ones that has not ended."""
+        if not self._has_ended:
+            return self
+        return None if self._outer is None else self._outer.innermost_open()
+
+    def left(self) -> float:
+        """The seconds until the earliest deadline in force; negative after it."""
+        own = NEVER if self._has_ended or self._until is None else self._until - now()
+        return own if self._outer is None else min(own, self._outer.left())
+
+    def restart(self) -> None:
+        """Gives this block and the enclosing ones their whole time again."""
+        if self._seconds is not None:
+            self._until = now() + self._seconds
+        if self._outer is not None:
+            self._outer.restart()
+
+
+_limit: Final[ContextVar[Limit | None]] = ContextVar("dthreading.deadline", default=None)
+current_limit: Final = _limit.get
+"""The innermost block around the caller, or None. It is a C function, since each call asks."""
+
+
+def deadline(seconds: float | timedelta | None) -> Limit:
+    """Give all calls in a `with` or `async with` block `seconds` together.
+
+    Your own code is never interrupted. The session and its holds survive, and a release always happens. Nested
+    deadlines take the earliest, and `deadline(None)` lifts them.
+
+    Raises:
+        GroupUnreachable: from a call that the group has not answered, and that has had no effect.
+        OutcomeUnknown: from a change that was sent and not answered. It happens once, before your next change, or
+            never.
+        DeadlineExceeded: from a call that was still waiting its turn, or began too late. It has had no effect.
+
+    """
+    if isinstance(seconds, timedelta):
+        seconds = seconds.total_seconds()
+    if seconds is not None:
+        if not hasattr(seconds, "__float__"):
+            raise TypeError(f"a deadline is a number of seconds, a timedelta or None, not {type(seconds).__name__}")
+        seconds = float(seconds)
+        if math.isnan(seconds):
+            raise ValueError("a deadline must be a number of seconds, not NaN")
+    return Limit(seconds)
+
+
+def at_most(seconds: float) -> float:
+    """Shortens a wait to what the caller's deadline allows."""
+    limit = current_limit()
+    return seconds if limit is None else max(0.0, min(seconds, limit.left(), _thread.TIMEOUT_MAX))
+
+
+def has_passed() -> bool:
+    """Whether the caller has a deadline, and that has passed."""
+    limit = current_limit()
+    return limit is not None and limit.left() <= 0
+
+
+def restart() -> None:
+    """Restarts the caller's deadlines, if any, since the start of the embedded group does not count."""
+    if (limit := current_limit()) is not None:
+        limit.restart()
+
+
+def carried(function: Callable[[], T]) -> Callable[[], T]:
+    """Returns a function by which a new thread runs `function` under the caller's deadline."""
+    return functools.partial(_run_under, current_limit(), function)
+
+
+def _run_under(limit: Limit | None, function: Callable[[], T]) -> T:
+    _limit.set(limit)
+    return function()
+
+
+if hasattr(os, "register_at_fork"):  # a worker of `multiprocessing` never leaves the block in which it was started
+    os.register_at_fork(after_in_child=functools.partial(_limit.set, None))

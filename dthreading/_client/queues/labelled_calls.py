@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`put` with a label, `cancel`, `state` and `attempt` of a shared queue, for threads and tasks: see `items`."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+from dthreading._client.queues import items as queue_items
+from dthreading._client.queues import originals
+from dthreading._client.queues.batches import Progress
+from dthreading._client.queues.items import Calls, Timer
+from dthreading._client.queues.tasks import unfinished_block_of
+from dthreading._client.session.calls import CALL, READ
+
+if TYPE_CHECKING:
+    from dthreading.wire.kinds.labels import WireLabel
+    from dthreading.wire.values import Priority
+
+__all__ = ["OUTSIDE_BLOCK", "ItemState", "attempt", "cancel", "put", "state"]
+
+ItemState: TypeAlias = Literal["waiting", "delayed", "running", "failed"]
+
+OUTSIDE_BLOCK: Final = "attempt() works only inside an unfinished task() or tasks() block of this queue"
+
+
+async def put(
+    calls: Calls, item: object, encoded: tuple[bytes, Priority | None], timer: Timer, delay_us: int, label: WireLabel
+) -> bool:
+    """Puts the item, which is `encoded` as its body and priority. Returns False for a duplicate."""
+    body, priority = encoded
+    progress = Progress()
+    with originals.putting(calls.queue, (item,), (body,), delay_us, progress, item_id=label[0]):
+        progress.put = await queue_items.put_labelled(calls, body, priority, timer, delay_us, label)
+    return bool(progress.put)
+
+
+async def cancel(calls: Calls, item_id: bytes) -> bool:
+    """Removes the waiting, delayed or failed item with that id, and returns whether there was one."""
+    kept = originals.originals_of(calls.queue)
+    original = None if kept is None else kept.waiting(item_id)  # now, since the id may be put again meanwhile
+    answer = await calls.change("cancel_item", (item_id,), CALL)
+    if kept is not None and original is not None and answer.value:
+        kept.discard_one(original)
+    return bool(answer.value)
+
+
+async def state(calls: Calls, item_id: bytes) -> ItemState | None:
+    """Where the item with that id is."""
+    answer: ItemState | None = (await calls.call("item_state", (item_id,), READ)).value
+    return answer
+
+
+async def attempt(calls: Calls) -> int:
+    """The highest number of a delivery among the items of the caller's innermost block of that queue."""
+    if not calls.queue._proxy_resolved:
+        calls.queue._proxy_resolve()
+    block = unfinished_block_of(calls.queue)
+    if block is None:
+        raise RuntimeError(OUTSIDE_BLOCK)
+    return int((await calls.call("attempt", (block.token,), READ, within=block.session)).value)

@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The file of *marks*, in which a client of the embedded group shows what it has yet to receive.
+
+The embedded group takes nothing from a living process that the process has received. But a stopped process must not
+block others with a grant that it has never read, or with a kept lock that none of its threads is inside. The client
+notes both in a mapped file, which costs no message and outlasts a restart of the replica. The replica makes one file
+for each session, and reads it only after the session's lease has run out.
+
+That is safe because the client first changes a mark, and then checks its lease. If the lease is still valid, the
+replica will see the change. If not, the client uses nothing before the group has acknowledged a later keepalive, and by
+then it has been told what was taken back. A file of zeros lets the replica take nothing.
+"""
+
+from typing import Final
+
+from dthreading._system.nonces import presence_of
+
+__all__ = [
+    "CALLS", "CELLS", "FILE_BYTES", "GRANT", "GUARDED", "HAS_ENTRIES", "IS_IN_USE", "KEPT_LOCKS", "ONLY_WAITS",
+    "PROMISE", "TAKEN_BACK", "Marks", "file_name", "mark_of",
+]  # fmt: skip
+
+PROMISE: Final = 3
+"""The number of the `QueryAnswer` by which a replica says that a session lasts as long as its process.
+
+Its value is the session's nonce. It precedes `Opened` or `Resumed`, and counts until the next of those.
+"""
+
+TAKEN_BACK: Final = "taken_back"
+"""The code of an error that no caller sees: the call has had no effect, and its client makes it again.
+
+For a Condition's wait, the details are the depth at which to hold the lock, and whether the caller was notified.
+"""
+
+# The flags.
+IS_IN_USE: Final = 0
+"""Set once the client has mapped the file."""
+HAS_ENTRIES: Final = 1
+"""Set while the object of a class keeps something for the session, such as a leadership, that a call has returned."""
+
+# The kinds of calls that have marks.
+GRANT: Final = 1
+"""The group can undo the call: an acquire, a get, or a Condition's wait."""
+ONLY_WAITS: Final = 2
+"""A method of a class that can be called again as long as it waits. Its result is final."""
+GUARDED: Final = 3
+"""Any other method that may wait. It may have run in part, so it keeps its place."""
+
+CALLS: Final = 8192
+"""How many call slots have a mark. A call in a higher slot counts as received, so that the file stays small."""
+
+KEPT_LOCKS: Final = 100
+"""The most locks that a process keeps at one time: its service thread checks each of them in every iteration."""
+
+CELLS: Final = 248
+"""How many threads can mark that they hold or wait for one kept lock. With more, the lock counts as held."""
+
+_KIND_BITS: Final = 2
+_MARK_MASK: Final = 2**32 - 1
+
+# Where the parts of the file begin.
+_TOKENS_AT: Final = 8
+_CELLS_AT: Final = _TOKENS_AT + 8 * KEPT_LOCKS
+_CALLS_AT: Final = _CELLS_AT + CELLS * KEPT_LOCKS
+FILE_BYTES: Final = _CALLS_AT + 4 * CALLS
+
+_NAME_BYTES: Final = 4
+"""How many of a nonce's random bytes tell the files of one process apart. The others stay secret."""
+
+
+class Marks:
+    """The parts of one file, as views of its `FILE_BYTES` bytes."""
+
+    __slots__ = ("_cells", "calls", "flags", "tokens")
+
+    def __init__(self, file: memoryview) -> None:
+        self.flags = file[:_TOKENS_AT]
+        self.tokens = file[_TOKENS_AT:_CELLS_AT].cast("Q")
+        """The token of the kept lock that has each row of cells, or 0."""
+        self._cells = file[_CELLS_AT:_CALLS_AT]
+        self.calls = file[_CALLS_AT:].cast("I")
+        """By call slot, `mark_of` the call whose answer the client has not received, or 0."""
+
+    def cells(self, row: int) -> memoryview:
+        """The cells of a kept lock. A thread sets one from before its acquire until after its release."""
+        return self._cells[row * CELLS : (row + 1) * CELLS]
+
+    def kind_of(self, call_slot: int, number: int) -> int:
+        """The kind of that call if the client has not received its answer, and otherwise 0."""
+        mark = self.calls[call_slot] if 0 <= call_slot < CALLS else 0
+        kind = mark & ((1 << _KIND_BITS) - 1)
+        return kind if mark == mark_of(number, kind) else 0
+
+    def is_outside(self, token: int) -> bool:
+        """Whether it is certain that no thread is inside the lock that is kept under this token."""
+        tokens = self.tokens.tolist()
+        return token in tokens and not any(self.cells(tokens.index(token)))
+
+
+def mark_of(number: int, kind: int) -> int:
+    """The mark of the call with that number in its call slot."""
+    return (number << _KIND_BITS | kind) & _MARK_MASK
+
+
+def file_name(nonce: bytes) -> str:
+    """The name of the file for the session with this nonce."""
+    return f"{presence_of(nonce)}-{nonce[:_NAME_BYTES].hex()}"

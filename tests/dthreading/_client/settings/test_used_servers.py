@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The record of the servers that each project has used."""
+
+import pytest
+
+from dthreading._client.settings import environment_check, runner_process, used_servers
+
+
+@pytest.fixture
+def folder(monkeypatch, tmp_path):
+    """The folder of the records, for a process outside any test run."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    for name in environment_check.SET_BY_HARNESS:
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(runner_process, "environment_of_runner", lambda: None)
+    return tmp_path / "dthreading" / used_servers.FOLDER
+
+
+@pytest.mark.usefixtures("folder")
+def test_each_project_has_its_latest_servers_until_all_are_forgotten():
+    used_servers.record("/shop", ("old:1",))
+    used_servers.record("/shop", ("a:1", "unix:/a, b/socket"))
+    used_servers.record("/blog\n", ("b:1",))
+    assert used_servers.of_project("/shop") == ["a:1", "unix:/a, b/socket"]
+    assert (used_servers.of_project("/blog\n"), used_servers.of_project("/wiki")) == (["b:1"], [])
+    assert used_servers.forget_all() == 2
+    assert used_servers.of_project("/shop") == []
+
+
+def test_unchanged_record_is_not_written_again(folder):
+    used_servers.record("/shop", ("a:1",))
+    (file,) = folder.iterdir()
+    inode = file.stat().st_ino
+    used_servers.record("/shop", ("a:1",))
+    assert file.stat().st_ino == inode
+
+
+def test_folder_that_cannot_be_made_is_no_error(folder):
+    folder.parent.touch()
+    used_servers.record("/shop", ("a:1",))
+    assert used_servers.of_project("/shop") == []
+
+
+@pytest.mark.parametrize("is_harness", [False, True])
+def test_test_run_neither_reads_nor_changes_the_records(folder, monkeypatch, is_harness):
+    used_servers.record("/shop", ("a:1",))
+    if is_harness:
+        monkeypatch.setenv("DTHREADING_TEST_MACHINE", "1")
+    else:
+        monkeypatch.setattr(runner_process, "environment_of_runner", lambda: used_servers.os.environ)
+    used_servers.record("/blog", ("b:1",))
+    assert (used_servers.of_project("/shop"), used_servers.forget_all(), len(list(folder.iterdir()))) == ([], 0, 1)
+
+
+def test_record_is_no_sign_for_a_namespace_that_has_not_used_the_servers(folder, monkeypatch):
+    monkeypatch.setattr(used_servers, "NAMESPACES_MAX", 2)
+    for namespace in "oldest", "eu", "", "us":
+        used_servers.record("/shop", ("a:1",), namespace)
+    found = [bool(used_servers.of_project("/shop", namespace)) for namespace in ("", "eu", "us", "oldest", "trial")]
+    assert found == [True, True, True, False, False]

@@ -1,0 +1,19 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations of the embedded group in which holders and waiters are stopped for longer than their leases."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from tests.faults.sim.runner import Options, run_group
+from tests.scale import SCALE
+
+SEEDS = range(3 * SCALE)
+
+
+def test_stopped_process_keeps_what_it_has_received_and_nothing_else() -> None:
+    seen = sum((run_group(seed, Options("stopped-processes")).kernel.seen for seed in SEEDS), start=Counter[str]())
+    assert seen["stopped: went on with what it held"]
+    assert seen["taken back: a wait"]
+    assert seen["taken back: a grant"]
+    assert seen["taken back: a kept lock"]

@@ -1,0 +1,314 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Logs for the old rules that random logs rarely meet.
+
+They assert nothing: `recording` stores what each release makes of them, on both sides of the version that changed the
+rule. The versions are written as numbers, since they are facts about those releases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+from dthreading.wire.classes.program import CLAIM, RATE_LIMITER
+from dthreading.wire.codec import pack
+from dthreading.wire.handles import EDITS, TEMPORARY, left_out, next_handle
+from dthreading.wire.kinds import transactions
+from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.containers import pack_strings
+from dthreading.wire.kinds.item_refs import item_ref_of
+from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.notes import Note
+from replicas.classes.worker_messages import CallOutcome, Change
+from replicas.machine import lifetimes
+from replicas.machine.log_commands import Define, Ran
+from replicas.objects.class_catalogue import former_namespace
+from replicas.paxos.values import Configuration, EntryKind, encode_configuration
+from tests.replicas.machine.harness import Bench, Client, Handle
+from tests.replicas.machine.random_logs.drawing import time_after
+from tests.replicas.machine.random_logs.themes import CLASS_NAME, PROGRAMS
+from tests.replicas.migration.replayer import Entries, new_machine
+
+BLOCK: Final = 11
+"""The token of a `with task()` block."""
+
+ITEM_REF: Final = item_ref_of(bytes(16))
+
+BY_NAME_ALONE: Final = EDITS | sum(map(left_out, range(5)))
+"""The flags of a program that gives a queue no arguments."""
+
+_Writer = Callable[[Bench], None]
+
+_WRITERS: Final[dict[_Writer, dict[int, int]]] = {}
+"""For each function, the machine version at which its log begins, by that of the release."""
+
+
+def directed_logs(version: int) -> Iterator[tuple[str, int, Entries]]:
+    """Yields the name, the first machine version and the entries of each log for a release with that version."""
+    for write, first_versions in _WRITERS.items():
+        if version in first_versions:
+            bench = Bench(new_machine(first_versions[version]))
+            bench.leads()
+            write(bench)
+            yield write.__name__, first_versions[version], [(int(entry.kind), entry.value) for entry in bench.log]
+
+
+def at_versions(first: int, last: int, *, begins_at: int = 0) -> Callable[[_Writer], _Writer]:
+    def register(write: _Writer) -> _Writer:
+        _WRITERS[write] = {version: begins_at or version for version in range(first, last + 1)}
+        return write
+
+    return register
+
+
+class _Unchecked(Client):
+    """Ignores its replies, since a call may be refused at one version and not at the next."""
+
+    def outcome(self, call: tuple[int, int]) -> None:
+        return None
+
+
+def attach(
+    bench: Bench, kind: str, *arguments: Any, name: str = "x", flags: int = 0, lifetime: int = Lifetime.NAMED
+) -> Handle:
+    """Opens a session, and attaches it to the object."""
+    client = bench.open()
+    handle = next_handle(0, flags)
+    bench.do(Attach(client.id, handle, "n", name, kind, arguments, int(lifetime), True))
+    return Handle(_Unchecked(bench, client.id, client.nonce), handle)
+
+
+def upgrade(bench: Bench, version: int) -> None:
+    settings = replace(bench.machine.limits, machine_version=version).to_settings()
+    configuration = Configuration("c", bench.machine.configuration_epoch + 1, (), settings)
+    bench.apply(encode_configuration(configuration), EntryKind.CONFIGURATION)
+
+
+def take_and_die(bench: Bench, kind: str, *arguments: Any) -> None:
+    worker = attach(bench, kind, *arguments)
+    worker.get(False, 1)
+    worker.client.acknowledge(worker.client.last)
+    bench.expire(worker.client)
+
+
+# --- queues
+
+
+@at_versions(4, 5)
+def batch_and_item_wait_at_full_queue(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 1, False)
+    queue.put_many(True, *joined([b"a", b"b", b"c", b"d"]), (None,) * 4, 1)
+    queue.put(True, b"X", None, 2)
+    for _ in range(3):
+        queue.get(False, 3)
+
+
+@at_versions(4, 4)
+def task_is_lost_before_a_join(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, False)
+    queue.put(False, b"item")
+    take_and_die(bench, "Queue", 0, False)
+    queue.join(1)
+
+
+@at_versions(1, 4)
+def item_returns_often(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True)
+    queue.put(False, b"first")
+    queue.put(False, b"second")
+    for _ in range(5):
+        take_and_die(bench, "Queue", 0, True)
+
+
+@at_versions(1, 4)
+def item_returns_among_priorities_of_another_type(bench: Bench) -> None:
+    queue = attach(bench, "PriorityQueue", 0, True)
+    queue.put(False, b"number", 1)
+    worker = attach(bench, "PriorityQueue", 0, True)
+    worker.get(False, 1)
+    queue.put(False, b"text", "a")
+    bench.expire(worker.client)
+    queue.get(False, 1)
+
+
+@at_versions(5, 9)
+def urgent_item_is_retried_often(bench: Bench) -> None:
+    arguments = (0, True, None, 0.5)
+    queue = attach(bench, "PriorityQueue", *arguments)
+    queue.put(False, b"urgent", 1)
+    queue.put(False, b"other", 2)
+    for _ in range(5):
+        take_and_die(bench, "PriorityQueue", *arguments)
+        for _ in range(2):
+            bench.do(time_after(bench.machine, 10**9))
+
+
+@at_versions(4, 5)
+def getter_comes_after_shutdown_while_block_runs(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, False)
+    queue.put(False, b"item")
+    queue.get_many(False, 1, 1, BLOCK)
+    queue.shutdown(False)
+    attach(bench, "Queue", 0, False).get(True, 1)
+
+
+@at_versions(5, 6)
+def failed_item_outlasts_its_queue(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True, 1)
+    queue.put(False, b"item")
+    take_and_die(bench, "Queue", 0, True, 1)
+    queue.client.close()
+    attach(bench, "Queue", 0, False, flags=BY_NAME_ALONE).retry_failed(-1)
+
+
+@at_versions(5, 11)
+def private_queue_with_failed_item_loses_its_limit(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, True, 1, lifetime=Lifetime.PRIVATE)
+    queue.put(False, b"item")
+    queue.get_many(False, 1, 1, BLOCK)
+    queue.client.acknowledge(queue.client.last)
+    queue.fail_block(BLOCK, 0, "it raised")
+    keeper = attach(bench, "Queue", 0, False, flags=BY_NAME_ALONE, lifetime=Lifetime.PRIVATE)
+    queue.client.close()
+    attach(bench, "Queue", 0, True, flags=EDITS, lifetime=Lifetime.PRIVATE).client.close()
+    keeper.client.close()
+
+
+@at_versions(1, 3)
+def get_of_item_that_looks_like_reference_is_undone(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, False)
+    queue.put(False, ITEM_REF)
+    queue.get(False, 1)
+    queue.client.withdraw(queue.client.last, undo=True)
+
+
+@at_versions(10, 11)
+def large_item_is_put_back_twice(bench: Bench) -> None:
+    queue = attach(bench, "Queue", 0, False)
+    queue.add_part(ITEM_REF, 0, b"part")
+    queue.put_back(1, (ITEM_REF, ITEM_REF), (None, None))
+
+
+# --- containers
+
+
+@at_versions(4, 4)
+def large_list_is_changed_at_once(bench: Bench) -> None:
+    items = attach(bench, "List")
+    items.splice(None, None, pack_strings([b"item"] * 9000), None)
+    items.size()
+    items.cut(1, None)
+
+
+@at_versions(7, 8)
+def transaction_has_too_long_expiry(bench: Bench) -> None:
+    entries = attach(bench, "Dict")
+    steps = pack([(0, transactions.SET, b"key", b"value", 2**63)])
+    entries.transact(transactions.pack_numbers([entries.number]), steps, b"", False, 1)
+
+
+@at_versions(1, 8)
+def operations_of_later_versions(bench: Bench) -> None:
+    attach(bench, "Barrier", 2, name="barrier").meet(1)
+    entries = attach(bench, "Dict", name="dict")
+    entries.update(pack_strings([b"a", b"1", b"b", b"2"]), False)
+    entries.entries_after(b"a", 1)
+    entries.revise(pack_strings([b"c", b"3"]), None)
+    entries.discard(pack_strings([b"b", b""]), None)
+    entries.touch(b"a", 1000)
+    entries.key_turn(b"a", 1)
+    entries.whole_turn(500, 1)
+    items = attach(bench, "List", name="list")
+    items.splice(None, None, pack_strings([b"a", b"b", b"c"]), None)
+    items.thin(None, None, 2, None)
+
+
+# --- users' classes
+
+
+def define(bench: Bench, version: int = 1, *, program: int = 0) -> None:
+    bench.do(Define("n", version, PROGRAMS[program].encode(), replaces=True))
+
+
+def answer(bench: Bench, handle: Handle, value: bytes, last_error: str = "", change: bytes = b"") -> None:
+    """Logs a worker's answer to the handle's last call."""
+    obj = bench.object("x")
+    steps = ((int(CallOutcome.ANSWERED), (handle.client.id, *handle.client.last), value),)
+    name = (1, 1, bench.machine.applied)
+    bench.do(Ran(obj.number, obj.state, name, (), steps, change, 0, True, 9, 5000, False, last_error))
+
+
+@at_versions(3, 6)
+def method_call_is_repeated(bench: Bench) -> None:
+    define(bench)
+    cart = attach(bench, "Object", CLASS_NAME, b"")
+    cart.call("add", b"")
+    cart.client.again(cart.number, "call", "add", b"", call=cart.client.last)
+
+
+@at_versions(3, 7)
+def class_with_error_gets_other_constants(bench: Bench) -> None:
+    define(bench)
+    cart = attach(bench, "Object", CLASS_NAME, b"")
+    cart.call("add", b"")
+    answer(bench, cart, pack(True), last_error="an error")
+    attach(bench, "Object", CLASS_NAME, b"").call("take", b"")
+    define(bench, program=1)
+
+
+@at_versions(3, 7)
+def object_is_asked_for_its_arguments(bench: Bench) -> None:
+    define(bench)
+    cart = attach(bench, "Object", CLASS_NAME, b"")
+    cart.machine_version()
+    cart.made_of()
+    attach(bench, "Object", CLASS_NAME, None).is_made()
+
+
+@at_versions(6, 7)
+def class_returns_after_failed_upgrade(bench: Bench) -> None:
+    define(bench)
+    first = bench.machine.classes.find("n", CLASS_NAME)
+    cart = attach(bench, "Object", CLASS_NAME, b"")
+    cart.call("add", b"")
+    answer(bench, cart, pack(True), change=pack(tuple(Change(first.writer, False, [(0, 0, b"image")], {}))))
+    bench.do(Define(former_namespace("n", first.writer), 1, first.data, replaces=True))
+    define(bench, 2, program=1)
+    cart = attach(bench, "Object", CLASS_NAME, b"")
+    cart.call("add", b"")
+    answer(bench, cart, pack(True), last_error="it cannot be loaded")
+    define(bench)
+
+
+@at_versions(3, 5)
+def claim_is_taken(bench: Bench) -> None:
+    claim = attach(bench, "Object", CLAIM, b"", 1, "")
+    claim.call("take", b"")
+    answer(bench, claim, pack(7))
+
+
+@at_versions(3, 4)
+def rate_limiter_gets_another_limit(bench: Bench) -> None:
+    limiter = attach(bench, "Object", RATE_LIMITER, pack([[1], {}]), 1, "")
+    limiter.call("acquire", b"")
+    limiter.detach()
+    attach(bench, "Object", RATE_LIMITER, pack([[2], {}]), 1, "").is_made()
+
+
+# --- lifetimes
+
+
+@at_versions(11, 11, begins_at=9)
+def waiter_at_dropped_object_meets_two_upgrades(bench: Bench) -> None:
+    event = attach(bench, "Event")
+    event.wait(1)
+    event.detach()
+    client = bench.open()
+    bench.do(Note("process", "").about(client.id, "n", "x", Lifetime.AUTOMATIC))
+    bench.do(Attach(client.id, next_handle(0, TEMPORARY), "n", "x", "Event", (), int(Lifetime.AUTOMATIC), True))
+    client.close()
+    bench.do(lifetimes.ending(bench.machine, bench.object("x").run))
+    bench.do(Note("next process", "").about(bench.open().id, "n", "x", Lifetime.AUTOMATIC))
+    upgrade(bench, 10)
+    upgrade(bench, 11)

@@ -1,0 +1,172 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The embedded group takes nothing from a stopped process that it has received, and lets it block nobody otherwise."""
+
+from __future__ import annotations
+
+import re
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import ROOT
+from tests.system.programs import Program, Programs, end_embedded, temporary_home, unconfigured_environment, until
+
+STOPPED = "which is stopped or in a long C call"
+
+OBJECTS = """
+    lock, permits, jobs = threading.Lock(name="l"), threading.Semaphore(1, name="s"), queue.Queue(name="q")
+    told_of = threading.Condition(threading.RLock(name="r"), name="c")
+"""
+
+
+@pytest.fixture
+def home() -> Iterator[Path]:
+    with temporary_home() as folder:
+        yield folder
+
+
+@pytest.fixture
+def start(home: Path, tmp_path: Path) -> Iterator[Programs]:
+    environment = unconfigured_environment(home, PYTHONPATH=str(ROOT), DTHREADING_NAMESPACE="ours")
+    with Programs(environment | {"DTHREADING_LEASE": "60"}, tmp_path) as programs:
+        programs(OBJECTS + "    threading.Event(name='keeps the group running').set()").ends()
+        yield programs
+
+
+def short_lived(start: Programs, lines: str) -> Program:
+    """Starts a program with a short lease, which ends at once if it loses its session."""
+    return start(OBJECTS + "    threading.configure(on_lost='exit')" + lines, script="stopped", DTHREADING_LEASE="1")
+
+
+def shown(start: Programs, *command: str) -> str:
+    program = start.run(["-m", "dthreading", *command])
+    program.process.wait()
+    return program._rest()
+
+
+HOLDS = """
+    jobs.put("job")
+    with lock, permits, jobs.task():
+        say("holds")
+        told()
+    say("has left")
+"""
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_holder_keeps_everything_and_its_waiter_is_told(start: Programs, home: Path, restarts: bool) -> None:
+    holder = short_lived(start, HOLDS)
+    holder.hears("holds")
+    holder.stop()
+    if restarts:
+        end_embedded(home, signal.SIGKILL)
+    waiter = start(OBJECTS + "    with lock: say('has its turn')")
+    until(lambda: STOPPED in waiter.complaints())
+    start(OBJECTS + "    say(permits.acquire(False), jobs.qsize())", script="rival").ends(says=("False 0",))
+    for command in ("why", "l"), ("sessions",), ("top",):
+        text = shown(start, *command)
+        assert "stopped or" in text
+        assert not re.search("lease ends|ends in", text)
+    holder.go_on()
+    holder.tell()
+    holder.ends(says=("has left",))
+    waiter.ends(says=("has its turn",), complains=STOPPED)
+
+
+def test_advised_command_frees_the_lock_of_a_stopped_holder(start: Programs) -> None:
+    holder = short_lived(start, HOLDS)
+    holder.hears("holds")
+    holder.stop()
+    waiter = start(OBJECTS + "    with lock: say('has its turn')")
+    until(lambda: STOPPED in waiter.complaints())
+    (command,) = re.findall("`dthreading (.*)`", waiter.complaints())
+    shown(start, *command.split())
+    waiter.ends(says=("has its turn",), complains=STOPPED)
+
+
+WAITS = {
+    "thread": """
+    with permits:
+        with lock:
+            say("has the lock")
+""",
+    "task": """
+    import dthreading.asyncio as asyncio
+    async def main():
+        async with asyncio.Semaphore(1, name="s"), asyncio.Lock(name="l"):
+            say("has the lock")
+    asyncio.run(main())
+""",
+}
+
+
+@pytest.mark.parametrize("waits", WAITS)
+def test_waiter_loses_its_unread_grant_but_not_its_permit(start: Programs, waits: str) -> None:
+    first = start(
+        OBJECTS + "    for _ in 'ab':\n        with lock: say('holds'), told()\n    say(permits.acquire(False))"
+    )
+    first.hears("holds")
+    waiter = short_lived(start, WAITS[waits])
+    until(lambda: "stopped.py" in shown(start, "why", "l"))
+    waiter.stop()
+    first.tell()
+    first.hears("holds")
+    first.tell()
+    first.ends(says=("False",))
+    waiter.go_on()
+    waiter.ends(says=("has the lock",))
+
+
+def test_notified_waiter_passes_the_lock_on_and_returns_later(start: Programs) -> None:
+    lines = """
+    with told_of, told_of:
+        say("waits")
+        say(told_of.wait())
+    """
+    waiter = short_lived(start, lines)
+    waiter.hears("waits")
+    notifier = start(OBJECTS + "    for _ in 'ab':\n        with told_of: say('holds'), told(), told_of.notify()")
+    notifier.hears("holds")
+    waiter.stop()
+    notifier.tell()
+    notifier.hears("holds")
+    waiter.go_on()
+    notifier.tell()
+    notifier.ends()
+    waiter.ends(says=("True",))
+
+
+KEEPS = """
+    lock.locked()
+    while lock._proxy_holds.kept is None or not lock._proxy_holds.kept.is_agreed:
+        with lock:
+            pass
+    if sys.argv[1] == "inside":
+        lock.acquire()
+    say("stops")
+    os.kill(os.getpid(), signal.SIGSTOP)
+    if sys.argv[1] == "inside":
+        lock.release()
+    say(lock.acquire(False))
+"""
+
+
+@pytest.mark.parametrize("where", ["inside", "outside"])
+def test_kept_lock_is_lost_only_if_no_thread_is_inside(start: Programs, where: str) -> None:
+    keeper = start(OBJECTS + KEEPS, where, script="keeper", DTHREADING_LEASE="3")
+    keeper.hears("stops")
+    rival = start(OBJECTS + "    say(lock.acquire(False))\n    told()", DTHREADING_LEASE="1")
+    rival.hears(str(where == "outside"))
+    keeper.go_on()
+    keeper.ends(says=(str(where == "inside"),))
+
+
+def test_files_of_marks_go_with_their_sessions(start: Programs, home: Path) -> None:
+    program = start(OBJECTS + "    say(lock.locked())\n    told()")
+    program.hears("False")
+    (folder,) = home.glob(".local/state/dthreading/*/marks")
+    assert any(folder.iterdir())
+    program.kill()
+    until(lambda: not any(folder.iterdir()))
