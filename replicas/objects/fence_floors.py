@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps fences from falling when state is lost.
 
-A restored group skips fences. An `Election` counts its terms in its own state, which a restore, a reset or a
-deletion sets back. So the leader gives its worker a *floor*, to which that raises the count between two terms. Only the
-worker's result is logged, so replicas need not agree on the floor.
+Nothing in a state shows that it is an old copy, or that another group came before it. Only the time of day does, so
+each new leader raises the fences to a *floor* that it takes from its clock (`RaiseFences`). A restore goes further.
+
+An `Election` counts its terms in its own state, which a restore, a reset or a deletion sets back. So the leader gives
+its worker a floor, to which that raises the count between two terms. Only the worker's result is logged, so replicas
+need not agree on that floor.
 """
 
 from __future__ import annotations
@@ -11,13 +14,15 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-__all__ = ["FENCES_PER_S", "DiscardedStates", "election_floor", "fence_floor"]
+__all__ = ["FENCES_PER_S", "DiscardedStates", "clock_floor", "election_floor", "fence_floor", "restore_floor"]
 
 FENCES_PER_S: Final = 100_000
-"""More grants than a group makes in a second. A new group's fences start above this many for each second since 1970. So
-they exceed those of every earlier group, even one that was restored from the same backup a minute ago, and for
-centuries they stay below 2**53, where JSON and floats are exact.
+"""More grants than a group makes in a second. A leader's fences start above this many for each second since 1970. So
+they exceed those of every earlier group, and for centuries they stay below 2**53, where JSON and floats are exact.
 """
+
+RESTORE_AHEAD_S: Final = 86_400
+"""How far ahead of the clock a restore takes its floor. It covers a former leader whose clock had a wrong time zone."""
 
 FENCE_LEAP: Final = 1_000_000_000_000
 """How far fences jump if this machine's clock is behind the last known fence: four months at `FENCES_PER_S`."""
@@ -29,11 +34,23 @@ DISCARDED_MAX: Final = 50_000
 """The most names in `DiscardedStates`, which take 4 MB. Beyond that, any name counts as discarded."""
 
 
-def fence_floor(last: int, now_s: int) -> int:
+def clock_floor(now_s: float) -> int:
+    """Returns a number that no fence has reached by that time of day, unless a restore or a clock was ahead of it."""
+    return int(now_s * FENCES_PER_S)
+
+
+def fence_floor(last: int, now_s: float) -> int:
     """Returns the number above which fences continue after a loss. `last` is the last fence that is still known."""
-    by_time = now_s * FENCES_PER_S
-    if by_time > last:
-        return by_time
+    if clock_floor(now_s) > last:
+        return clock_floor(now_s)
+    return restore_floor(last, now_s)
+
+
+def restore_floor(last: int, now_s: float) -> int:
+    """As `fence_floor`, for a restore or a recovery."""
+    ahead = clock_floor(now_s + RESTORE_AHEAD_S)
+    if ahead > last:
+        return ahead
     return last + FENCE_LEAP
 
 

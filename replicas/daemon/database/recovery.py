@@ -34,7 +34,7 @@ from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.database.database_log import verified_entries
 from replicas.database.requests import NO_LEADER, Doubt, EntryBatch
 from replicas.machine.faults import NewerFormat
-from replicas.objects.fence_floors import fence_floor
+from replicas.objects.fence_floors import restore_floor
 from replicas.paxos.values import NO_BALLOT, Ballot, Entry
 from replicas.storage import MemoryStorage, SnapshotHeader
 
@@ -87,7 +87,7 @@ class DatabaseRecovery:
         self._machine = replayed.machine
         self.report = replayed.report
         """What is kept and what is lost, as lines for the operator."""
-        self.fence = fence_floor(self._machine.fence, int(time.time()))
+        self.fence = restore_floor(self._machine.fence, int(time.time()))
         """The new group's fences start above this."""
 
     def _position_at_rest(self, connection: DatabaseConnection) -> _Position:

@@ -44,7 +44,7 @@ def skip_lost_fences(storage: Storage) -> None:
         if identity.journal is not None:
             floor = max(floor, identity.journal.fence_limit)
         if loss is not None:
-            floor = fence_floor(floor, int(time.time()) + 1)  # a lost entry may have set the floor of this second
+            floor = fence_floor(floor, time.time())
             warning = f"{loss} Fences continue above {floor}, so whatever stores them needs 64 bits."
             storage.recovered = storage.recovered._replace(loss=warning)
         settings = replace(limits, fence_floor=floor).to_settings()

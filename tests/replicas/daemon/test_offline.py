@@ -58,7 +58,7 @@ def test_check_reports_intact_directory_without_changing_it(three: Cluster, tmp_
     assert result.returncode == 0, result.stderr
     assert f"{node.data} is that of replica 1 of the group " in result.stdout
     assert f"1 at {node.address}, 2 at " in result.stdout
-    assert "1 sessions, 2 objects, last fence 1" in result.stdout
+    assert "1 sessions, 2 objects, last fence " in result.stdout
     assert result.stdout.endswith("no damage was found\n")
     after = {path.name: path.read_bytes() for path in node.data.iterdir() if path.name.startswith("log-")}
     assert after == before

@@ -56,7 +56,7 @@ USED = {
     ),
     "Election": (
         "shared = named('a', Election)\nfence = shared.lead(number)\nassert shared.leader() == (number, fence)",
-        "assert named('a', Election).lead() == 4",
+        "shared = named('a', Election)\nfence = shared.lead('last')\nassert shared.leader() == ('last', fence)",
     ),
     "Config": (
         (

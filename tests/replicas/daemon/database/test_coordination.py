@@ -11,12 +11,13 @@ followers = follow(election.leader), follow(routes, "eu/")
 
 
 @pytest.mark.deep
-def test_terms_count_from_one_and_followers_outlast_the_leader(group, program):
+def test_followers_outlast_the_leader(group, program):
     writer, watcher = program(group), program(group)
     for does in writer, watcher:
         does(f"exec({OPEN!r})")
-    assert writer("election.lead('a'), len(usage(election).holders)") == (1, 1)
-    assert watcher("[*map(next, followers)]") == [("a", 1), {}]
+    fence, holders = writer("election.lead('a'), len(usage(election).holders)")
+    assert holders == 1
+    assert watcher("[*map(next, followers)]") == [("a", fence), {}]
     watcher.begin("[*map(next, followers)]")
     group.kill(group.leader())
     writer("election.resign(), routes.set('eu/a', 1)")
