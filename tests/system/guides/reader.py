@@ -2,7 +2,8 @@
 """Follows a page of the manual as its reader does: saves its files, types its commands, and compares their output.
 
 The first line of a Python block names its file, as in `# shop.py`; `# shop.py, continued` appends to it. In a console
-block, the lines below a command are its standard output, in which `...` stands for any text.
+block, the lines below a command are its standard output, in which `...` stands for any text. Python blocks
+that name no file are run by `tests/project/test_documents.py`.
 """
 
 from __future__ import annotations
@@ -51,9 +52,7 @@ def steps_of(page: str, section: str | None = None) -> deque[File | Command]:
 def steps_in(markdown: str) -> deque[File | Command]:
     steps: deque[File | Command] = deque()
     for language, text in BLOCK.findall(markdown):
-        if language == "python":
-            heading = FILE_HEADING.match(text)
-            assert heading, f"this block does not name its file:\n{text}"
+        if language == "python" and (heading := FILE_HEADING.match(text)):
             steps.append(File(heading[1], text, is_continued=bool(heading[2])))
         elif language == "console":
             for part in re.split(r"^\$ ", text, flags=re.MULTILINE)[1:]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks the errors that a program's calls raise, and their timing, against the table in docs/failures.md.
+"""Checks the errors that a program's calls raise, and their timing, against the table in docs/guarantees.md.
 
 A call whose session ends raises what the table says, and no other call does. A program that has not lost a
 session is never told that it has.
@@ -22,7 +22,7 @@ from tests.faults.sim.clients.processes import Process
 
 __all__ = ["heard", "promises"]
 
-GUARANTEES: Final = Path(__file__).resolve().parents[5] / "docs" / "failures.md"
+GUARANTEES: Final = Path(__file__).resolve().parents[5] / "docs" / "guarantees.md"
 
 HEAD: Final = "| call | what the caller gets |"
 
