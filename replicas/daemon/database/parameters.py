@@ -20,6 +20,7 @@ __all__ = [
     "ADDRESS_KEYS",
     "ConnectionParameters",
     "connection_parameters",
+    "has_sslmode",
     "parse_connection_string",
     "split_by_address",
     "use_system_certificates",
@@ -38,6 +39,9 @@ DEFAULTS: Final = {
     "tcp_user_timeout": "15000",
 }
 """Connection parameters that keep threads from waiting long for a dead host. The operator can override them."""
+
+_DEFAULT_SSLMODE: Final = "prefer"
+"""With it, libpq silently does without TLS if the other end declines it."""
 
 CERTIFICATE_BUNDLES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -108,10 +112,15 @@ def connection_parameters(url: str) -> ConnectionParameters:
     return {**defaults, **explicit, **fixed}
 
 
+def has_sslmode(parameters: ConnectionParameters) -> bool:
+    """Whether the parameters set `sslmode`, or a service file or the environment changes libpq's default."""
+    return "sslmode" in parameters or _effective(parameters).get("sslmode", _DEFAULT_SSLMODE) != _DEFAULT_SSLMODE
+
+
 def _effective(parameters: ConnectionParameters) -> ConnectionParameters:
-    """The parameters with what libpq adds from a service file and the environment, apart from sslmode and password."""
-    # libpq reads a named service only for a connection. The invalid sslmode ends that before it opens a socket.
-    text = make_conninfo(**parameters | {"sslmode": "invalid", "password": "unused"})
+    """The parameters with what libpq adds from a service file and the environment, apart from two that are set here."""
+    # libpq reads a named service only for a connection. The invalid value ends that before it opens a socket.
+    text = make_conninfo(**parameters | {"channel_binding": "invalid", "password": "unused"})
     connection = pq.PGconn.connect_start(text.encode())
     try:
         return {option.keyword.decode(): os.fsdecode(option.val) for option in connection.info if option.val}

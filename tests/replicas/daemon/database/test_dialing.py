@@ -8,6 +8,7 @@ import os
 import socket
 import ssl
 from pathlib import Path
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -200,3 +201,51 @@ def test_each_address_of_a_name_is_tried_and_reported(monkeypatch: pytest.Monkey
     monkeypatch.setattr(dialing.DatabaseConnection, "connect", refuse)
     with pytest.raises(psycopg.OperationalError, match=r"0\.1 refuses.*0\.2 refuses"):
         DatabaseDialer("host=db").connect()
+
+
+class DialedError(Exception):
+    """Takes the place of a connection, so that nothing is sent."""
+
+
+@pytest.fixture
+def no_network(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """The name `near` has a loopback address, and the service `safe` has an sslmode."""
+
+    def resolve(host: str, port: int, **_: object) -> list[tuple[object, ...]]:
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.1.1" if host == "near" else "192.0.2.1", port))]
+
+    (tmp_path / "services").write_text("[plain]\nhost=far\n[safe]\nhost=far\nsslmode=verify-full\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.delenv("PGSSLMODE", raising=False)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    monkeypatch.setattr(DatabaseDialer, "_open", Mock(side_effect=DialedError))
+
+
+@pytest.mark.usefixtures("no_network")
+@pytest.mark.parametrize(
+    "url",
+    ["postgresql://far/x", "host=near,far", "hostaddr=192.0.2.1", "host=near hostaddr=192.0.2.1", "service=plain"],
+)
+def test_remote_host_is_refused_without_an_sslmode(url: str) -> None:
+    with pytest.raises(FatalError, match=r"is on another host.*sslmode=verify-full"):
+        DatabaseDialer(url).connect()
+
+
+@pytest.mark.usefixtures("no_network")
+@pytest.mark.parametrize(
+    "url",
+    ["host=far sslmode=disable", "host=far sslmode=prefer", "service=safe", "host=near", "host=::1", "host=/run", ""],
+)
+def test_local_host_or_chosen_sslmode_is_accepted(url: str) -> None:
+    with pytest.raises(DialedError):
+        DatabaseDialer(url).connect()
+
+
+@pytest.mark.usefixtures("no_network")
+def test_environment_may_name_the_host_and_the_sslmode(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PGHOST", "far")
+    with pytest.raises(FatalError, match="the database at far is on another host"):
+        DatabaseDialer("dbname=x").connect()
+    monkeypatch.setenv("PGSSLMODE", "require")
+    with pytest.raises(DialedError):
+        DatabaseDialer("dbname=x").connect()
