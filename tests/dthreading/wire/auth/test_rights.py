@@ -43,6 +43,13 @@ def test_role_allows_connecting_as(role: str, allowed: list[ConnectorRole]) -> N
     assert [one for one in ConnectorRole if not Rights(role).forbids(one)] == allowed
 
 
+def test_namespaces_keep_a_peer_from_being_a_member() -> None:
+    """A member has the data of all namespaces."""
+    rights = Rights("peer", ("shop",), "the certificate of 'one'")
+    assert [role for role in ConnectorRole if rights.forbids(role)] == [ConnectorRole.REPLICA]
+    assert not Rights("peer", ("shop", "*")).forbids(ConnectorRole.REPLICA)
+
+
 def test_namespace_must_match_one_pattern_if_there_are_any() -> None:
     rights = Rights("client", ("shop*", "mill"), "the grant 7")
     assert Rights().forbids_namespace("bank") == rights.forbids_namespace("mill") == ""
