@@ -19,7 +19,7 @@ from dthreading._system.modules.project_root import project_of
 from dthreading._system.suggestions import did_you_mean
 from dthreading.commands.failures import CommandRefused
 from dthreading.commands.phrases import place_of
-from dthreading.commands.queries import NoAnswer, ask_one, best_answer
+from dthreading.commands.queries import NoAnswer, ask_one, best_answer, rights_in
 from dthreading.wire.admin.answers import ObjectName, ShownObject
 from dthreading.wire.admin.status import ReplicaStatus
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
@@ -71,6 +71,8 @@ def find_one(
             f"there is no object with a name of {len(name)} characters: the limit is {NAME_BYTES_MAX} bytes"
         )
     status, listed = list_objects(settings, name)
+    if place is not None and (why := rights_in(status).forbids_namespace(place)):
+        raise CommandRefused(why)
     named = _entries_named(listed, name, or_failed=or_failed)
     if not named:
         raise CommandRefused(_why_not_found(settings, status["asked"], name, listed))

@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from dthreading.wire.admin.status import ReplicaStatus
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import Query, QueryAnswer
+from replicas.daemon.confinement import confine_status
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.page.round_cache import ROUND_S
 from replicas.daemon.server import Daemon
@@ -30,8 +32,7 @@ class _WaitingQuery(NamedTuple):
     connection: int
     number: int
     deadline_s: float
-    own_fields: ReplicaStatus
-    """The part of the answer that depends on the asker."""
+    rights: Rights
 
 
 class StatusService:
@@ -46,9 +47,8 @@ class StatusService:
 
     def on_query(self, connection: int, query: Query) -> None:
         """Answers at once, unless a quota is nearly used up in a state with many objects."""
-        namespaces = self._daemon.clients.rights(connection).namespaces
-        own_fields: ReplicaStatus = {"granted": list(namespaces)} if namespaces else {}
-        self._waiting.append(_WaitingQuery(connection, query.number, self._loop.time() + WAIT_S_MAX, own_fields))
+        rights = self._daemon.clients.rights(connection)
+        self._waiting.append(_WaitingQuery(connection, query.number, self._loop.time() + WAIT_S_MAX, rights))
         if len(self._waiting) == 1:
             # Only one slice is done now, so that the other queries of this iteration can share a search.
             self._run_in_slices(self._answer_all(), for_s=0)
@@ -67,10 +67,17 @@ class StatusService:
                 status = self._health.status()
                 yield from self._add_names(status, queries[0].deadline_s)
                 for query in queries:
-                    self._daemon.clients.send(query.connection, QueryAnswer(query.number, status | query.own_fields))
+                    shown = self._shown(status, query.rights)
+                    self._daemon.clients.send(query.connection, QueryAnswer(query.number, shown))
                 del self._waiting[: len(queries)]
         finally:
             self._waiting.clear()  # after an error, the next query has to start this again
+
+    def _shown(self, status: ReplicaStatus, rights: Rights) -> ReplicaStatus:
+        shown = confine_status(status, rights)
+        if rights.is_confined and self._daemon.core is not None:
+            shown["deadlocks"] = self._daemon.core.deadlocks.shown(rights)
+        return shown
 
     def _add_names(self, status: ReplicaStatus, deadline_s: float) -> Iterator[None]:
         core = self._daemon.core

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import OP_BYTES_MAX
 
-__all__ = ["QUERIES", "Answerer", "QueryRow", "Repeat", "check_arguments", "row_of", "unknown_query"]
+__all__ = ["QUERIES", "Answerer", "QueryRow", "Repeat", "Scope", "check_arguments", "row_of", "unknown_query"]
 
 
 class Answerer(Enum):
@@ -53,6 +53,23 @@ class Repeat(Enum):
     """It does."""
 
 
+class Scope(Enum):
+    """What a query concerns. That decides whether an operator may send it whose credential names namespaces."""
+
+    GROUP = auto()
+    """All namespaces, so it is refused."""
+    NAMESPACE = auto()
+    """Its argument `namespace`, which the credential must cover."""
+    SESSION = auto()
+    """The session that is its first argument. The credential must cover each namespace that this has used."""
+    LISTING = auto()
+    """The patterns in its argument `namespaces`, which are narrowed to those of the credential."""
+    PATTERNS = auto()
+    """The patterns that are its arguments, which are replaced with those of the credential."""
+    ASKER = auto()
+    """Only what its asker may see: its answer either names no namespace, or is made for the asker's rights."""
+
+
 class QueryRow(NamedTuple):
     """Describes one query. Only operators may send queries."""
 
@@ -65,8 +82,7 @@ class QueryRow(NamedTuple):
     more: type | None = None
     """The type of any further arguments. With `object`, those of a newer client are ignored."""
     needs_leader: bool = False
-    needs_namespace: bool = False
-    """Whether the operator's credential must cover the `namespace`, which is the first argument."""
+    scope: Scope = Scope.GROUP
     is_signed: bool = False
     """Whether the last argument, `by`, names the operator for the replicas' logs. The daemon adds the credential."""
 
@@ -83,40 +99,66 @@ _NEWCOMER: Final = {"address": str, "incarnation": bytes}
 """The arguments that describe a replica which is to become a member."""
 
 QUERIES: Final = {
-    "status": QueryRow(Answerer.STATUS, more=object),
-    "page": QueryRow(Answerer.PAGE, more=str),  # the patterns of the namespaces to show
-    "overview": QueryRow(Answerer.PAGE, {"name_filter": str}),
-    "trace": QueryRow(Answerer.TRACE, _OBJECT, needs_namespace=True),
-    "where": QueryRow(Answerer.STACKS, more=object),  # the first is a session's id
-    "backup.begin": QueryRow(Answerer.BACKUP),  # refused unless the operator's credential covers all namespaces
+    "status": QueryRow(Answerer.STATUS, more=object, scope=Scope.ASKER),
+    "page": QueryRow(Answerer.PAGE, more=str, scope=Scope.ASKER),  # the patterns of the namespaces to show
+    "overview": QueryRow(Answerer.PAGE, {"name_filter": str}, scope=Scope.ASKER),
+    "trace": QueryRow(Answerer.TRACE, _OBJECT, scope=Scope.NAMESPACE),
+    "where": QueryRow(Answerer.STACKS, more=object, scope=Scope.SESSION),  # the first is a session's id
+    "backup.begin": QueryRow(Answerer.BACKUP),
     "backup.proof": QueryRow(Answerer.BACKUP),
     "backup.next": QueryRow(Answerer.BACKUP),
     "ends": QueryRow(Answerer.EMBEDDED, more=object),  # the first is the id of a process that is about to exit
     "home": QueryRow(Answerer.EMBEDDED, {**_OBJECT, "kind": str, "program": str}),
-    "locks": QueryRow(Answerer.REPORT, {"substring": str, "most": int, "namespaces": list}, optional=3, more=object),
-    "sessions": QueryRow(Answerer.REPORT, {"session": int}, optional=1, more=object),
-    "endangered": QueryRow(Answerer.REPORT, {"most": int, "namespaces": list}),
-    "holds": QueryRow(Answerer.REPORT, {"session": int}, more=object),
-    "contents": QueryRow(
-        Answerer.REPORT, {**_OBJECT, "most": int, "places": tuple, "taken_by": int}, optional=2, needs_namespace=True
+    "locks": QueryRow(
+        Answerer.REPORT,
+        {"substring": str, "most": int, "namespaces": list},
+        optional=3,
+        more=object,
+        scope=Scope.LISTING,
     ),
-    "record": QueryRow(Answerer.RECORD, {"action": str, **_OBJECT, "by": str}, Repeat.SAFE, is_signed=True),
+    "sessions": QueryRow(
+        Answerer.REPORT, {"session": int, "namespaces": list}, optional=2, more=object, scope=Scope.LISTING
+    ),
+    "endangered": QueryRow(Answerer.REPORT, {"most": int, "namespaces": list}, scope=Scope.LISTING),
+    "holds": QueryRow(Answerer.REPORT, {"session": int}, more=object, scope=Scope.SESSION),
+    "contents": QueryRow(
+        Answerer.REPORT, {**_OBJECT, "most": int, "places": tuple, "taken_by": int}, optional=2, scope=Scope.NAMESPACE
+    ),
+    "record": QueryRow(
+        Answerer.RECORD, {"action": str, **_OBJECT, "by": str}, Repeat.SAFE, scope=Scope.NAMESPACE, is_signed=True
+    ),
     "delete": QueryRow(
-        Answerer.ORDER, {**_OBJECT, "by": str}, Repeat.UNSAFE, optional=1, needs_leader=True, is_signed=True
+        Answerer.ORDER,
+        {**_OBJECT, "by": str},
+        Repeat.UNSAFE,
+        optional=1,
+        needs_leader=True,
+        scope=Scope.NAMESPACE,
+        is_signed=True,
     ),
     "release": QueryRow(
-        Answerer.ORDER, {**_OBJECT, "fence": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True
+        Answerer.ORDER,
+        {**_OBJECT, "fence": int, "by": str},
+        Repeat.SAFE,
+        needs_leader=True,
+        scope=Scope.NAMESPACE,
+        is_signed=True,
     ),
-    "end": QueryRow(Answerer.ORDER, {"session": int, "by": str}, Repeat.SAFE, needs_leader=True, is_signed=True),
-    "members.list": QueryRow(Answerer.MEMBERS),
+    "end": QueryRow(
+        Answerer.ORDER, {"session": int, "by": str}, Repeat.SAFE, needs_leader=True, scope=Scope.SESSION, is_signed=True
+    ),
+    "members.list": QueryRow(Answerer.MEMBERS, scope=Scope.ASKER),
     "members.add": QueryRow(Answerer.MEMBERS, _NEWCOMER, Repeat.WITH_TICKET),
     "members.replace": QueryRow(Answerer.MEMBERS, {"old_member": str, **_NEWCOMER}, Repeat.WITH_TICKET),
     "members.join": QueryRow(Answerer.MEMBERS, {**_NEWCOMER, "old_member": str, "claimed_id": int}, Repeat.SAFE),
     # A copy is safe only if the member is given by its id, as the command does.
     "members.remove": QueryRow(Answerer.MEMBERS, {"member": str}, Repeat.SAFE),
     "members.transfer": QueryRow(Answerer.MEMBERS, {"member": str, "former_leader": int}, Repeat.SAFE),
-    "objects.list": QueryRow(Answerer.CLASSES, needs_leader=True),
-    "objects.constants": QueryRow(Answerer.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True),
+    "objects.list": QueryRow(Answerer.CLASSES, more=str, needs_leader=True, scope=Scope.PATTERNS),
+    "objects.constants": QueryRow(
+        Answerer.CLASSES, {"namespace": str, "program": bytes}, needs_leader=True, scope=Scope.NAMESPACE
+    ),
+    # A class runs as the replica's user, and so reaches all namespaces.
     "objects.add": QueryRow(
         Answerer.CLASSES,
         {"namespace": str, "version": int, "program": bytes, "replaces": bool},
@@ -124,13 +166,16 @@ QUERIES: Final = {
         more=object,
         needs_leader=True,
     ),
-    "objects.remove": QueryRow(Answerer.CLASSES, _OBJECT, Repeat.WITH_TICKET, needs_leader=True),
+    "objects.remove": QueryRow(Answerer.CLASSES, _OBJECT, Repeat.WITH_TICKET, needs_leader=True, scope=Scope.NAMESPACE),
 }
 
 
 def row_of(query_name: str) -> QueryRow:
     """Returns the query's row. An unknown "members.x" or "objects.x" goes to the leader, which may be newer."""
-    return QUERIES.get(query_name) or QUERIES.get(f"{query_name.partition('.')[0]}.list") or QueryRow(Answerer.REPORT)
+    if row := QUERIES.get(query_name):
+        return row
+    similar = QUERIES.get(f"{query_name.partition('.')[0]}.list") or QueryRow(Answerer.REPORT)
+    return similar._replace(scope=Scope.GROUP)
 
 
 def check_arguments(query_name: str, arguments: tuple[object, ...]) -> None:

@@ -1,20 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """What an authenticated connector may do: its role, and the namespaces that it may use."""
 
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from dthreading.wire.messages import ConnectorRole
 
-__all__ = ["CLIENT", "OPERATOR", "PEER", "ROLES", "Rights", "covers"]
+__all__ = ["CLIENT", "OPERATOR", "PEER", "ROLES", "Rights", "common_patterns", "covers"]
 
 CLIENT: Final = "client"
 """May use locks and queues."""
 
 OPERATOR: Final = "operator"
-"""May also look at the group, delete objects, and change its members."""
+"""May also look at objects and delete them. With all namespaces, may also back up and change the group."""
 
 PEER: Final = "peer"
-"""May also be a member."""
+"""With all namespaces, may also be a member."""
 
 ROLES: Final[dict[str, frozenset[ConnectorRole]]] = {
     CLIENT: frozenset({ConnectorRole.CLIENT}),
@@ -43,19 +44,50 @@ class Rights(NamedTuple):
     why_no_role: str = "is in no line of the replica's file of names (--tls-names)"
     """What the refusal says of that credential if the role is empty."""
 
+    @property
+    def is_confined(self) -> bool:
+        """Whether there is a namespace that these rights do not cover."""
+        return bool(self.namespaces) and "*" not in self.namespaces
+
     def forbids(self, role: ConnectorRole) -> str:
         """Why these rights do not allow connecting in that role; "" if they do."""
         if not self.role:
             return f"{self.whose} {self.why_no_role}"
-        if role in ROLES[self.role]:
+        if role not in ROLES[self.role]:
+            return f"{self.whose} is for the role {self.role}, which may not {_ACTIONS[role]}"
+        if role is ConnectorRole.REPLICA and self.is_confined:
+            return f"{self._scope}, and a member has all: remove namespace= from its line in --tls-names"
+        return ""
+
+    def forbids_group(self, action: str) -> str:
+        """Why these rights do not allow an action that concerns all namespaces; "" if they do."""
+        if not self.is_confined:
             return ""
-        return f"{self.whose} is for the role {self.role}, which may not {_ACTIONS[role]}"
+        return f"{self._scope}, and {action} concerns the whole group: use a credential without namespaces"
 
     def forbids_namespace(self, namespace: str) -> str:
         """Why these rights do not cover that namespace; "" if they do."""
         if not self.namespaces or any(covers(pattern, namespace) for pattern in self.namespaces):
             return ""
-        return f"{self.whose} is for the namespace {' or '.join(self.namespaces)}, and not for {namespace!r}"
+        return f"{self._scope}, and not for {namespace!r}"
+
+    def covers_all(self, namespaces: Iterable[str]) -> bool:
+        """Whether these rights cover each of the namespaces."""
+        return not any(map(self.forbids_namespace, namespaces))
+
+    @property
+    def _scope(self) -> str:
+        return f"{self.whose} is for the namespace {' or '.join(self.namespaces)}"
+
+
+def common_patterns(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
+    """The patterns of either list that lie within a pattern of the other. None that only overlap are among them.
+
+    A pattern can be checked like a namespace, since only a "*" matches its "*".
+    """
+    within_second = (pattern for pattern in first if any(covers(wider, pattern) for wider in second))
+    within_first = (pattern for pattern in second if any(covers(wider, pattern) for wider in first))
+    return tuple(dict.fromkeys((*within_second, *within_first)))
 
 
 def covers(pattern: str, namespace: str) -> bool:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth.rights import ROLES, Rights, covers
+from dthreading.wire.auth.rights import ROLES, Rights, common_patterns, covers
 from replicas.daemon.process.log_output import log
 
 __all__ = ["NamesFile"]
@@ -57,7 +57,7 @@ class _NameRule(NamedTuple):
         meant = self.rights.namespaces + self.bare_namespaces
         if not granted.namespaces or not meant:  # no namespaces means all
             return Rights(role, granted.namespaces or meant)
-        common = tuple(dict.fromkeys(_covered(meant, granted.namespaces) + _covered(granted.namespaces, meant)))
+        common = common_patterns(meant, granted.namespaces)
         if common:
             return Rights(role, common)
         return Rights(
@@ -65,11 +65,6 @@ class _NameRule(NamedTuple):
             why_no_role=f"has no namespace that both line {self.number} and line {later.number} allow in the replica's"
             f" file of names (--tls-names): remove the quotes or commas from line {self.number}",
         )
-
-
-def _covered(patterns: tuple[str, ...], by: tuple[str, ...]) -> list[str]:
-    """Those of `patterns` that match nothing beyond one of the patterns in `by`."""
-    return [pattern for pattern in patterns if any(covers(wider, pattern) for wider in by)]
 
 
 class NamesFile(NamedTuple):

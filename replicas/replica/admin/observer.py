@@ -145,12 +145,12 @@ class Observer(NamedTuple):
                 yield self.leadership.count_in_jeopardy(sessions[start : start + COUNTED_AT_ONCE], self.now_ms)
 
     def sessions_in_jeopardy(self, machine: Machine, most: int, namespaces: Iterable[str]) -> list[ShownSession]:
-        """Returns up to `most` sessions in jeopardy, from these namespaces."""
+        """Returns up to `most` sessions in jeopardy that have used only these namespaces."""
         rights = Rights(namespaces=tuple(namespaces))
         in_jeopardy = [
             session
             for session in machine.sessions.values()
-            if self._jeopardy_ms(session.id) is not None and not rights.forbids_namespace(session.namespace)
+            if self._jeopardy_ms(session.id) is not None and rights.covers_all(session.namespaces)
         ]
         return [session_of(session) for session in in_jeopardy[: min(most, OBJECTS_LISTED_MAX)]]
 

@@ -38,7 +38,7 @@ def test_operator_grant_with_namespace_sees_status_but_makes_no_backup(tmp_path:
         grant.write_text(ask(cluster, "grant", "--role", "operator", "--namespace", "orders*").stdout)
         assert ask(cluster, "status", "--secret-file", str(grant)).returncode == 0
         refused = ask(cluster, "backup", str(tmp_path / "backup"), "--secret-file", str(grant))
-        assert "is not for all namespaces" in refused.stderr
+        assert (refused.returncode, "a backup concerns the whole group" in refused.stderr) == (2, True)
 
 
 def test_grant_with_closed_output_does_not_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,6 @@ import pytest
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
-from dthreading.wire.auth.rights import OPERATOR, Rights
 from dthreading.wire.messages import Call, ConnectorRole, Query, QueryAnswer, Reply
 from replicas.daemon.disk import backup_sender
 from replicas.daemon.disk.backup_sender import PROOF_WAIT_S, Backups
@@ -269,8 +268,7 @@ def test_restore_rejects_invalid_backup_file(tmp_path: Path) -> None:
         assert not new.exists()
 
 
-def test_backup_requires_access_to_all_namespaces() -> None:
-    """A backup contains the items of every namespace."""
+def test_part_of_a_backup_that_has_not_begun_is_refused() -> None:
     said: list[object] = []
     backups = Backups(
         MemoryStorage(),
@@ -278,11 +276,9 @@ def test_backup_requires_access_to_all_namespaces() -> None:
         cast("SnapshotProver", None),
         lambda _, message: said.append(message),
     )
-    query = Query(1, "backup.begin", ())
-    backups.on_query(1, query, cast("Replica", None), Rights(OPERATOR, ("shop",), "the grant 7c1e"))
-    assert said == [QueryAnswer(1, "the grant 7c1e is not for all namespaces")]
     with pytest.raises(ProtocolError):
-        backups.on_query(1, query._replace(name="backup.next"), cast("Replica", None), Rights())
+        backups.on_query(1, Query(1, "backup.next", ()), cast("Replica", None))
+    assert not said
 
 
 def test_backup_refused_before_any_entry_is_applied() -> None:
@@ -295,7 +291,7 @@ def test_backup_refused_before_any_entry_is_applied() -> None:
         lambda _, message: said.append(message),
     )
     new = cast("Replica", SimpleNamespace(machine=SimpleNamespace(applied=0)))
-    backups.on_query(1, Query(1, "backup.begin", ()), new, Rights())
+    backups.on_query(1, Query(1, "backup.begin", ()), new)
     assert said == [QueryAnswer(1, "nothing of the group's state has reached it yet")]
 
 
@@ -339,8 +335,8 @@ def test_backup_that_finds_stored_snapshot_damaged_waits_for_a_new_one() -> None
     prover = Mock()
     said: list[object] = []
     backups = Backups(storage, keeper, prover, lambda _, message: said.append(message))
-    backups.on_query(1, Query(1, "backup.begin", ()), core, Rights())
-    backups.on_query(1, Query(2, "backup.next", ()), core, Rights())
+    backups.on_query(1, Query(1, "backup.begin", ()), core)
+    backups.on_query(1, Query(2, "backup.next", ()), core)
     assert said == [QueryAnswer(1, 5), QueryAnswer(2, None)]
     core.request_snapshot.assert_called_once()
     prover.prove_stored.assert_not_called()
@@ -355,10 +351,10 @@ def test_backup_waits_for_its_proof_only_for_a_limited_time(monkeypatch: pytest.
     core = Mock(paxos=Mock(chosen=5))
     said: list[Any] = []
     backups = Backups(storage, keeper, prover, lambda _, message: said.append(message))
-    backups.on_query(1, Query(1, "backup.begin", ()), core, Rights())
+    backups.on_query(1, Query(1, "backup.begin", ()), core)
     for waited_s in PROOF_WAIT_S - 1, PROOF_WAIT_S + 1:
         clock.monotonic.return_value = 1000.0 + waited_s
-        backups.on_query(1, Query(2, "backup.proof", ()), core, Rights())
+        backups.on_query(1, Query(2, "backup.proof", ()), core)
     _, waiting, given_up = said
     assert waiting.value is None
     assert given_up.value == {"faults": [], "hindrance": f"the attempt takes more than {PROOF_WAIT_S:g} s"}
