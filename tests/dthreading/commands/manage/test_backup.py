@@ -9,8 +9,9 @@ import sys
 
 import pytest
 
+from dthreading.commands.manage import backup
 from dthreading.wire.admin.backup_format import sealed
-from tests.dthreading.commands.harness import FIRST, LEADER
+from tests.dthreading.commands.harness import FIRST, LEADER, THIRD
 from tests.replicas.machine.harness import new_machine
 
 WHOLE = b"".join(sealed([b"state"], "g1", 0))
@@ -19,6 +20,7 @@ WHOLE = b"".join(sealed([b"state"], "g1", 0))
 @pytest.fixture
 def file(tmp_path, fake_group):
     """An earlier backup, alone in its folder."""
+    fake_group.answer("members.list", {"done": True, "chosen": 0})
     fake_group.answer("backup.begin", 9)
     fake_group.answer("backup.proof", {"faults": [], "hindrance": ""})
     (tmp_path / "backups").mkdir()
@@ -127,6 +129,37 @@ def test_failed_sync_of_folder_is_reported_unless_unsupported(command, fake_grou
     monkeypatch.setattr("dthreading.commands.manage.backup.sync_fully", fsync)
     fake_group.answer("backup.next", WHOLE, b"")
     assert command("backup", file).code == code
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [{"done": False, "elsewhere": True}, TimeoutError("timed out"), {"done": True, "chosen": 10**6}],
+    ids=["no leader", "a leader that does not answer", "a replica that stays behind"],
+)
+def test_backup_that_may_be_stale_is_kept_and_fails(command, fake_group, file, monkeypatch, answer):
+    monkeypatch.setattr(backup, "CATCH_UP_S", 0)
+    fake_group.answer("members.list", answer)
+    fake_group.answer("backup.next", WHOLE, b"")
+    result = command("backup", file)
+    assert (result.code, file.read_bytes()) == (1, WHOLE)
+    assert "may lack the latest changes" in result.err
+
+
+def test_backup_waits_until_replica_has_what_the_leader_had(command, fake_group, file, monkeypatch):
+    status = fake_group.statuses[LEADER]
+    monkeypatch.setattr(backup.time, "sleep", lambda _: status.update(chosen=status["chosen"] + 1))
+    fake_group.answer("members.list", {"done": True, "chosen": status["chosen"] + 3})
+    fake_group.answer("backup.next", WHOLE, b"")
+    assert command("backup", file).code == 0
+
+
+@pytest.mark.parametrize(("trouble", "code"), [("", 0), ("connection refused", 1)])
+def test_follower_of_a_database_is_current_while_it_reads_that(command, fake_group, file, trouble, code):
+    fake_group.statuses[LEADER].update(role="follower", database="locks", database_trouble=trouble)
+    fake_group.statuses[FIRST] = fake_group.statuses[THIRD] = TimeoutError("timed out")
+    fake_group.answer("members.list", {"done": False, "elsewhere": True})
+    fake_group.answer("backup.next", WHOLE, b"")
+    assert command("backup", file, "--servers", LEADER).code == code
 
 
 def backup_of(group, slot):
