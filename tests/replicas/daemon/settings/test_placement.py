@@ -57,11 +57,43 @@ def test_join_defaults_to_source_address_towards_group(monkeypatch: pytest.Monke
     assert (str(options.listen), str(options.address)) == ("198.51.100.7:7450", "198.51.100.7:7450")
 
 
-def test_host_name_resolving_to_loopback_listens_on_all_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("machine", "name", "more", "bound"),
+    [
+        ("one", "one", (), "0.0.0.0"),
+        ("One", "one.example.org", (), "0.0.0.0"),
+        ("one.example.org", "one", (), "0.0.0.0"),
+        ("one", "alias", ("--cluster", "alias:7450,far-2:7450,far-3:7450"), "0.0.0.0"),
+        ("one", "alias", ("--join", "far-2:7450"), "0.0.0.0"),
+        ("one", "alias", ("--join", "unknown:7450"), "0.0.0.0"),
+        ("one", "alias", (), "alias"),
+        ("one", "alias", ("--advertise", "far-1:7450", "--join", "far-2:7450"), "alias"),
+        ("one", "alias", ("--cluster", "alias:7450,alias:7451,other:7452"), "alias"),
+        ("one", "one.localhost", (), "one.localhost"),
+        ("one.example.org", "one.test", (), "one.test"),
+        ("one", "localhost.localdomain", (), "localhost.localdomain"),
+        ("localhost.localdomain", "localhost.localdomain", (), "localhost.localdomain"),
+    ],
+)
+def test_name_of_loopback_is_widened_only_if_others_must_reach_it(monkeypatch, machine, name, more, bound) -> None:
     """Debian resolves a machine's own name to 127.0.1.1, which other machines cannot reach."""
-    monkeypatch.setattr(placement, "resolve", lambda address: [(socket.AF_INET, "127.0.1.1")])
-    options = parse(["--listen", "one:7450"], {})
-    assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "one:7450")
+    monkeypatch.setattr(placement, "resolve", resolve_to_loopback)
+    monkeypatch.setattr(socket, "gethostname", lambda: machine)
+    assert str(parse(["--listen", f"{name}:7450", *more], {}).listen) == f"{bound}:7450"
+
+
+def resolve_to_loopback(address: Address) -> list[tuple[int, str]]:
+    if address.host == "unknown":
+        return []
+    return [(socket.AF_INET, "198.51.100.2" if address.host.startswith("far") else "127.0.1.1")]
+
+
+@pytest.mark.parametrize(("peer", "bound"), [("far-2:7450", "0.0.0.0:7450"), ("other:7451", "alias:7450")])
+def test_stored_peers_count_like_those_of_the_options(monkeypatch: pytest.MonkeyPatch, peer: str, bound: str) -> None:
+    monkeypatch.setattr(placement, "resolve", resolve_to_loopback)
+    address = Address.parse("alias:7450")
+    for listen in (None, address):
+        assert str(placement.address_to_bind(address, listen, [Address.parse(peer)])) == bound
 
 
 def test_listen_fd_takes_address_from_socket() -> None:
