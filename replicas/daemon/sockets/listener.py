@@ -19,10 +19,11 @@ from replicas.daemon.process.log_output import log
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import Options
+from replicas.daemon.settings.placement import is_wildcard
 from replicas.daemon.sockets.bound_sockets import bind_unix, bind_when_free, bind_with_port_file, explain
 from replicas.daemon.sockets.streams import Server
 
-__all__ = ["Listener", "advertised_address", "inode", "listen"]
+__all__ = ["Listener", "advertised_address", "inode", "listen", "log_reach"]
 
 BACKLOG: Final = 1024
 """Connections that the kernel holds for us between two iterations of the loop."""
@@ -147,6 +148,18 @@ class Listener:
         self._logged_error = ""
         self._server = Server(self._loop, listening, self._accept, BACKLOG)
         log.info("%s is no address of this machine any more: this replica listens at %s from now on", former, new)
+
+
+def log_reach(options: Options, bound: socket.socket) -> None:
+    """Logs who can connect, where the replica's address does not show it."""
+    if is_wildcard(options.listen):
+        log.info("listening on all addresses of this machine, for connections to %s", options.address)
+    elif not options.listen.is_local and _is_loopback(bound):
+        log.warning(
+            "only this machine can connect, since %s is a name of %s. To admit others, give --listen an address that"
+            " they can reach",
+            options.listen.host, _host_of(bound),
+        )  # fmt: skip
 
 
 def _host_of(bound: socket.socket) -> str:
