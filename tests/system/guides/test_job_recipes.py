@@ -62,7 +62,7 @@ def test_final_job_is_put_once_after_worker_is_killed(start, statement):
 def test_final_job_waits_for_retry_of_failed_part(start):
     recipe = recipe_with('name="parts left"')
     start(recipe, "put").ends()
-    failing = recipe.replace("...", "assert number != 3").replace("suppress(Empty)", "suppress(Empty, AssertionError)")
+    failing = recipe.replace("...", "assert number != 3").replace("suppress(", "suppress(AssertionError, ")
     start(failing, "work").ends()
     start("assert queue.Queue(name='reports').empty(); queue.Queue(name='parts').retry_failed()").ends()
     start(recipe, "work").ends()
