@@ -91,7 +91,7 @@ spec:
           resources:
             # Only the request is reserved, so raise it to nine times the backlog that you expect.
             requests: {cpu: 100m, memory: 256Mi}
-            # The default quota of 2 GiB fits. With a lower limit, or several large namespaces, add --total-mb-max.
+            # The group refuses data that would not fit. This limit has room for 2 GiB.
             limits: {memory: 19Gi}
           volumeMounts:
             - {name: secret, mountPath: /etc/dthreading, readOnly: true}

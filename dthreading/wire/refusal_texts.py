@@ -15,6 +15,7 @@ __all__ = [
     "INVALID_STEPS",
     "MISSING_METHOD",
     "MISSING_PACKAGE",
+    "MORE_ROOM",
     "NOT_ATTACHED",
     "NO_ROOM",
     "OTHER_LOCK",
@@ -68,6 +69,9 @@ MISSING_PACKAGE: Final = "needs the package"
 """The class worker cannot import a package that the class uses."""
 
 # --- LimitExceeded
+
+MORE_ROOM: Final = "give the smallest replica more memory or disk, or a higher --total-mb-max if it has that option"
+"""The cure for a group that is full."""
 
 NO_ROOM: Final = ("queued_bytes_per_session_max", "queued_bytes_per_namespace_max", "total_bytes_max", "(ENTRIES_MAX)")
 """The limits on what is stored. A message names the one that was reached."""

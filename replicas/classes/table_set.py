@@ -89,6 +89,15 @@ class TableSet:
         previews = {number: tracker.preview(dumps, loads) for number, tracker in self.trackers.items()}
         return {number: preview for number, preview in previews.items() if any(preview)}
 
+    def growth(self, numbers_in_use: Container[int]) -> int:
+        """What a `commit` would add to the `footprint`."""
+        trackers = self.trackers.items()
+        return sum(one.growth() if number in numbers_in_use else -one.footprint() for number, one in trackers)
+
+    def footprint(self) -> int:
+        """The memory that the committed entries take on a replica."""
+        return sum(tracker.footprint() for tracker in self.trackers.values())
+
     def commit(self, numbers_in_use: Container[int]) -> int:
         """Accepts the changes of the tables in use, and drops the other tables. Returns how many entries changed."""
         count = 0

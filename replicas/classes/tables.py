@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading.wire.classes.instance_parts import is_immutable
 from replicas.classes.sharing import SharingCheck
+from replicas.classes.worker_messages import TABLE_ENTRY_BYTES
 
 __all__ = ["TABLES", "DumpEntry", "LoadEntry", "Residents", "Table", "Tracker"]
 
@@ -50,6 +51,10 @@ class _Row(NamedTuple):
     @property
     def is_resident(self) -> bool:
         return self.piece == _RESIDENT
+
+
+def _footprint_of(rows: Iterable[_Row]) -> int:
+    return sum(len(row.piece) + TABLE_ENTRY_BYTES for row in rows)
 
 
 class Tracker:
@@ -130,6 +135,15 @@ class Tracker:
         rows = [self._rows[key] for key in self._resident_keys if key not in self.deleted and key not in self._prepared]
         rows += [row for row in self._prepared.values() if row.is_resident]
         return [(serial, key, self.base.__getitem__(self.table, key)) for serial, key, _ in sorted(rows)]
+
+    def growth(self) -> int:
+        """What a `commit` would add to the `footprint`."""
+        former = [self._rows[key] for key in {*self.deleted, *self._prepared} if key in self._rows]
+        return _footprint_of(self._prepared.values()) - _footprint_of(former)
+
+    def footprint(self) -> int:
+        """The memory that the committed entries take on a replica."""
+        return _footprint_of(self._rows.values())
 
     def commit(self) -> dict[int, bytes | None]:
         """Accepts what `prepare` has pickled. Returns the changed pieces by serial, with None for a deleted entry."""

@@ -17,6 +17,7 @@ from replicas.classes.failures import Corrupted
 from replicas.classes.library import Clock
 from replicas.classes.object_run import ObjectRun
 from replicas.classes.restoring import MESSAGE_MAX, class_mismatch
+from replicas.classes.state_room import StateRoom
 from replicas.classes.worker_messages import MAKING, Done, Key, Stored, Tag, WorkerFailed
 
 __all__ = ["Worker"]
@@ -39,6 +40,7 @@ class Worker:
         self._clock = clock
         self._on_user_code = on_user_code
         self._is_alone = is_alone
+        self._room = StateRoom()
         self._programs: dict[bytes, LoadedProgram] = {}
         self._runs: dict[int, ObjectRun] = {}
         self._busy: dict[int, ObjectRun] = {}
@@ -57,6 +59,8 @@ class Worker:
         elif tag == Tag.DROP:
             self._runs.pop(number, None)
             self._busy.pop(number, None)
+        elif tag == Tag.ROOM:
+            self._room.set(*fields)
         elif number in self._runs:
             run = self._runs[number]
             has_work = run.receive(tag, fields)
@@ -70,7 +74,7 @@ class Worker:
             self._running_call = key
             self._on_user_code(number, key, name)
 
-        run = ObjectRun(number, stored, self._clock, self._load_program, on_user_code)
+        run = ObjectRun(number, stored, self._clock, self._load_program, on_user_code, self._room)
         self._runs[number] = run
         self._busy[number] = run
 

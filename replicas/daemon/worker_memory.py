@@ -30,6 +30,9 @@ CHECK_S_MIN: Final = 0.003
 CHECK_S_MAX: Final = 0.5
 """The longest pause between two checks."""
 
+LIMIT_S: Final = 0.02
+"""How long the limit is used before it is read again, since an operator may set or change it at any time."""
+
 IDLE_S: Final = 1.0
 """How long the checks go on without a running call, since the worker may not have read its next one yet."""
 
@@ -62,7 +65,9 @@ class MemoryWatch:
         self._activity = activity
         self._on_full = on_full
         self._all_watches = all_watches
-        self._limit_mb = killing_limit_mb()
+        self._limit_mb: int | None = None
+        self._limit_due_s = 0.0
+        self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
         self._until_s = 0.0
         self._initial_mb = 0
@@ -70,6 +75,7 @@ class MemoryWatch:
 
     def start(self) -> None:
         """To be called when the worker gets work, or is found running."""
+        self._read_limit_if_due()
         if self._limit_mb is None:
             return
         self._until_s = self._loop.time() + IDLE_S
@@ -77,7 +83,13 @@ class MemoryWatch:
             self._initial_mb = used_mb(self._pid)
             self._timer = self._loop.call_later(CHECK_S_MIN, self._check)
 
+    def _read_limit_if_due(self) -> None:
+        if not self._is_closed and self._loop.time() >= self._limit_due_s:
+            self._limit_due_s = self._loop.time() + LIMIT_S
+            self._limit_mb = killing_limit_mb()
+
     def close(self) -> None:
+        self._is_closed = True
         self._limit_mb = None
         if self._timer is not None:
             self._timer.cancel()
@@ -91,6 +103,7 @@ class MemoryWatch:
 
     def _check(self) -> None:
         self._timer = None
+        self._read_limit_if_due()
         worker_mb = self.worker_mb()
         others = [watch for watch in self._all_watches() if watch is not self]
         total_mb = worker_mb + used_mb(os.getpid()) + sum(other.worker_mb() for other in others)

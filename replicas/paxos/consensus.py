@@ -98,6 +98,7 @@ class Consensus(Protocol):
     configuration: Configuration
     guides: tuple[int, ...]
     idle_until_ms: int
+    is_log_full: bool
 
     # --- state
 

@@ -91,6 +91,13 @@ class Following:
             return 0
         return min(self.received, self.commit)
 
+    def take_answer_only(self) -> tuple[Accepted | None, None]:
+        """As `take_answers`, but it acknowledges no entry of this ballot. The answer to a later heartbeat will."""
+        answer, _ = self.take_answers()
+        if answer is not None:
+            answer = answer._replace(upto=min(answer.upto, self.base - 1))
+        return answer, None
+
     def take_answers(self) -> tuple[Accepted | None, Accepted | None]:
         """Returns (answer to a heartbeat, acknowledgement), each None unless it is due, and marks both as sent.
 

@@ -21,7 +21,11 @@ PAGE_BYTES: Final = 4 * 1024 * 1024
 
 PAGES_IN_FLIGHT: Final = 16
 """The most Accepts with entries that a follower has not acknowledged. Further entries wait, and are then sent together.
-With PAGE_BYTES this also bounds what a leader holds in memory for a follower that has stopped reading.
+"""
+
+IN_FLIGHT_PAGE_BYTES: Final = 1024 * 1024
+"""A page that follows an unacknowledged one counts once more for each so many bytes. That bounds what a follower with
+a slow disk holds in memory, and what a leader holds for one that has stopped reading.
 """
 
 SLOWER_DISK_FACTOR: Final = 3

@@ -37,7 +37,7 @@ class JobThread:
         """Set by an error and by `close`. Long jobs check it."""
 
     def submit(self, job: Callable[[], object]) -> None:
-        """Queues a job, which is dropped if `stopped` is set before its turn. Only the loop's thread may call this."""
+        """Queues a job, which is dropped if `stopped` is set before its turn. Only the loop and jobs may call this."""
         if self._thread.ident is None:  # not started yet
             self._thread.start()
         self._jobs.put(job)

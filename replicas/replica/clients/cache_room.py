@@ -12,7 +12,6 @@ from dthreading.wire import refusal_texts
 from dthreading.wire.handles import EVICTS, flags_of
 from dthreading.wire.messages import Call
 from replicas.objects.kinds.containers.container import Dict
-from replicas.objects.usage import OBJECT_BYTES
 from replicas.replica.clients.quota_limits import QuotaLimits
 from replicas.replica.clients.quota_refusal import Quota, QuotaRefusal
 
@@ -33,9 +32,7 @@ def _shares(entries: Dict, session: int, limits: QuotaLimits) -> dict[Quota, _Sh
         Quota.SESSION_BYTES: _Share(
             written.get(session, 0), usage.putters.get(session, 0), limits.queued_bytes_per_session_max
         ),
-        Quota.NAMESPACE_BYTES: _Share(
-            entries.footprint - OBJECT_BYTES, usage.bytes, limits.queued_bytes_per_namespace_max
-        ),
+        Quota.NAMESPACE_BYTES: _Share(entries.data_footprint, usage.bytes, limits.queued_bytes_per_namespace_max),
         Quota.TOTAL_BYTES: _Share(entries.footprint, usage.total.bytes, limits.total_bytes_max),
     }
 

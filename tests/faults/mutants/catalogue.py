@@ -66,6 +66,7 @@ SIMULATIONS: Final = {
     "stopped_processes": ("stopped-processes",),
     "uploads": ("uploads",),
     "sharing": ("quotas",),
+    "rooms": ("rooms",),
     "keeping": ("keeping",),
     "interrupts": ("interrupted-tasks", "keeping"),
     "operators": ("operators", "members"),

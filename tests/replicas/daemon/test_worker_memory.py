@@ -48,6 +48,14 @@ def test_call_is_ended_within_the_margin(loop: ManualLoop, monkeypatch: pytest.M
     assert worker.is_ended
 
 
+def test_limit_that_is_set_later_is_noticed(loop: ManualLoop, monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = FakeWorker(loop, monkeypatch, None)
+    worker.run(up_to_mb=20)
+    worker.limit_mb = 400
+    worker.run(up_to_mb=390)
+    assert worker.is_ended
+
+
 def test_call_that_may_not_be_ended_gets_one_warning(
     loop: ManualLoop, monkeypatch: pytest.MonkeyPatch, logged: list[str]
 ) -> None:

@@ -17,6 +17,7 @@ from replicas.replica.core import Replica
 
 NOT_IN_DUE = {
     "_rounds.to_inform": "it causes no output of its own before the commands that set it are chosen",
+    "is_snapshot_disk_behind": "it only guards `_snapshots.busy`",
     "_leadership": "it only guards `_leadership.due`",
     "_leadership.due": "it is set when consensus has output, and served in the same `take`",
     "_reads.wants_iteration": "it causes output only while `_reads.backlog.lines` are left",

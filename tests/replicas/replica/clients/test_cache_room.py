@@ -7,6 +7,7 @@ import pytest
 
 from dthreading.wire.handles import EVICTS, next_handle
 from dthreading.wire.refusal_texts import FILLED_BY_OTHERS, NO_ROOM
+from replicas.objects.kinds.queues.queue import Queue
 from replicas.replica.clients.quotas import BATCH
 from tests.replicas.replica.clients.test_quotas import ANN, Two
 
@@ -16,7 +17,8 @@ QUEUE = 1
 
 
 def with_cache(quota: str, flags: int) -> tuple[Two, int]:
-    two, cache = Two(**{quota: LIMIT}), next_handle(QUEUE, flags)
+    overhead = Queue.footprint if quota == "total_bytes_max" else 0
+    two, cache = Two(**{quota: LIMIT + overhead}), next_handle(QUEUE, flags)
     two.attach(ANN, QUEUE, "jobs", "Queue", 0, False)
     two.attach(ANN, cache, "cache", "Dict")
     return two, cache
@@ -51,12 +53,12 @@ def test_cache_gets_half_of_what_others_leave(quota: str, jobs: int, pages: int)
 @pytest.mark.parametrize("quota", QUOTAS)
 def test_other_dict_gets_the_whole_quota(quota: str) -> None:
     stored, why = fill(*with_cache(quota, 0))
-    assert (stored, FILLED_BY_OTHERS in why) == (20, False)
+    assert (stored, FILLED_BY_OTHERS in why) == (21 if quota == "total_bytes_max" else 20, False)
 
 
 @pytest.mark.parametrize("quota", QUOTAS)
 def test_cache_is_told_if_evicting_would_make_no_room(quota: str) -> None:
     two, cache = with_cache(quota, EVICTS)
     two.call(ANN, 1, cache, "store", b"key", b"small", None)
-    two.call(ANN, 1, QUEUE, "put", True, bytes(LIMIT))
+    assert two.call(ANN, 1, QUEUE, "put", True, bytes(LIMIT)) is None
     assert FILLED_BY_OTHERS in fill(two, cache)[1]

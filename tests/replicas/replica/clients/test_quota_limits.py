@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import fields
 
-from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, NO_LIMIT, QUEUED_MB_MAX, QuotaLimits
+from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX, QuotaLimits
 from replicas.replica.clients.quota_refusal import Quota
 
 
@@ -26,8 +26,3 @@ def test_each_limit_has_a_quota_of_its_name() -> None:
     """Errors and metrics name a limit as the manual does."""
     assert [quota.value for quota in Quota] == [field.name for field in fields(QuotaLimits)]
     assert all(quota.is_per_session == ("session" in quota.value) for quota in Quota)
-
-
-def test_total_is_limited_only_by_a_positive_option() -> None:
-    totals = [QuotaLimits.of(1, 1, total_mb).total_bytes_max for total_mb in (None, 0, 3)]
-    assert totals == [NO_LIMIT, NO_LIMIT, 3 * 1024 * 1024]

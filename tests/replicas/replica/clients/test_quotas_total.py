@@ -3,14 +3,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
+from dthreading.wire.codec import encode
 from dthreading.wire.kinds.batches import joined
+from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.kinds.transactions import FINISH, PUT
-from dthreading.wire.messages import Attach, Resume
+from dthreading.wire.messages import Attach, Call, Resume, Status
+from replicas.replica.clients import total_quota
 from replicas.replica.clients.quota_limits import QuotaLimits
+from replicas.replica.clients.quotas import BATCH
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
 
 NEW = 9
@@ -28,19 +30,29 @@ def two() -> Two:
     return made
 
 
-def fill(two: Two) -> None:
-    assert two.call(BOB, 1, 1, "put", True, bytes(TOTAL)) is None
+def fill(two: Two) -> bytes:
+    """Has Bob put an item that takes all the room, and returns it."""
+    item = bytes(TOTAL - two.core.machine.registry.total.bytes)
+    assert two.call(BOB, 1, 1, "put", True, item) is None
+    return item
 
 
-@pytest.mark.parametrize(
-    ("kind", "call"), [("SimpleQueue", ("put", True, b"x")), ("Dict", ("store", b"key", b"x", None))]
-)
-def test_total_covers_other_namespace_until_drained(two: Two, kind: str, call: tuple[Any, ...]) -> None:
-    fill(two)
-    two.begin_attach(2, "other", kind)
-    assert REFUSAL in two.call(ANN, 1, 2, *call)
-    assert two.call(ANN, 1, 1, "get", True) == bytes(TOTAL)
-    two.call(ANN, 1, 2, *call)
+def fill_to(two: Two, percent: int) -> None:
+    """Makes the group hold that much of its total, whatever the quota would have allowed."""
+    registry = two.core.machine.registry
+    registry.objects["test", "jobs"].add_footprint(TOTAL * percent // 100 - registry.total.bytes)
+
+
+def is_refused(answer: object) -> bool:
+    return isinstance(answer, str) and REFUSAL in answer
+
+
+def test_total_covers_other_namespace_until_drained(two: Two) -> None:
+    item = fill(two)
+    two.begin_attach(2, "other", "SimpleQueue")
+    assert REFUSAL in two.call(ANN, 1, 2, "put", True, b"x")
+    assert two.call(ANN, 1, 1, "get", True) == item
+    two.call(ANN, 1, 2, "put", True, b"x")
     assert two.core.machine.registry.usages["other"].bytes
 
 
@@ -57,15 +69,88 @@ def test_total_does_not_refuse_resent_call(two: Two) -> None:
     two.sessions[NEW] = session.id
     two.send(NEW, Resume(session.id, session.nonce))
     assert two.call(NEW, 1, 1, "put", True, b"x") is None
-    assert two.core.machine.registry.usages["test"].bytes == TOTAL + 1
+    assert two.call(BOB, 1, 1, "clear") == 2
 
 
-def test_total_allows_new_lock_but_no_initial_content(two: Two) -> None:
-    fill(two)
-    two.attach(ANN, 2, "lock", "Lock")
-    assert two.call(ANN, 1, 2, "acquire", True, 1) == two.core.machine.fence
-    two.begin_attach(3, "other", "Dict", b"content")
-    assert REFUSAL in two.call(ANN, 1, 3, "size")
+@pytest.mark.parametrize(
+    ("percent", "producer", "consumer"),
+    [
+        (99, "put write content lock", "put write content lock"),
+        (100, "write content lock", "put write content lock"),
+        (110, "lock", "write content lock"),
+        (115, "", "lock"),
+        (120, "", ""),
+    ],
+)
+@pytest.mark.parametrize("has_job", [False, True])
+def test_each_kind_of_call_stops_at_its_level(
+    two: Two, percent: int, producer: str, consumer: str, has_job: bool
+) -> None:
+    two.attach(ANN, 2, "results", "Dict")
+    if has_job:
+        two.call(BOB, 1, 1, "put", True, b"job")
+        two.call(ANN, 2, 1, "get_many", True, 1, 1, 5)
+    allowed = []
+    for name, call in {"put": (1, "put", True, b"x"), "write": (2, "store", b"key", b"x", None)}.items():
+        fill_to(two, percent)
+        if not is_refused(two.call(ANN, 1, *call)):
+            allowed.append(name)
+    fill_to(two, percent)
+    for name, (kind, arguments) in {"content": ("Dict", (b"content",)), "lock": ("Lock", ())}.items():
+        attach = Attach(two.sessions[ANN], 16, "test", "new", kind, arguments, 0, True)
+        if two.core.quotas.check_attach(two.core.machine, attach, two.group.now_ms) is None:
+            allowed.append(name)
+    assert " ".join(allowed) == (consumer if has_job else producer)
+
+
+def test_steps_begin_at_a_backlog_above_the_total(two: Two) -> None:
+    two.attach(ANN, 2, "results", "Dict")
+    fill_to(two, 300)
+    two.core.quotas.backlog_bytes = 3 * TOTAL
+    assert is_refused(two.call(ANN, 1, 1, "put", True, b"x"))
+    assert not is_refused(two.call(ANN, 1, 2, "store", b"key", b"x", None))
+
+
+def test_item_that_does_not_fit_is_refused_although_a_batch_was_granted(two: Two) -> None:
+    two.call(ANN, 1, 1, "put", True, b"x")
+    unchecked = two.core.clients.link(ANN).unchecked_calls
+    assert two.call(ANN, 1, 1, "put", True, bytes(TOTAL // 5)) is None
+    assert two.core.clients.link(ANN).unchecked_calls == unchecked > 0
+    assert is_refused(two.call(ANN, 1, 1, "put", True, bytes(TOTAL)))
+
+
+def test_burst_counts_before_it_is_applied(two: Two) -> None:
+    for call_slot in range(1, 11):
+        call = Call(two.sessions[ANN], call_slot, 1, 1, "put", (True, bytes(TOTAL // 5)), False)
+        two.core.on_client_message(ANN, call, encode(call))
+    two.group.deliver_all()
+    assert sorted(reply.status for reply in two.group.replies(ANN)) == [Status.OK] * 4 + [Status.ERROR] * 6
+    assert two.call(BOB, 1, 1, "clear") == 4
+    assert two.call(BOB, 1, 1, "put", True, bytes(TOTAL // 2)) is None
+
+
+@pytest.mark.parametrize(("elements", "fits"), [(200, True), (1000, False)])
+def test_batch_of_small_entries_counts_with_their_overhead(two: Two, elements: int, fits: bool) -> None:
+    two.attach(ANN, 2, "numbers", "List")
+    assert is_refused(two.call(ANN, 1, 2, "update", pack_strings([b"x"] * elements), False)) != fits
+
+
+def test_long_names_count(two: Two) -> None:
+    before = two.core.machine.registry.total.bytes
+    two.attach(ANN, 2, "x" * 1000, "Lock")
+    assert two.core.machine.registry.total.bytes - before > 1800
+
+
+def test_waiters_have_their_own_share(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(total_quota, "WAITERS_MIN", 0)
+    most = total_quota.waiters_max(TOTAL)
+    answers = []
+    for call_slot in range(1, 2 * most):
+        answers.append(two.call(ANN, call_slot, 1, "get", True, call_slot))
+        two.group.pass_ms(total_quota.COUNT_MS)
+    assert f"is reached by {most} waiting calls" in answers[-1]
+    assert most <= answers.count(None) <= BATCH + 1
+    assert two.call(BOB, 1, 1, "put", True, b"job") is None
 
 
 def test_total_counts_overhead_of_tiny_items(two: Two) -> None:
@@ -74,12 +159,12 @@ def test_total_counts_overhead_of_tiny_items(two: Two) -> None:
     assert REFUSAL in two.call(ANN, 1, 1, "put", True, b"x")
 
 
-@pytest.mark.parametrize(("backlog", "is_accepted"), [(TOTAL, True), (TOTAL * 11 // 10, False)])
-def test_finishing_transaction_may_exceed_total_by_tenth(two: Two, backlog: int, is_accepted: bool) -> None:
+@pytest.mark.parametrize(("percent", "is_accepted"), [(109, True), (110, False)])
+def test_finishing_transaction_may_exceed_total_by_tenth(two: Two, percent: int, is_accepted: bool) -> None:
     block = 5
     two.call(ANN, 1, 1, "put", True, b"job")
     two.call(ANN, 1, 1, "get_many", True, 1, 1, block)
-    two.call(BOB, 1, 1, "put", True, bytes(backlog))
+    fill_to(two, percent)
     answer = two.transact([1], (0, PUT, b"next", None, 0), (0, FINISH, block))
     assert answer is True if is_accepted else REFUSAL in answer
 
@@ -88,7 +173,7 @@ def test_finishing_transaction_may_exceed_total_by_tenth(two: Two, backlog: int,
 def test_interrupted_get_puts_its_item_back_at_quota(quota: str) -> None:
     two = Two(**{quota: TOTAL})
     two.attach(ANN, 1, "jobs", "SimpleQueue")
-    for item in (b"first", bytes(TOTAL)):
+    for item in (b"first", bytes(TOTAL - 5000 * (quota == "total_bytes_max"))):
         two.call(ANN, 1, 1, "put", True, item)
     item = two.call(ANN, 1, 1, "get", True, 1)
     assert two.call(ANN, 1, 1, "put_back", 1, (item,), (None,)) is None
@@ -100,6 +185,4 @@ def test_total_refuses_from_exactly_its_limit_on(two: Two, room: int) -> None:
     two.call(ANN, 1, 1, "put", True, b"x")
     assert two.core.clients.link(ANN).unchecked_calls
     two.core.quotas.limits = QuotaLimits(total_bytes_max=two.core.machine.registry.total.bytes + room)
-    attach = Attach(two.sessions[ANN], 16, "test", "new", "Dict", (b"content",), 0, True)
-    assert (two.core.quotas.check_attach(two.core.machine, attach, two.group.now_ms) is None) == bool(room)
     assert (two.call(ANN, 1, 1, "put", True, b"x") is None) == bool(room)

@@ -18,7 +18,6 @@ from replicas.machine.core import Machine
 from replicas.machine.snapshot_trial import faults_in
 from replicas.objects.clock import Time
 from replicas.objects.kinds.queues import indexed_store, lanes
-from replicas.objects.usage import OBJECT_BYTES
 from tests.replicas.machine.harness import PARKED, Pending, bench_of
 from tests.replicas.objects.kinds.queues.test_labels import undo_latest
 
@@ -233,5 +232,5 @@ def test_random_calls(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run.finish_all()
     queue = run.bench.object("q")
     assert run.without_id <= run.done
-    assert (queue.contents.unfinished, queue.stored, queue.footprint) == (0, {}, OBJECT_BYTES)
+    assert (queue.contents.unfinished, queue.stored, queue.data_footprint) == (0, {}, 0)
     assert [*queue.contents.labels.garbage(), *queue.contents.ready.garbage()] == []

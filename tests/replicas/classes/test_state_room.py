@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""In a full group, a worker refuses exactly the calls that would make a state grow."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from replicas.classes.library import Clock
+from replicas.classes.worker import Worker
+from replicas.classes.worker_messages import CallOutcome, Done, Tag
+from tests.replicas.classes.harness import call_message, stored_object
+
+SHELF = """
+class A:
+    def __init__(self, pages): self.pages = {n: bytes(50) + b"%d" % n for n in range(pages)}
+    def add(self, key, size): self.pages[key] = bytes(size)
+    def pop(self, key): del self.pages[key]
+    def copy(self): self.pages = dict(self.pages)
+"""
+FULL = "the group is full"
+
+
+class Shelf:
+    """A worker with one object."""
+
+    def __init__(self, folder: Path, pages: int) -> None:
+        self._worker = Worker(Clock(lambda: 0.0), lambda *_: None)
+        self._worker.step((Tag.LOAD, 1, 0, stored_object(SHELF, folder, pages)))
+        self._calls = 0
+
+    def set_room(self, free: int, reserve: int = 0) -> None:
+        self._worker.step((Tag.ROOM, 0, 0, (free, reserve, FULL)))
+
+    def refused(self, *calls: tuple[Any, ...]) -> list[bool]:
+        """Sends the calls together, and returns which were refused."""
+        for call in calls:
+            self._calls += 1
+            self._worker.step(call_message(1, self._calls, *call))
+        steps: list[Any] = []
+        while self._worker.due:
+            done = self._worker.take()
+            assert isinstance(done, Done)
+            steps += done.steps
+        return [outcome == CallOutcome.REFUSED and value == ("limit", FULL) for outcome, _, value in steps]
+
+
+@pytest.mark.parametrize("pages", [50, 1000], ids=["image", "table"])
+def test_only_calls_that_grow_beyond_the_room_are_refused(tmp_path: Path, pages: int) -> None:
+    shelf = Shelf(tmp_path, pages)
+    assert shelf.refused(("add", "first", 10_000)) == [False]
+    shelf.set_room(15_000, reserve=100_000)
+    calls = ("add", "a", 10_000), ("add", "b", 10_000), ("add", "a", 9000), ("pop", "first"), ("add", "b", 10_000)
+    assert shelf.refused(*calls) == [False, True, False, False, False]
+    shelf.set_room(-5000)
+    assert shelf.refused(("copy",), ("pop", "a")) == [False, False]
+
+
+def test_small_state_may_use_the_reserve(tmp_path: Path) -> None:
+    shelf = Shelf(tmp_path, 0)
+    shelf.set_room(0, reserve=5000)
+    assert shelf.refused(("add", "a", 100), ("add", "b", 2000)) == [False, True]
+
+
+def test_new_object_is_made_once_it_fits(tmp_path: Path) -> None:
+    shelf = Shelf(tmp_path, 1000)
+    shelf.set_room(10_000)
+    assert shelf.refused(("pop", 1)) == [True]
+    shelf.set_room(1_000_000)
+    assert shelf.refused(("pop", 1)) == [False]
