@@ -31,7 +31,7 @@ class OpenBatch:
     def begin(self) -> None:
         """Starts counting towards the limits of size and time."""
         self._size = 0
-        self._deadline_s = self._clock.time() + BATCH_S
+        self._deadline_s = self._clock.monotonic() + BATCH_S
 
     @property
     def is_full(self) -> bool:
@@ -39,7 +39,7 @@ class OpenBatch:
         count = len(self.steps) + len(self._read_answers)
         if count == 0:
             return False
-        return self._size >= BATCH_BYTES or count >= BATCH_STEPS or self._clock.time() > self._deadline_s
+        return self._size >= BATCH_BYTES or count >= BATCH_STEPS or self._clock.monotonic() > self._deadline_s
 
     def add_bytes(self, count: int) -> None:
         """Counts arguments, an answer or a change of the state towards the batch's size."""

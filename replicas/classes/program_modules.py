@@ -14,7 +14,7 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from importlib.machinery import SourceFileLoader
-from types import CodeType, ModuleType
+from types import CodeType, ModuleType, SimpleNamespace
 from typing import Final, NamedTuple
 
 from dthreading.wire.classes import syntax_trees
@@ -109,6 +109,9 @@ class ProgramModules:
         package, _, _ = name.partition(".")
         if package not in PURE:
             self.is_pure = False
+        if name == "time" and global_names and global_names.get("__name__") == READY:
+            steady = self._stand_ins[name].monotonic  # a program spells it `time.time` in its ready-made classes
+            return SimpleNamespace(time=steady, monotonic=steady)
         if level or name not in self._stand_ins:
             return builtins.__import__(name, global_names, local_names, from_names, level)
         if from_names:

@@ -10,12 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from math import ceil
-from typing import Final
+from typing import Final, NamedTuple
 
+from dthreading.wire.classes.marks import OnClock
+from dthreading.wire.classes.program import READY
 from replicas.classes.error_log import ErrorLog
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
-from replicas.classes.worker_messages import AT, Key
+from replicas.classes.worker_messages import AT, Due, Key
 
 __all__ = ["AtSchedule"]
 
@@ -25,6 +27,13 @@ RETRY_MS: Final = 1_000
 _DUE_MS_MIN: Final = 1
 _DUE_MS_MAX: Final = 2**62
 """Times outside this range, such as the infinities, are clamped to it, so that the log can hold them."""
+
+
+class _Moment(NamedTuple):
+    """When a method is due, and on which clock."""
+
+    ms: int
+    is_steady: bool
 
 
 class AtSchedule:
@@ -58,8 +67,8 @@ class AtSchedule:
     def due_functions(self) -> Iterator[Callable[..., object]]:
         """Yields the methods that are due. Each is tested only after the caller has run the previous one."""
         for function in self._functions:
-            due_ms = self._due_ms_of(function)
-            if due_ms is not None and due_ms <= self._clock.time_ms():
+            moment = self._moment_of(function)
+            if moment is not None and self._has_come(moment):
                 yield function
 
     def back_off(self) -> None:
@@ -67,28 +76,47 @@ class AtSchedule:
 
         Only the object's timer is delayed: `due_functions` still yields them.
         """
-        self._retry_at_ms = self._clock.time_ms() + RETRY_MS
+        self._retry_at_ms = self._clock.monotonic_ms() + RETRY_MS
 
-    def compute_due_ms(self) -> int | None:
-        """Returns when the next method is due; None if never."""
-        moments = [due_ms for due_ms in map(self._due_ms_of, self._functions) if due_ms is not None]
+    def compute_due_ms(self, also_ms: int | None = None) -> Due:
+        """Returns when the next methods are due. If there is any, the steady time `also_ms` counts as one more."""
+        if not self._functions:
+            return None
+        moments = [moment for moment in map(self._moment_of, self._functions) if moment is not None]
         if not moments:
             return None
-        due_ms = min(moments)
-        if due_ms <= self._clock.time_ms():
-            return max(due_ms, self._retry_at_ms)  # another method that falls due meanwhile waits as long
-        return due_ms
+        if self._retry_at_ms > self._clock.monotonic_ms() and any(map(self._has_come, moments)):
+            moments = [_Moment(self._retry_at_ms, is_steady=True)]  # a method that falls due meanwhile waits as long
+        if also_ms is not None:
+            moments.append(_Moment(also_ms, is_steady=True))
+        if not self._clock.is_split:
+            return min(moments).ms
+        steady_ms = min((moment.ms for moment in moments if moment.is_steady), default=None)
+        return steady_ms, min((moment.ms for moment in moments if not moment.is_steady), default=None)
 
-    def _due_ms_of(self, function: Callable[..., object]) -> int | None:
+    def _has_come(self, moment: _Moment) -> bool:
+        return moment.ms <= (self._clock.monotonic_ms() if moment.is_steady else self._clock.time_ms())
+
+    def _moment_of(self, function: Callable[..., object]) -> _Moment | None:
         """When this `@at` method is due; None if never, or if the function that computes the time raises."""
         self._on_user_code(AT)
         try:
             moment = vars(function)["at"](self._image.user_object)  # the argument of `@at`
             if moment is None:
                 return None
-            seconds: float = moment.timestamp() if isinstance(moment, datetime) else moment
+            is_date = isinstance(moment, datetime)
+            seconds: float = moment.timestamp() if is_date else moment
             positive_ms = max(seconds * 1000, _DUE_MS_MIN)
-            return ceil(min(positive_ms, _DUE_MS_MAX))
+            return _Moment(ceil(min(positive_ms, _DUE_MS_MAX)), not is_date and self._is_steady(function))
         except Exception as error:  # noqa: BLE001 - the user's code may raise anything, and no client awaits it
             self._errors.log_exception(error)
             return None
+
+    def _is_steady(self, function: Callable[..., object]) -> bool:
+        """Whether the numbers of this `@at` method are times of the steady clock."""
+        argument = vars(function)["at"]
+        if isinstance(argument, OnClock):
+            return argument.clock == "monotonic"
+        if getattr(argument, "__module__", "") == READY:
+            return True
+        return self._image.loaded.timer_clocks.is_steady(function.__name__)

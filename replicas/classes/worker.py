@@ -61,6 +61,8 @@ class Worker:
             self._busy.pop(number, None)
         elif tag == Tag.ROOM:
             self._room.set(*fields)
+        elif tag == Tag.STEADY:
+            self._clock.split(*fields)
         elif number in self._runs:
             run = self._runs[number]
             has_work = run.receive(tag, fields)

@@ -37,8 +37,8 @@ def image_of_head(state: MachineState) -> Image:
     )  # fmt: skip
     yield (RecordType.STATE, *record)
     yield (RecordType.ROSTER, *state.roster.dump())
-    if state.now_ms:
-        yield (RecordType.CLOCK, state.now_ms)
+    if state.now_ms or state.clock.steady:
+        yield (RecordType.CLOCK, state.now_ms, *(state.clock.steady or ()))
     if state.clock.slot:
         yield (RecordType.TIME, state.clock.dump())
     for definition in state.classes.dump():

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from replicas.objects.timers import Timers
 
-__all__ = ["SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "Time"]
+__all__ = ["SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "SteadyClock", "Time"]
 
 SOON: Final = 0
 """The time of an alarm that is due at the next `Time` entry."""
@@ -52,6 +52,20 @@ class Time(NamedTuple):
     """Whether it does only a fraction of `WORK_AT_ONCE`. Any number of such entries may be in flight."""
 
 
+class SteadyClock(NamedTuple):
+    """A log entry that ties the steady clock of classes to the group's clock, so that any leader can continue it.
+
+    It is ignored below TWO_CLOCKS_SINCE, and unless the ballot (`round`, `replica`) is in force.
+    """
+
+    ahead_us: int
+    """How far that clock is ahead of the group's."""
+    wall_lead_ms: int
+    """No leader's time of day has been further ahead of that clock. See `election_floor` for its use."""
+    round: int
+    replica: int
+
+
 class GroupClock:
     """The replicated part of the clock; `Timekeeper` proposes the entries."""
 
@@ -70,6 +84,8 @@ class GroupClock:
         """
         self.read_at: dict[int, int] = {}
         """By the same ids, the group's time at the reading that gave the offset. Empty below READING_AGES_SINCE."""
+        self.steady: SteadyClock | None = None
+        """The last such entry. Snapshots have it beside the time of users' classes."""
         self.alarms = Timers()
         """When each object's `on_time` is due. Call `Services.touch` on an object before changing its alarm."""
 
@@ -106,6 +122,12 @@ class GroupClock:
         if has_set_now and clock_id in self.offsets:
             return 0
         return None
+
+    def to_wall_ms(self, steady_ms: int) -> int:
+        """For display, the time of day at which the steady clock of users' classes shows `steady_ms`."""
+        if self.steady is None or not self.wall_us:
+            return steady_ms
+        return steady_ms + (self.wall_us - self.now_us - self.steady.ahead_us) // 1000
 
     def dump(self) -> tuple[object, ...]:
         """Its state as plain values. Each alarm is saved with its object."""

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from replicas.classes.worker import Worker
     from replicas.machine.core import Machine
     from replicas.machine.effects import Effects
+    from replicas.objects.clock import HostClocks
     from replicas.replica.worker_requests import WorkerRequest
 
 __all__ = ["PAUSE_MAX_S", "LocalWorkers"]
@@ -27,22 +28,35 @@ class LocalWorkers:
 
     Args:
         machine: the group's state.
-        clock: as `time.time`.
+        wall: as `time.time`.
+        steady: as `time.monotonic`.
         apply: appends a command to the log and applies it.
 
     """
 
-    def __init__(self, machine: Machine, clock: Callable[[], float], apply: Callable[[bytes], None]) -> None:
-        from replicas.replica.executor import MethodExecutor  # noqa: PLC0415 - clients do not import replicas
+    def __init__(
+        self, machine: Machine, wall: Callable[[], float], steady: Callable[[], float], apply: Callable[[bytes], None]
+    ) -> None:
+        from replicas.objects.clock import HostClocks  # noqa: PLC0415 - clients do not import replicas
+        from replicas.replica.executor import MethodExecutor  # noqa: PLC0415
 
-        self._clock = clock
+        self._host_clocks = HostClocks
+        self._wall = wall
+        self._steady = steady
         self._apply = apply
         self._proposed: deque[bytes] = deque()
         self._workers: dict[int, Worker] = {}
         self._executor = MethodExecutor(
             propose=self._proposed.append, send_to_worker=self._send_to_worker, answer=_ignore
         )
+        self._executor.split_clocks(machine, self._set_clock(), group_us=0)
         self._executor.start_leading(machine)
+
+    def _set_clock(self) -> HostClocks:
+        """Gives the executor the present time, and returns that reading."""
+        host = self._host_clocks(0, round(self._steady() * 1e6), 1, round(self._wall() * 1e6))
+        self._executor.set_clock(host.steady_us // 1000, host, logged_ms=0)
+        return host
 
     @property
     def pause_s(self) -> float | None:
@@ -50,7 +64,7 @@ class LocalWorkers:
         due_ms = self._executor.alarms.earliest
         if due_ms is None:
             return None
-        remaining_s = due_ms / 1000 - self._clock()
+        remaining_s = (due_ms - self._executor.ahead_ms) / 1000 - self._steady()
         return min(max(PAUSE_MIN_S, remaining_s), PAUSE_MAX_S)
 
     def applied(self, effects: Effects) -> None:
@@ -59,7 +73,7 @@ class LocalWorkers:
 
     def run_until_idle(self) -> None:
         """Runs workers and applies their proposals until nothing is left to do."""
-        self._executor.now_ms = int(self._clock() * 1000)
+        self._set_clock()
         self._executor.tick()
         while True:
             while self._proposed:
@@ -84,7 +98,7 @@ class LocalWorkers:
         from replicas.classes.library import Clock  # noqa: PLC0415 - clients do not import replicas
         from replicas.classes.worker import Worker  # noqa: PLC0415
 
-        self._workers[number] = Worker(Clock(self._clock), on_user_code=_ignore)
+        self._workers[number] = Worker(Clock(self._wall, steady=self._steady), on_user_code=_ignore)
 
 
 def _ignore(*_: object) -> None:

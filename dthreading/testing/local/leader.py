@@ -59,7 +59,7 @@ class LocalLeader:
         # These classes are kept, so that they need not be imported for each entry.
         self.entry_kinds = EntryKind
         self._entry_class = Entry
-        self._workers = LocalWorkers(self.machine, clock.time, self._apply_entry)
+        self._workers = LocalWorkers(self.machine, clock.time, clock.now, self._apply_entry)
 
     # --- any thread
 

@@ -8,4 +8,4 @@ def restart_workers(group):
     """Gives the in-process group new class workers, which load each object from the log, as after a failover."""
     group.catch_up()
     leader = group._leader
-    leader._workers = LocalWorkers(leader.machine, group.clock.time, leader._apply_entry)
+    leader._workers = LocalWorkers(leader.machine, group.clock.time, group.clock.now, leader._apply_entry)

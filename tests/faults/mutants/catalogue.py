@@ -33,6 +33,7 @@ SIMULATIONS: Final = {
     "storage": ("storage", "group"),
     "members": ("members",),
     "classes": ("classes",),
+    "clocks": ("clocks",),
     "deploys": ("deploys",),
     "followers": ("followers",),
     "class_lifetimes": ("classes",),

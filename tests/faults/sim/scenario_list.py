@@ -12,6 +12,7 @@ from tests.faults.sim.group.plan import Plan
 from tests.faults.sim.scenarios import (
     audits,
     changed_limits,
+    clocks,
     colocated_clients,
     containers,
     coroutines,
@@ -102,6 +103,7 @@ SCENARIOS: Final = {
     # Only some of its seeds have membership changes, guests or user classes, so it needs more of them.
     "group": Scenario(general.plan_of, general.simulation_of, share=5),
     "audits": Scenario(general.plan_of, audits.simulation_of),
+    "clocks": Scenario(clocks.plan_of, clocks.ClocksSimulation),
     "colocated-clients": Scenario(colocated_clients.plan_of, colocated_clients.Neighbourhood),
     "consensus": Scenario(_consensus_plan, _consensus),
     "containers": Scenario(containers.plan_of, containers.ContainersSimulation),

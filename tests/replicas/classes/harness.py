@@ -57,7 +57,7 @@ class Led(Bench):
     def _lead(self) -> None:
         self._workers: LocalWorkers | None = None
         self.leads(next(self._ballots))
-        self._workers = LocalWorkers(self.machine, lambda: self.now_s, self._apply)
+        self._workers = LocalWorkers(self.machine, lambda: self.now_s, lambda: self.now_s, self._apply)
         self.go_on()
 
     def _apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Effects:

@@ -50,6 +50,16 @@ def test_clock_follows_a_source_that_is_set_forward() -> None:
     assert clock.time() == 2000
 
 
+def test_split_clock_is_steady_beside_the_time_of_day() -> None:
+    wall, steady = [9000.0], [7.0]
+    clock = Clock(lambda: wall[0], steady=lambda: steady[0])
+    module = stand_ins(clock, dates=False)["time"]
+    assert module.monotonic() == 9000
+    clock.split(1000 * 10**6)
+    wall[0], steady[0] = 50.0, 8.0
+    assert (module.time(), module.monotonic(), module.perf_counter_ns()) == (50, 1008, 1008 * 10**9)
+
+
 def test_clock_ignores_lead_within_slack() -> None:
     clock = Clock(lambda: 10.0, slack_s=0.5)
     clock.advance_to(10_400)
@@ -60,7 +70,7 @@ def test_time_ms_returns_told_time_without_rounding_error() -> None:
     clock = Clock(lambda: 0.0)
     for now_ms in range(1_700_000_000_000, 1_700_000_001_000):
         clock.advance_to(now_ms)
-        assert clock.time_ms() == now_ms
+        assert clock.monotonic_ms() == now_ms
 
 
 @pytest.mark.parametrize(

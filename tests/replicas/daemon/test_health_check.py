@@ -10,7 +10,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from dthreading.wire.admin.problems import problems_of
 from replicas.daemon import health_check
 from replicas.daemon.health_check import CHECK_S, EVENTS_MAX, RECENT_S
 from replicas.daemon.problem_log import GRACE_MS
@@ -88,17 +87,3 @@ def test_watchdog_is_notified_at_each_check_until_closed(running: Running, monke
     running.health.close()
     running.loop.advance(CHECK_S)
     assert notifications == ["WATCHDOG=1"] * 2
-
-
-@pytest.mark.parametrize(("ahead_s", "counts"), [(0, [0, 0, 0]), (7 * 86400, [1, 1, 2])])
-def test_time_of_classes_that_is_ahead_is_logged_daily_and_is_no_problem(
-    running: Running, logged: list[str], ahead_s: int, counts: list[int]
-) -> None:
-    running.daemon.core.machine.now_ms = int(1000 * (time.time() + ahead_s))
-    running.health.start()
-    seen = []
-    for seconds in (CHECK_S, 43200, 43200):
-        running.loop.advance(seconds)
-        seen.append(sum(line.startswith("WARNING the clock of replicated classes") for line in logged))
-    assert seen == counts
-    assert not list(problems_of(running.health.status(), time.time()))

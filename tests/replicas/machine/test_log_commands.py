@@ -37,6 +37,7 @@ from replicas.machine.log_commands import codec, decode_or_none, may_be_method_c
         ),
         (214, log_commands.Adopt(slot=7, state=b"state")),
         (219, log_commands.StatePart(slot=7, data=b"part")),
+        (225, log_commands.SteadyClock(ahead_us=1, wall_lead_ms=2, round=3, replica=4)),
         (220, log_commands.TakeBack(session=1, calls=((2, 3),), unused=(4,), round=5, replica=6)),
         (224, log_commands.RaiseFences(floor=1)),
         (215, log_commands.Time(1, 2, 3, 4, 5, round=6, replica=7, is_leaders=True)),

@@ -75,6 +75,7 @@ def box(tmp_path: Path) -> Followed:
 
 
 def test_followers_are_listed_and_not_logged(box: Followed) -> None:
+    box.pass_ms(100)  # the other replicas log their clocks
     before = box.core.machine.applied
     for call_slot in range(1, 50):
         box.follow(call_slot)

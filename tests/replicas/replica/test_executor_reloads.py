@@ -471,6 +471,7 @@ def test_calls_too_many_for_one_entry_are_all_refused_when_loading_ends_the_work
 ) -> None:
     monkeypatch.setattr("replicas.replica.executor_entries.REFUSALS_MAX", 4)
     boxes = Boxes(tmp_path)
+    boxes.log_clock()
     burst(boxes, 11, 1)
     before = boxes.replicas[boxes.at].machine.applied
     kill_worker(boxes, MAKING)

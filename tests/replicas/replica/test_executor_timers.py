@@ -312,6 +312,7 @@ def test_rapid_timer_rings_on_time_for_any_number_of_waiting_callers(tmp_path: P
 
 def test_rapid_timer_waits_for_the_periodic_tasks_while_no_caller_waits(tmp_path: Path) -> None:
     boxes = Boxes(tmp_path, RAPID)
+    boxes.log_clock()
     boxes.call(0, "call", "start", 0.002)
     assert follow_wake_ups(boxes, 1000) == pytest.approx(1000 / PERIODIC_TASKS_MS, abs=3)
 

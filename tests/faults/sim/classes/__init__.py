@@ -8,9 +8,10 @@ from typing import Any, Final, NamedTuple
 from dthreading.objects.bundling.bundler import pack
 from dthreading.wire.classes.data import DataCodec
 from dthreading.wire.classes.options import ClassOptions, version_prefix
-from tests.faults.sim.classes import ledger, office, tills, version1, version2
+from tests.faults.sim.classes import alarm_clock, ledger, office, tills, version1, version2
 
 __all__ = [
+    "ALARM_CLOCK",
     "ALL_VERSIONS",
     "CREWS",
     "DATA",
@@ -67,6 +68,7 @@ def _till(cls: type[Any], number: int, *serves: int) -> Version:
 DEPOT: Final = _version(version1.Depot, 1)
 CREWS: Final = (_version(version1.Crew, 1), _version(version2.Crew, 2, of=version1.__name__))
 OFFICE: Final = _version(office.Office, 1)
+ALARM_CLOCK: Final = _version(alarm_clock.AlarmClock, 1)
 LEDGER: Final = _version(ledger.Ledger, 1)
 """No model knows it, so it is not in `ALL_VERSIONS`."""
 VERSIONS: Final = (DEPOT, *CREWS)
@@ -79,7 +81,7 @@ TILLS: Final = (
     _till(tills.Reordered, 5, 2, 4),
 )
 """Those of scenarios/deploys.py."""
-ALL_VERSIONS: Final = (*VERSIONS, *TILLS, OFFICE)
+ALL_VERSIONS: Final = (*VERSIONS, *TILLS, OFFICE, ALARM_CLOCK)
 
 
 def made_of(version: Version, *arguments: Any) -> tuple[Any, ...]:

@@ -29,9 +29,9 @@ SLOW_US: Final = 250_000
 
 
 class _Process:
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock) -> None:
         self.running: tuple[int, Key] = (0, MAKING)
-        self.worker = Worker(Clock(lambda: 0.0), self._begins)
+        self.worker = Worker(clock, self._begins)
         self.inbox: deque[bytes] = deque()
         self.is_busy = False
 
@@ -56,10 +56,15 @@ class ClassWorkers:
             if isinstance(message, StopWorker):
                 self._processes.pop(number, None)
             elif isinstance(message, StartWorker):
-                self._processes[number] = _Process()
+                self._processes[number] = _Process(self._new_clock())
             elif (process := self._processes.get(number)) is not None:
                 process.inbox.append(pack(message))
                 self._wake(number, process)
+
+    def _new_clock(self) -> Clock:
+        """Without a time of day on its machine, a worker has one clock, which only the leader's messages move."""
+        clocks = self._simulation.programs[self._node].clocks
+        return Clock(lambda: 0.0) if clocks is None else Clock(clocks.wall_s, steady=clocks.steady_s)
 
     def _wake(self, number: int, process: _Process) -> None:
         if not process.is_busy:

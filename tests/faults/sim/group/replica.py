@@ -42,6 +42,7 @@ from replicas.storage import (
 )
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 from tests.faults.sim.core.host import Gone
+from tests.faults.sim.core.wall_clocks import MachineClocks
 from tests.faults.sim.group.formation import Forming, formation_of, formed_record
 
 SEGMENT_BYTES = 64 * 1024
@@ -103,6 +104,8 @@ class GroupProgram:
 
     part_bytes = PART_BYTES
     """The size of the parts in which it serves its snapshot."""
+    clocks: MachineClocks | None = None
+    """Its machine's clocks, in simulations with times of day."""
     upgrades = True
     """Whether its next process takes part in upgrades. One that does not stands in for an earlier release."""
 
@@ -196,7 +199,7 @@ class GroupProgram:
         life = now_ms << 28 | self._lives << 20
         beginning = {"now_ms": now_ms, "life": life, "genesis": admission.genesis, "seeds": admission.seeds}
         options = {"namespace_term_ms": 5_000, "audit_ms": self.audit_ms, "upgrades": self.upgrades}
-        core = Replica(paxos=paxos, machine=machine, **options, **beginning)
+        core = Replica(paxos=paxos, machine=machine, clocks=self.clocks and self.clocks.read, **options, **beginning)
         self.watched = {}
         core.set_pid_space(self.machine_id)
         return core
