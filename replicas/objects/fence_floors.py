@@ -6,7 +6,8 @@ each new leader raises the fences to a *floor* that it takes from its clock (`Ra
 
 An `Election` counts its terms in its own state, which a restore, a reset or a deletion sets back. So the leader gives
 its worker a floor, to which that raises the count between two terms. Only the worker's result is logged, so replicas
-need not agree on that floor.
+need not agree on that floor. The numbers of a `Log` and the versions of a `Config` are raised in the same way, but only
+after a restore or on a copy, since programs like them to be consecutive.
 """
 
 from __future__ import annotations

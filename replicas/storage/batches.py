@@ -4,11 +4,14 @@
 A batch is what one sync makes durable. It fills whole sectors, and each sector opens with a stamp that holds the
 batch's number; the remaining bytes of all its sectors form one stream:
 
-    header | records | zeros | header again
+    header | records | zeros | owner | header again
 
 The header is at both ends, so that one bad sector cannot destroy the promise and the range of slots. Its mark says
 which batch was durable before this one was written (always the previous one, as one is written at a time), and its
 chain is a hash over the chain before it and all of the batch, so a batch follows one predecessor only.
+
+The owner is a hash of the directory's incarnation, which tells this replica's log from any other. It takes the place of
+the last zeros, so a batch that has too few of those lacks it, as do the batches of earlier releases.
 
 Segments are zeroed before use, so a sector of nothing but zeros was never written. That classifies a batch that cannot
 be read:
@@ -40,6 +43,9 @@ ROOM: Final = SECTOR - STAMP_BYTES
 
 CHAIN_BYTES: Final = 16
 CHAIN_START: Final = bytes(CHAIN_BYTES)
+
+OWNER_BYTES: Final = 8
+NO_OWNER: Final = bytes(OWNER_BYTES)
 
 _STAMP: Final = struct.Struct(">Q")
 _STAMPED_SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{ROOM}s")
@@ -89,6 +95,7 @@ class Batch(NamedTuple):
 
     header: Header
     body: bytes
+    owner: bytes = NO_OWNER
 
 
 class Outcome(enum.Enum):
@@ -97,6 +104,11 @@ class Outcome(enum.Enum):
     TORN = enum.auto()
     DOUBTFUL = enum.auto()
     ROT = enum.auto()
+
+
+def owner_of(incarnation: bytes) -> bytes:
+    """The owner that the batches of that directory name."""
+    return blake2b(incarnation, digest_size=OWNER_BYTES).digest()
 
 
 def sectors_for(body_length: int) -> int:
@@ -115,10 +127,11 @@ def encode(
     first: int,
     last: int,
     previous: bytes,
+    owner: bytes = NO_OWNER,
 ) -> tuple[bytes, bytes]:
     """Returns the bytes to write for a batch, and the batch's chain hash.
 
-    `sectors` must be `sectors_for(len(body))`. The keyword arguments are the fields of `Header`.
+    `sectors` must be `sectors_for(len(body))`. The other arguments but `owner` are the fields of `Header`.
     """
     length = len(body)
     assert length <= BATCH_BYTES_MAX
@@ -127,7 +140,8 @@ def encode(
     fields = _FIELDS.pack(
         _MAGIC, number, number - 1, segment, sectors, length, *promised, chosen, first, last, previous
     )
-    padded = body + bytes(sectors * ROOM - 2 * HEADER_BYTES - length)
+    spare = sectors * ROOM - 2 * HEADER_BYTES - length
+    padded = body + (owner.rjust(spare, b"\0") if spare >= OWNER_BYTES else bytes(spare))
     chain = _chain(fields, padded)
     head = fields + chain
     head += _CRC.pack(crc32(head))
@@ -157,7 +171,8 @@ def read(data: bytes, position: int) -> Batch | None:
     padded = stream[HEADER_BYTES:-HEADER_BYTES]
     if _chain(stream[: _FIELDS.size], padded) != header.chain:
         return None
-    return Batch(header, padded[: header.length])
+    owner = padded[-OWNER_BYTES:] if len(padded) - header.length >= OWNER_BYTES else NO_OWNER
+    return Batch(header, padded[: header.length], owner)
 
 
 def header_at(data: bytes, position: int) -> Header | None:

@@ -21,13 +21,26 @@ from replicas.storage.segments import (
 )
 from replicas.storage.snapshot_file import SNAPSHOT_ASIDE, SNAPSHOT_NAME, SNAPSHOT_RECEIVED
 
-__all__ = ["UNFINISHED_NAME", "check_empty", "create_first_segment", "remove_temporary_files"]
+__all__ = [
+    "ANCHOR_NAME",
+    "SOUGHT_NAME",
+    "UNFINISHED_NAME",
+    "check_empty",
+    "create_first_segment",
+    "remove_temporary_files",
+]
 
 UNFINISHED_NAME: Final = "unfinished"
 """An empty file that marks a directory while a restore or a recovery writes it."""
 
+ANCHOR_NAME: Final = "anchor"
+"""The file that shows whether the directory is a copy: see `daemon/disk/anchor.py`."""
+
+SOUGHT_NAME: Final = "sought"
+"""The file that keeps a replica from starting, since another group expects a member in its place. It has the reason."""
+
 _TEMPORARY_FILES: Final = (IDENTITY_ASIDE, SEGMENT_ASIDE, SNAPSHOT_ASIDE, SNAPSHOT_RECEIVED)
-_IGNORED_FILES: Final = frozenset({"lock", "lost+found", END_MARK_NAME, UNFINISHED_NAME})
+_IGNORED_FILES: Final = frozenset({"lock", "lost+found", ANCHOR_NAME, END_MARK_NAME, UNFINISHED_NAME})
 
 
 def check_empty(disk: Disk, names: list[str]) -> None:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from replicas.paxos.values import NO_BALLOT, Ballot, Entry
 from replicas.storage import batches
-from replicas.storage.batches import CHAIN_START, Batch, Header
+from replicas.storage.batches import CHAIN_START, NO_OWNER, Batch, Header
 from replicas.storage.files import SECTOR, Disk
 from replicas.storage.records import Doubtful, decode_all
 from replicas.storage.segments import FIRST_INDEX, Segment, load_segment, segment_name
@@ -59,6 +59,8 @@ class LogState:
     chosen: int = 0
     entries: dict[int, Entry] = field(default_factory=dict)
     doubtful: set[int] = field(default_factory=set)
+    owners: set[bytes] = field(default_factory=set)
+    """The owners that its batches name."""
     last_batch: WrittenBatch | None = None
     """The last whole batch, whose sync may never have completed."""
     doubtful_batch: DoubtfulBatch | None = None
@@ -84,6 +86,8 @@ class LogState:
     def apply(self, batch: Batch) -> set[int]:
         """Applies a batch's header and its intact records. Returns the slots that those records cover."""
         covered: set[int] = set()
+        if batch.owner != NO_OWNER:
+            self.owners.add(batch.owner)
         self.promised = max(self.promised, batch.header.promised)
         self.chosen = max(self.chosen, batch.header.chosen)
         for record in decode_all(batch.body):

@@ -116,12 +116,18 @@ def read_remains(disk: Disk) -> Remains:
     if SNAPSHOT_NAME in names:
         with closing(disk.open(SNAPSHOT_NAME)) as file:
             snapshot = read_header(file)
-    found = [batch for index in segment_indexes(names) for batch in _find_batches(load_segment(disk, index))]
+    end = read_end_mark(disk, identity.incarnation) if identity is not None else None
+    found = []
+    # Without an end mark that fits the identity, that file may be the foreign one instead of the log.
+    owner = batches.owner_of(identity.incarnation) if identity is not None and end is not None else None
+    for index in segment_indexes(names):
+        data = load_segment(disk, index)
+        if owner is None or not _is_foreign(data, owner):
+            found += _find_batches(data)
     entries = {entry.slot: entry for batch in _one_log(found) for entry in batch.entries}
     if JOURNAL_NAME in names:
         mark = identity.journal if identity is not None else None
         entries |= {entry.slot: entry for entry in salvage_journal(disk, mark.key if mark is not None else None)}
-    end = read_end_mark(disk, identity.incarnation) if identity is not None else None
     slots = [*entries, *(batch.header.last for batch in found)]
     ballots = [batch.header.promised for batch in found]
     if snapshot is not None:
@@ -130,6 +136,18 @@ def read_remains(disk: Disk) -> Remains:
     if end is not None:
         slots.append(end.last_slot)
     return Remains(identity, snapshot, entries, max(slots, default=0), max(ballots, default=NO_BALLOT), end)
+
+
+def _is_foreign(data: bytes, owner: bytes) -> bool:
+    """Whether the segment begins with batches of which some name another owner, and none names this one."""
+    owners = set()
+    position = 0
+    while (batch := batches.read(data, position)) is not None:
+        if batch.owner == owner:
+            return False
+        owners.add(batch.owner)
+        position += batch.header.sectors * SECTOR
+    return bool(owners - {batches.NO_OWNER})
 
 
 def _find_batches(data: bytes) -> Iterator[_FoundBatch]:

@@ -9,11 +9,9 @@ from typing import Final, NamedTuple
 
 from dthreading.errors import LockLost, OutcomeUnknown, from_wire
 
-__all__ = ["ACTS", "CHANGES", "GATHERS", "RENUMBERED", "RESTORED", "TAKES", "USES", "Ending", "OnLost", "loss"]
+__all__ = ["ACTS", "CHANGES", "GATHERS", "RESTORED", "TAKES", "USES", "Ending", "OnLost", "loss"]
 
-RENUMBERED: Final = "a Config's versions and a Log's numbers start again from the backup's; `follow` is not affected"
-
-RESTORED: Final = f"the group was restored, so {RENUMBERED}"
+RESTORED: Final = "the group was restored"
 """Why a session has ended that was opened before a restore."""
 
 

@@ -17,16 +17,19 @@ from dthreading.wire.admin.status import DISK_RUNBOOK
 from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address
 from replicas.daemon.settings.options import PASSWORD, Options
 from replicas.machine.faults import UnusableState
+from replicas.storage.directory_setup import ANCHOR_NAME, SOUGHT_NAME
 
 __all__ = [
     "RUNBOOK",
     "access_cure",
+    "copy_cure",
     "embedded_cure",
     "explain_unusable",
     "explain_unusable_directory",
     "history_cure",
     "is_embedded",
     "server_cure",
+    "sought_cure",
     "unfinished_cure",
 ]
 
@@ -66,6 +69,23 @@ def server_cure(directory: Path, address: Address | None = None) -> str:
         "Keep this directory. If the group has other members, replace this one: start it on an empty directory with"
         f" --join and --replace. If it is the only one, `{command}` saves all that can be read in a new directory,"
         f" on which to start it. {RUNBOOK}"
+    )
+
+
+def copy_cure(directory: Path) -> str:
+    """The cure for a member whose directory is a copy."""
+    return (
+        f"If you have moved it, and the replica has not run since it was copied, delete {directory / ANCHOR_NAME} and"
+        " start it again. Otherwise replace the member: start it on an empty directory with --join and --replace."
+        f" If most members are lost, `{_server_command(directory, None)}` makes a new group from this copy. {RUNBOOK}"
+    )
+
+
+def sought_cure(directory: Path) -> str:
+    """What to do with a group of one that has begun where another group expects a member."""
+    return (
+        f"Give it an empty directory for that, since {directory} now holds a second group. If you want that one"
+        f" instead, stop all members of the other, delete {directory / SOUGHT_NAME}, and start this replica again."
     )
 
 

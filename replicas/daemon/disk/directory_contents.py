@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dthreading.errors import ProtocolError
+from replicas.daemon.disk.anchor import is_copy
 from replicas.daemon.disk.data_directory import (
     DirectoryDamaged,
     damage_of,
@@ -55,6 +56,7 @@ class DirectoryContents(NamedTuple):
     """Set if the replica has stopped because its state differed from the majority's."""
     doubt: str | None = None
     """Describes a damaged last write, which a replica gets again from the other members."""
+    is_copy: bool = False
 
 
 def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
@@ -72,7 +74,7 @@ def read_directory(path: Path, *, include_unchosen: bool) -> DirectoryContents:
         if damage := storage.recovered.rot or storage.recovered.loss:
             raise DirectoryDamaged(ExitCode.DATA_GONE, damage)
         require_finished(path, storage)
-        return _replay(path, storage, include_unchosen=include_unchosen)
+        return _replay(path, storage, include_unchosen=include_unchosen)._replace(is_copy=is_copy(path, storage))
 
 
 def try_to_go_on(path: Path, contents: DirectoryContents) -> None:

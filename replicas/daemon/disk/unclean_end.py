@@ -4,7 +4,8 @@
 The embedded replica's journal is never synced, so the identity file reserves a range of fences for it in advance. After
 a crash any fence in that range may have been granted, and the whole range is skipped.
 
-If the log itself may have lost its end, nothing says how many grants are missing. Fences then jump as after a restore.
+If the directory is a copy, or the log may have lost its end, nothing says how many calls are missing. Fences and the
+numbers of objects then jump as after a restore, and no session may resume, since it may hold more than the state knows.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from replicas.storage import Storage
 __all__ = ["configuration_after", "skip_lost_fences"]
 
 
-def skip_lost_fences(storage: Storage) -> None:
+def skip_lost_fences(storage: Storage, *, is_copy: bool = False) -> None:
     """Logs a floor above all fences whose grants may be lost, and closes the journal. Call it before the core is made.
 
     If it is interrupted, the next start repeats it. The warning in `recovered.loss` is extended by the new floor.
@@ -32,7 +33,7 @@ def skip_lost_fences(storage: Storage) -> None:
     loss = storage.recovered.loss
     if identity is None or identity.formation is None:
         return  # it has never been in a group
-    if identity.journal is None and loss is None:
+    if identity.journal is None and loss is None and not is_copy:
         return
     if durable.doubtful:
         return  # synced entries may be missing too, and a group of one cannot continue from such a log
@@ -43,8 +44,10 @@ def skip_lost_fences(storage: Storage) -> None:
         floor = limits.fence_floor
         if identity.journal is not None:
             floor = max(floor, identity.journal.fence_limit)
-        if loss is not None:
+        if loss is not None or is_copy:
             floor = fence_floor(floor, time.time())
+            limits = replace(limits, number_floor=floor, copied_at_slot=durable.last_slot)
+        if loss is not None:
             warning = f"{loss} Fences continue above {floor}, so whatever stores them needs 64 bits."
             storage.recovered = storage.recovered._replace(loss=warning)
         settings = replace(limits, fence_floor=floor).to_settings()

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from replicas.daemon.disk.data_directory import mark_as_sought
 from replicas.daemon.process.log_output import log
 from replicas.daemon.startup.bootstrap import Bootstrap, BootstrapHandler
 from replicas.daemon.startup.join_request import JoinRequest, JoinRequestHandler
@@ -51,6 +52,7 @@ class GroupEntry:
         self.is_founder = isinstance(start_mode, Formation)
         self._mode = start_mode
         """Becomes an `Admission` in `keep`, and does not change otherwise."""
+        self._began_empty = storage.identity is not None and storage.identity.formation is None
         self._options = options
         self._storage = storage
         self._loop = loop
@@ -106,12 +108,21 @@ class GroupEntry:
         if self._bootstrap is not None:
             self._bootstrap.link_up()
 
-    def on_foreign_peer(self, introduction: Introduction) -> None:
-        """Handles a peer whose group this replica is not in: a member once had this address, and its data is gone."""
+    def on_foreign_peer(self, introduction: Introduction, *, is_alone: bool) -> None:
+        """Handles a peer whose group this replica is not in: a member once had this address, and its data is gone.
+
+        `is_alone` says that this replica is the only member of a group. If this process has formed that, it is a
+        founder that has lost its disk. A group with a longer past is not stopped by a stray member of another.
+        """
         self._foreign_peer = introduction
         self._foreign_peer_at_s = self._loop.time()
         if isinstance(self._mode, Formation) and self._mode.phase is Phase.EMPTY:
             self._handler.on_data_gone(data_gone(introduction.cluster, introduction.to))
+        elif self.is_founder and self._began_empty and is_alone:
+            message = data_gone(introduction.cluster, introduction.to)
+            if not self._options.memory:  # a supervisor's restart would otherwise serve the second group for good
+                message = mark_as_sought(self._options.data_dir, message)
+            self._handler.on_data_gone(message)
         elif self.join_request is not None and not self._handler.has_core():
             self.join_request.on_dialed_by(introduction.address)
 

@@ -31,13 +31,16 @@ def test_job_manager_takes_over_released_state(monkeypatch: pytest.MonkeyPatch) 
 
 
 SUBCLASSES = """
-from dthreading.objects.ready import JobManager, RateLimiter
+from dthreading.objects.ready import JobManager, Log, RateLimiter
+class Journal(Log): pass
 class Jobs(JobManager): pass
 class Limiter(RateLimiter): pass
 """
 
 
-@pytest.mark.parametrize(("name", "digest"), [("Jobs", "d2b48f1b77d34255"), ("Limiter", "29ccc9cc35f74c6a")])
+@pytest.mark.parametrize(
+    ("name", "digest"), [("Jobs", "d2b48f1b77d34255"), ("Journal", "c2ff35fa54535357"), ("Limiter", "29ccc9cc35f74c6a")]
+)
 def test_subclass_has_digest_that_released_version_computes(name: str, digest: str, tmp_path, monkeypatch) -> None:
     """The digests were computed with version 0.2.0. An edit of the released classes would change them."""
     (tmp_path / "released_shop.py").write_text(SUBCLASSES)

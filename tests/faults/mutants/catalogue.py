@@ -59,6 +59,7 @@ SIMULATIONS: Final = {
     "quarantine": ("quarantine",),
     "salvage": ("salvage",),
     "journal": ("journal",),
+    "old_copies": ("old-copies",),
     "old_data": ("old-data",),
     "lifetimes": ("runs",),
     "signals": ("signals",),

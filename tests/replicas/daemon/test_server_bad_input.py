@@ -19,6 +19,7 @@ from dthreading.wire.messages import (
     Attach,
     Call,
     ConnectorRole,
+    Ended,
     Keepalive,
     Lifetime,
     Open,
@@ -181,8 +182,7 @@ def test_using_another_clients_session_is_refused(cluster: Cluster, healthy: Raw
         until_disconnected(thief.socket)
     with cluster.client() as thief:
         thief.say(Resume(healthy.session, b"guess" * 3 + b"!"))
-        with pytest.raises(Refused, match="another client's"):
-            thief.hear()
+        assert thief.hear() == Ended(healthy.session)
     assert is_served(healthy)
 
 

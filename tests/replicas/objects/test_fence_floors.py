@@ -11,7 +11,15 @@ from replicas.daemon.disk.new_group import end_sessions, move_to_new_group
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Delete
 from replicas.objects import fence_floors
-from replicas.objects.fence_floors import FENCE_LEAP, FENCES_PER_S, DiscardedStates, election_floor, fence_floor
+from replicas.objects.fence_floors import (
+    FENCE_LEAP,
+    FENCES_PER_S,
+    RESTORE_AHEAD_S,
+    DiscardedStates,
+    election_floor,
+    fence_floor,
+    restore_floor,
+)
 from replicas.paxos.values import Configuration, EntryKind, encode_configuration
 from tests.replicas.classes.harness import Led
 from tests.scale import SCALE
@@ -43,7 +51,7 @@ class Group(Led):
         self.now_s += 2
         self.machine = Machine.restore([self.rng.choice(self.backups)])
         end_sessions(self.machine)
-        move_to_new_group(self.machine, "restored", (), fence_floor(self.machine.fence, int(self.now_s)))
+        move_to_new_group(self.machine, "restored", (), restore_floor(self.machine.fence, int(self.now_s)))
         self.heard.clear()
         self.leader = None
         self.again()
@@ -141,7 +149,9 @@ def test_loaded_election_follows_a_leap_of_fences(monkeypatch):
 
 def test_fences_continue_at_the_time_or_leap_if_the_clock_is_behind():
     assert fence_floor(FENCES_PER_S - 1, now_s=1) == FENCES_PER_S
-    assert fence_floor(FENCES_PER_S, now_s=1) == FENCES_PER_S + FENCE_LEAP
+    ahead = (1 + RESTORE_AHEAD_S) * FENCES_PER_S
+    assert fence_floor(FENCES_PER_S, now_s=1) == restore_floor(0, now_s=1) == ahead
+    assert fence_floor(ahead, now_s=1) == restore_floor(ahead, now_s=1) == ahead + FENCE_LEAP
 
 
 def test_discarded_state_does_not_make_other_elections_skip_terms():

@@ -158,8 +158,7 @@ def test_resume_with_wrong_nonce_is_rejected() -> None:
     session = group.open(leader, 7)
     group.attach(leader, 7, session)
     group.send(leader, 8, wire.Resume(session, b"a guess"))
-    assert isinstance(group.received[8][-1], wire.Rejected)
-    assert 8 in group.disconnected
+    assert group.received[8][-1] == wire.Ended(session)
     group.send(leader, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert len(group.replies(7)) == 1
 

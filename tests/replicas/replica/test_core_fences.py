@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from dthreading.wire import messages as wire
 from dthreading.wire.versions import OLDEST_SERVED
 from replicas.objects.clock import HostClocks
 from replicas.objects.fence_floors import clock_floor
@@ -48,3 +51,17 @@ def test_fences_rise_only_once_all_members_know_the_version() -> None:
 def test_only_replica_raises_fences_with_its_upgrade() -> None:
     group = group_with_clocks(NOW_S, version=OLDEST_SERVED)
     assert fences(group) == {clock_floor(NOW_S)}
+
+
+@pytest.mark.parametrize(("above_floor", "goes_on"), [(1, True), (2, False), (-1, False)])
+def test_session_ends_if_its_fence_was_not_granted(above_floor: int, goes_on: bool) -> None:
+    group = group_with_clocks(NOW_S, NOW_S, NOW_S)
+    leader = group.leader()
+    session = group.open(leader, 7)
+    group.attach(leader, 7, session)
+    group.send(leader, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    follower = leader % 3 + 1
+    group.send(follower, 8, wire.ResumeWithFence(session, b"nonce 7", clock_floor(NOW_S) + above_floor))
+    group.pass_ms(200)
+    assert group.received[8] == [wire.Resumed(session) if goes_on else wire.Ended(session)]
+    assert (session in group.replicas[leader].machine.sessions) == goes_on

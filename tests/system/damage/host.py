@@ -18,6 +18,7 @@ import pytest
 
 from dthreading.testing.groups.replicas import replica_environment
 from dthreading.testing.pipes import wait_readable
+from replicas.storage.directory_setup import ANCHOR_NAME
 from tests.cluster import ROOT
 from tests.system.damage.faults import DISPENSABLE_FILES, Fault, source_of
 from tests.system.programs import PATIENCE_S, processes_with, state_of, temporary_home, until
@@ -249,12 +250,15 @@ def outcome_of_cure(fault: Fault, check: Result, keys: int, report: str) -> str:
 
 
 def _link_or_copy_tree(source: Path, target: Path) -> None:
-    """Copies a folder. The stale socket of a killed replica cannot be copied, so it is linked."""
+    """Copies a folder as a snapshot of its volume does, so that no replica notices.
+
+    The stale socket of a killed replica cannot be copied, so it is linked.
+    """
 
     def copy(old: str, new: str) -> None:
         (os.link if Path(old).is_socket() else shutil.copy2)(old, new)
 
-    shutil.copytree(source, target, copy_function=copy)
+    shutil.copytree(source, target, copy_function=copy, ignore=shutil.ignore_patterns(ANCHOR_NAME))
 
 
 def _files(directory: Path) -> dict[str, tuple[int, int, int]]:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from replicas.daemon.process.exits import ExitCode
+from replicas.storage.directory_setup import ANCHOR_NAME
 from tests.system.damage.faults import ALL, DISPENSABLE_FILES, END_OF_LOG, Fault
 from tests.system.damage.host import KEYS, KEYS_IN_SNAPSHOT, SMALL_SEGMENTS, Host, Server, new_host
 from tests.system.programs import PATIENCE_S, until
@@ -159,7 +160,7 @@ def test_group_in_which_two_refuse_is_recovered_from_the_third(three: Host) -> N
 
 
 def test_only_member_with_the_true_history_says_so_and_keeps_it() -> None:
-    """The first member is started on an older copy of its directory, and forms a majority with one that lags."""
+    """The first member is started on an older image of its volume, and forms a majority with one that lags."""
     with new_host() as host:
         first, second, third = (start(host, number, SMALL_SEGMENTS) for number in MEMBERS)
         assert all(server.has_started() for server in (first, second, third))
@@ -168,7 +169,7 @@ def test_only_member_with_the_true_history_says_so_and_keeps_it() -> None:
         make_leader(host, 3)
         third.stop()
         first.stop()
-        shutil.copytree(host.directory(1), host.home / "image")
+        shutil.copytree(host.directory(1), host.home / "image", ignore=shutil.ignore_patterns(ANCHOR_NAME))
         first = start(host, 1)
         assert first.has_started()
         host.write_rest(killing=[], servers=servers(host, 1, 2))

@@ -218,6 +218,8 @@ def test_wrong_or_shared_data_directory_gets_clear_error(tmp_path: Path) -> None
         assert f"{first.data} is in use by another process" in refusal(second, data=first.data)
         cluster.kill()
         shutil.copytree(first.data, tmp_path / "copy")
+        assert "is a copy" in refusal(third, cluster.servers, tmp_path / "copy")
+        (tmp_path / "copy" / "anchor").unlink()
         assert "is that of replica 1" in refusal(third, cluster.servers, tmp_path / "copy")
 
 

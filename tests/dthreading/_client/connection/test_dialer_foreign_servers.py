@@ -172,7 +172,7 @@ def test_lost_session_names_the_restore(fake: Fake, make_client: MakeClient) -> 
     fake.state.cluster = "fake.restored"
     fake.cut()
     until(lambda: former.why_over)
-    assert all(word in former.why_over for word in ("restored", "Config", "Log", "follow"))
+    assert "restored" in former.why_over
     new = client.call(target(), "acquire", (True, 1), ACQUIRE).session
     assert client.why_ended(former.id) == former.why_over
     assert "restored" not in client.why_ended(new)

@@ -123,3 +123,11 @@ def test_news_of_the_predecessor_is_ignored_after_a_disconnect() -> None:
     assert script.sent() == []
     script.connect()
     assert script.sent() == [Resume(7, b"n" * 16)]
+
+
+def test_session_is_given_up_if_it_gets_the_id_of_an_earlier_one() -> None:
+    """A group that was set back repeats ids, and the holds of the earlier session would count as valid again."""
+    script = follows(opened())
+    script.receive(Ended(7))
+    script.receive(Opened(b"x" * 16, 7, 10_000))
+    assert (script.session.over, script.session.id) == (True, 0)

@@ -27,7 +27,7 @@ from replicas.replica.peer_messages import codec as peers
 from tests.dthreading.wire.fuzzing import generators as words
 from tests.replicas.replica.harness import Group
 
-FROM_CLIENT: Final = (*wire.COMMANDS, wire.Keepalive, wire.CloseAtEnd)
+FROM_CLIENT: Final = (*wire.COMMANDS, wire.ResumeWithFence, wire.Keepalive, wire.CloseAtEnd)
 OPERATIONS: Final = (*sorted(OPERATION_NAMES), "__init__", "dump", "", "x" * (limits.OP_BYTES_MAX + 1))
 KIND_NAMES: Final = (*sorted(KINDS), "Nothing", "")
 

@@ -69,6 +69,8 @@ class SimulatedFinder:
 class SimulatedLink:
     """A stand-in for a Dialer's Link."""
 
+    release = ""
+    """By default its replica states none, so that recorded seeds keep their plain `Resume`."""
     connecting = wants_to_write = is_corrupt = catching_up = watched = False
     unsent = b""
     role = SimpleNamespace(with_service=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from replicas.objects.fence_floors import FENCE_LEAP
+from replicas.objects.fence_floors import restore_floor
 from tests.faults.sim.group.plan import CLASSES_FIRST
 from tests.faults.sim.group.simulation import NEW_SEEDS
 from tests.faults.sim.runner import Options, run_group
@@ -31,7 +31,7 @@ def test_user_classes_run_on_database_log() -> None:
 def test_fences_leap_after_database_has_lost_entries() -> None:
     simulation = run_group(NEW_SEEDS[0], Options("database"))
     assert simulation.kernel.seen["database: fences leap"]
-    assert simulation.watch.reference.fence > FENCE_LEAP
+    assert simulation.watch.reference.fence > restore_floor(0, now_s=0)
 
 
 @pytest.mark.deep

@@ -18,7 +18,7 @@ from replicas.daemon.disk.new_group import (
 )
 from replicas.daemon.disk.snapshot_thread import restore_machine
 from replicas.daemon.process.exits import FatalError
-from replicas.objects.fence_floors import FENCE_LEAP, fence_floor
+from replicas.objects.fence_floors import FENCE_LEAP, fence_floor, restore_floor
 from replicas.paxos.values import Ballot, Member
 from replicas.replica.members.admission import Admission
 from replicas.storage import Storage
@@ -34,7 +34,7 @@ def test_fence_floor_of_later_restore_is_higher_and_exact_as_float() -> None:
 
 
 def test_fence_floor_exceeds_last_fence_when_clock_is_behind() -> None:
-    last = fence_floor(0, NOW_S)
+    last = restore_floor(0, NOW_S)
     assert fence_floor(last, NOW_S) == fence_floor(last, 0) == last + FENCE_LEAP
 
 

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The *anchor*: a file by which a replica notices that its data directory is a copy.
+
+The file records its own time of birth. A copying program cannot set that, whereas a rename, a new owner, a reboot and a
+remount keep it. It is made anew at each start and stop, so that an older one does not fit even if it is written over
+the present file. It also records how far the log went, which shows an older log that was put beside it.
+
+A snapshot of a whole volume keeps times of birth, and some file systems have none. Then only a client that has seen a
+later fence can tell (`replicas/replica/clients/session_binder.py`).
+
+An anchor that is missing, unreadable or of another replica says nothing, so deleting it vouches for a copy.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import struct
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+from zlib import crc32
+
+from dthreading._system.private_files import chown_to_folder_owner
+from replicas.storage import Storage
+from replicas.storage.directory_setup import ANCHOR_NAME
+
+__all__ = ["is_copy", "set_anchor"]
+
+_FIELDS: Final = struct.Struct(">qQ")
+"""The time of birth in nanoseconds, and the number of the log's last batch. A checksum follows."""
+_CRC_BYTES: Final = 4
+
+# From linux/stat.h and linux/fcntl.h. The layout is the same on all architectures.
+_AT_FDCWD: Final = -100
+_STATX_BTIME: Final = 0x800
+_STATX: Final = struct.Struct("=I76xqI164x")
+"""`struct statx`: its mask, and the seconds and nanoseconds of `stx_btime`."""
+
+
+def set_anchor(directory: Path, storage: Storage) -> None:
+    """Replaces the anchor, if the disk allows that. Either one is true, so it needs no sync."""
+    assert storage.identity is not None
+    path = directory / ANCHOR_NAME
+    with suppress(OSError):
+        path.unlink(missing_ok=True)
+        # Not written aside: on Windows, a renamed file takes the time of birth of the one that it replaces.
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            chown_to_folder_owner(file.fileno(), directory)
+            fields = _FIELDS.pack(_birth_ns(path), storage.last_batch)
+            file.write(_with_checksum(fields, storage.identity.incarnation))
+
+
+def is_copy(directory: Path, storage: Storage) -> bool:
+    """Whether the directory, or its log, is known to be a copy."""
+    assert storage.identity is not None
+    path = directory / ANCHOR_NAME
+    try:
+        with path.open("rb") as file:
+            data = file.read(_FIELDS.size + _CRC_BYTES)
+        birth_ns = _birth_ns(path)
+    except OSError:
+        return False
+    fields = data[: _FIELDS.size]
+    if len(fields) < _FIELDS.size or data != _with_checksum(fields, storage.identity.incarnation):
+        return False
+    recorded_ns, last_batch = _FIELDS.unpack(fields)
+    has_other_birth = bool(recorded_ns and birth_ns) and recorded_ns != birth_ns
+    return has_other_birth or storage.last_batch < last_batch
+
+
+def _with_checksum(fields: bytes, incarnation: bytes) -> bytes:
+    return fields + crc32(incarnation + fields).to_bytes(_CRC_BYTES)
+
+
+def _birth_ns(path: Path) -> int:
+    """When the file was made; 0 if the system does not say."""
+    if sys.platform != "linux":
+        return int(getattr(path.stat(), "st_birthtime", 0) * 1e9)
+    statx = getattr(ctypes.CDLL(None), "statx", None)  # `os.stat` lacks that time on Linux
+    result = ctypes.create_string_buffer(_STATX.size)
+    if statx is None or statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, result) != 0:
+        return 0
+    mask, seconds, nanoseconds = _STATX.unpack(result.raw)
+    return int(seconds * 10**9 + nanoseconds) if mask & _STATX_BTIME else 0

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The numbers of ready-made classes jump after a restore, and only then."""
+
+import pytest
+
+from dthreading.wire.classes.program import READY
+from tests.replicas.classes.harness import module_of
+from tests.replicas.objects.test_fence_floors import Group
+
+
+def group_of(name):
+    group = Group()
+    group.name = f"{READY}.{name}"
+    return group
+
+
+def say(group, *call):
+    return group.say(group.attach(), *call)
+
+
+def restore_latest(group):
+    group.backups = group.backups[-1:]
+    group.restore()
+
+
+def test_reader_of_a_log_misses_no_entry_and_gets_none_twice():
+    group, kept = group_of("Log"), []
+    for entries in "ab", "cd", "ef":
+        kept += [(say(group, "append", entry), entry) for entry in entries]
+        assert kept[-1][0] == kept[-2][0] + 1
+        group.back_up()
+        undone = say(group, "append", "undone")
+        restore_latest(group)
+    assert say(group, "read", 0, 100) == kept
+    kept.append((say(group, "append", "g"), "g"))
+    assert say(group, "read", undone + 1, 100) == kept[-1:]
+    for index, (number, _) in enumerate(kept):
+        assert say(group, "read", number, 3) == kept[index : index + 3]
+
+
+def test_log_drops_its_oldest_entries_across_a_jump():
+    group = group_of("Log")
+    appended = [(group.say(group.attach(3), "append", "a"), "a")]
+    group.back_up()
+    restore_latest(group)
+    log = group.attach(3)
+    for entry in "bcde":
+        appended.append((group.say(log, "append", entry), entry))
+        assert group.say(log, "read", 0, 100) == appended[-3:]
+
+
+def test_subclass_of_log_gives_its_reader_the_new_entries(tmp_path):
+    group = Group()
+    group.name = ""
+    group.bring(module_of("from dthreading.objects.ready import Log\nclass Journal(Log): pass", tmp_path).Journal)
+    say(group, "append", "a")
+    group.back_up()
+    undone = say(group, "append", "undone")
+    restore_latest(group)
+    number = say(group, "append", "b")
+    assert say(group, "read", undone + 1, 100)[-1] == (number, "b")
+
+
+@pytest.mark.parametrize("has_existed", [True, False])
+def test_version_of_a_config_does_not_repeat(has_existed):
+    group = group_of("Config")
+    if has_existed:
+        say(group, "set", "site", "first", None, False)
+    group.back_up()
+    undone = say(group, "set", "site", "undone", None, False)
+    assert undone == 1 + has_existed
+    restore_latest(group)
+    assert say(group, "set", "site", "new", None, False) > undone
+
+
+def test_former_worker_cannot_finish_another_job():
+    group = group_of("JobManager")
+    say(group, "put", "job")
+    group.back_up()
+    undone, _ = say(group, "take")
+    restore_latest(group)
+    say(group, "take")
+    assert say(group, "finish", undone) is False
