@@ -37,6 +37,8 @@ def image_of_head(state: MachineState) -> Image:
     )  # fmt: skip
     yield (RecordType.STATE, *record)
     yield (RecordType.ROSTER, *state.roster.dump())
+    for grant_id in state.revoked:
+        yield (RecordType.REVOKED, grant_id)
     if state.now_ms or state.clock.steady:
         yield (RecordType.CLOCK, state.now_ms, *(state.clock.steady or ()))
     if state.clock.slot:

@@ -46,6 +46,7 @@ class RecordType(IntEnum):
     # Global records.
     STATE = 0  # `StateRecord`
     ROSTER = 12  # `Roster.dump`
+    REVOKED = 27  # the id of a grant
     CLOCK = 13  # the time that users' classes have seen
     TIME = 17  # `GroupClock.dump`
     CLASS = 14  # one definition of `Catalogue.dump`

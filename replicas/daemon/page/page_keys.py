@@ -97,7 +97,7 @@ class PageKeys:
         if not any(hmac.compare_digest(signature, _sign(secret, payload)) for secret in secrets):
             return None
         claims = _Claims(*msgpack.unpackb(payload, use_list=False))
-        if keys is not None and claims.grant_id in keys.revoked:
+        if self._credentials.is_revoked(claims.grant_id):
             return None
         if now_s >= claims.ends_s or claims.rights != self._certificate_rights(claims.certificate_name):
             return None

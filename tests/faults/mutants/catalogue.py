@@ -76,6 +76,7 @@ SIMULATIONS: Final = {
     "slow_disks": ("slow-disks",),
     "endings": ("programs",),
     "transport": ("guests",),
+    "revocations": ("revocations",),
     "naming": (),  # no simulation has name servers
     "private": (),  # simulated clients have only shared objects
     "request_log": (),  # no simulation reads the replicas' logs

@@ -41,6 +41,23 @@ def test_operator_grant_with_namespace_sees_status_but_makes_no_backup(tmp_path:
         assert (refused.returncode, "a backup concerns the whole group" in refused.stderr) == (2, True)
 
 
+def test_revocation_outlasts_its_line_and_a_restart(tmp_path: Path) -> None:
+    grant = tmp_path / "grant"
+    grant.touch(0o600)
+    with Cluster(1) as cluster:
+        grant.write_text(ask(cluster, "grant", "--role", "operator", "--id", "leaked").stdout)
+        secret = Path(cluster.client_environment()["DTHREADING_SECRET_FILE"])
+        original = secret.read_text()
+        secret.write_text(original + "revoked leaked\n")
+        cluster.until(lambda: "has revoked leaked" in ask(cluster, "status").stdout)
+        assert ask(cluster, "lock", "later", "--", sys.executable, "-V").returncode == 0  # the log has it by now
+        cluster.stop()
+        secret.write_text(original)
+        cluster.start()
+        cluster.until(lambda: "has revoked leaked" in ask(cluster, "status").stdout)
+        assert "the grant leaked was revoked" in ask(cluster, "locks", "--secret-file", str(grant)).stderr
+
+
 def test_grant_with_closed_output_does_not_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = tmp_path / "secret"
     make_keys(secret)

@@ -109,7 +109,8 @@ class Guard:
         self.clients = Clients(self, self.outgoing, self.file, limiter, CONNECTIONS_MAX)
         self.wires: dict[int, Wire] = {}
         loop: Any = SimpleNamespace(call_later=self._later)
-        Revocation(self.file, self.clients, loop).start()
+        told = core if program.logs_revocations else None
+        Revocation(self.file, self.clients, loop, SimpleNamespace(core=told, wake_core=lambda: told)).start()
 
     def _later(self, delay_s: float, action: Callable[[], None]) -> None:
         program = self._program
@@ -163,7 +164,7 @@ class Guard:
         self._core.set_client_rights(connection, rights)
 
     def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
-        self._program.access_rights.serves(self._program.replica, connection)
+        self._program.access_rights.serves(self._program.replica, connection, self._core.machine.applied)
         self._core.on_client_message(connection, message, body)
 
     def client_gone(self, connection: int) -> None:
@@ -184,6 +185,8 @@ class GuardedProgram(MonitoredProgram):
     access_rights: AccessRights
     clock: Clock
     guard: Guard | None = None
+    logs_revocations = False
+    """If false, only its own file revokes grants, as in a group that is still being upgraded."""
 
     def set_clock(self) -> None:
         """Set the daemon's clock to this machine's, before daemon code runs."""
@@ -232,7 +235,7 @@ class GuardedProgram(MonitoredProgram):
         before = known.said
         guard.hear(connection, message.body)
         if connection in guard.clients._clients and before != known.said:
-            self.access_rights.let_in(self.replica, connection, guard.file.keys)
+            self.access_rights.let_in(self.replica, connection, guard.file.keys, core.machine.applied)
 
     def _say(self, connection: int, known: _Connection, message: Any) -> None:
         if self.guard is None or connection not in self.guard.wires:

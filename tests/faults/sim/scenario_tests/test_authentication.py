@@ -20,7 +20,7 @@ from replicas.daemon.sockets.connections import Outgoing, shared_buffer
 from tests.faults.sim.clients.network_clients import SOMETIMES, certificate_of
 from tests.faults.sim.group.authenticating_replica import File, Wire
 from tests.faults.sim.group.plan import GUARDED_EVERY, GUARDED_FIRST
-from tests.faults.sim.runner import DRAWN, run_group
+from tests.faults.sim.runner import DRAWN, Options, run_group
 
 OLD, NEW = b"o" * 32, b"n" * 32
 
@@ -88,6 +88,11 @@ def test_authentication_scenario_reaches_coverage_goals() -> None:
     """This uses one simulation that is always run."""
     seen = run_group(GUARDED_FIRST).kernel.seen
     assert not [what for what in SOMETIMES if not seen[what]]
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 6))])
+def test_revocation_in_one_file_holds_on_every_replica_after_its_line_is_removed(seed: int) -> None:
+    assert run_group(seed, Options("revocations")).kernel.seen["revocation: its line was removed"]
 
 
 def test_only_some_seeds_have_network_clients() -> None:

@@ -17,16 +17,18 @@ from replicas.daemon.sockets import revocation
 from replicas.daemon.sockets.expiring_certificates import CertificateUse, ExpiringCertificates
 from replicas.daemon.sockets.revocation import DAY_S, PACE_S, POLL_S, Revocation
 from tests.replicas.daemon.harness import ManualLoop
+from tests.replicas.machine.harness import new_machine
 
 EXPIRY = "2030-01-31"
 
 
 class FakeReplica:
-    """Stands for both the credentials and the connections."""
+    """Stands for the credentials, the connections and the daemon."""
 
     def __init__(self) -> None:
         self.keys: Keys | None = Keys.of(bytes(32))
         self.ends_s = float("inf")
+        self.core: Any = None
         self.change = ""
         self.outdated_connections = 0
         self.has_expiring_grants = False
@@ -53,10 +55,19 @@ def replica(loop: ManualLoop, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     clock = SimpleNamespace(time=lambda: start_s + loop.time(), strftime=time.strftime, gmtime=time.gmtime)
     monkeypatch.setattr(revocation, "time", clock)
     made: Any = FakeReplica()
-    check = Revocation(made, made, loop)
+    check = Revocation(made, made, loop, made)
     check.start()
     yield made
     check.close()
+
+
+def test_revocation_by_another_replica_closes_idle_connections(replica: Any, loop: ManualLoop) -> None:
+    replica.core, replica.outdated_connections = SimpleNamespace(machine=new_machine()), 1
+    loop.advance(POLL_S)
+    assert replica.outdated_connections == 1
+    replica.core.machine.revoked["1f"] = None
+    loop.advance(POLL_S)
+    assert replica.outdated_connections == 0
 
 
 def test_changed_file_closes_one_connection_at_a_time(replica: Any, loop: ManualLoop, logged: list[str]) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.wire import messages
 from dthreading.wire.auth.grants import Grant, key_of
 from dthreading.wire.auth.keys import Key, Keys
+from replicas.machine.log_commands import Revoke
 from tests.faults.sim.checkers.log_monitor import LogMonitor
 from tests.faults.sim.clients.network_clients import EPOCH_S, Guest, certificate_of, until
 
@@ -49,6 +50,8 @@ class AccessRights:
         self._dialed: dict[int, tuple[Guest, Key]] = {}
         self._guests: dict[str, Guest] = {}
         self._sessions: dict[int, Guest] = {}
+        self.revoked_at: dict[str, int] = {}
+        """For each grant that the log revokes, the first slot that does."""
 
     # --- the files
 
@@ -93,18 +96,24 @@ class AccessRights:
         known = any(key.group == group for key in keys.all)
         return guest.kind.begins and in_time and known and guest.name not in keys.revoked
 
-    def let_in(self, replica: int, connection: int, keys: Keys | None) -> None:
+    def _check_not_revoked(self, replica: int, guest: Guest, applied: int) -> None:
+        slot = self.revoked_at.get(guest.name)
+        assert slot is None or applied < slot, f"replica {replica} has applied the revocation, and serves {guest.name}"
+
+    def let_in(self, replica: int, connection: int, keys: Keys | None, applied: int) -> None:
         """Check a completed handshake against the keys in force on the replica."""
         guest, key = self._dialed[connection]
         assert keys is not None
+        self._check_not_revoked(replica, guest, applied)
         # A guest that is excluded only by its namespace is admitted, and refused when it names one.
         right = self._has_right(guest, key.group, keys, self.clock_s(replica)) or guest.what == "a grant for others"
         assert right, f"replica {replica} lets in {guest.name}, who has {guest.what}"
         self.kernel.seen[f"guest: let in with {guest.what}"] += 1
 
-    def serves(self, replica: int, connection: int) -> None:
+    def serves(self, replica: int, connection: int, applied: int) -> None:
         """Check that a guest whose message reaches the core still has access."""
         guest, key = self._dialed[connection]
+        self._check_not_revoked(replica, guest, applied)
         now_us, well_us = self.kernel.now_us, self._hosts[replica].well_since_us
         then_us = now_us - SERVED_ON_US
         if well_us is None or well_us > then_us or guest.what == "a grant for others":
@@ -120,6 +129,7 @@ class AccessRights:
         group = self.key(guest).group
         clocks = {replica: self.clock_s(replica) for replica in self._hosts}
         somewhere = [not self._has_right(guest, group, self.file(replica), now_s) for replica, now_s in clocks.items()]
+        somewhere.append(guest.name in self.revoked_at)
         assert any(somewhere) or guest.what == "a grant for others" or not guest.kind.begins, (
             f"{guest.name} still has {guest.what}, and is refused: {error}"
         )
@@ -149,4 +159,6 @@ class AccessMonitor(LogMonitor):
 
     def _witness(self, entry: Any, command: Any, effects: Any) -> None:
         super()._witness(entry, command, effects)
+        if isinstance(command, Revoke):
+            self.access_rights.revoked_at.setdefault(command.grant_id, entry.slot)
         self.access_rights.logged(command, [session for session, _ in effects.opened])

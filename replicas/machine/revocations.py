@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The revoked grants that the group keeps, so that a line in one replica's secret file holds on all of them.
+
+A revocation is final. No replica could tell a file from which the line was removed from one that never had it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from dthreading.wire.versions import REVOCATIONS_SINCE
+from replicas.machine.log_commands import Revoke
+from replicas.machine.state import MachineState
+
+__all__ = ["missing_revocations", "on_revoke"]
+
+REVOKED_MAX: Final = 15_000
+"""The most ids, which is what a secret file has room for. A further one holds only on the replicas whose file has it,
+and `dthreading status` reports the others.
+"""
+
+
+def on_revoke(state: MachineState, command: Revoke) -> None:
+    """Records the id, if there is room."""
+    if _room(state):
+        state.revoked[command.grant_id] = None
+
+
+def missing_revocations(state: MachineState, ids: AbstractSet[str]) -> list[Revoke]:
+    """The commands for those of the ids that the group lacks and can keep."""
+    missing = sorted(grant_id for grant_id in ids if grant_id not in state.revoked)
+    return list(map(Revoke, missing[: _room(state)]))
+
+
+def _room(state: MachineState) -> int:
+    return REVOKED_MAX - len(state.revoked) if state.limits.machine_version >= REVOCATIONS_SINCE else 0
